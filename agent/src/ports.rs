@@ -135,7 +135,11 @@ mod tests {
         let a = allocator.get("a", "api").unwrap();
         let b = allocator.get("b", "api").unwrap();
         assert!(a != b && a != first && b != first);
-        assert_eq!(open().get("a", "api").unwrap(), a, "kept over a restart");
+        assert_eq!(
+            open().get("a", "api").unwrap(),
+            a,
+            "the port is the same after a restart"
+        );
         let other = allocator.replace("a", "api").unwrap();
         assert_ne!(other, a);
         assert_eq!(allocator.get("a", "api").unwrap(), other);

@@ -80,9 +80,15 @@ fn post(path: String, body: &Value) -> ApiRequest {
 /// Creates the projects and tenants. Returns the access key of `ann`, who can see the tenants of one project.
 async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
     let ann = json!({ "metadata": { "name": "ann" }, "spec": { "username": "ann" } });
-    admin.send(post(format!("{API}/users"), &ann)).await.context("a user")?;
+    admin
+        .send(post(format!("{API}/users"), &ann))
+        .await
+        .context("create the user")?;
     let key = json!({ "metadata": { "name": "ann" }, "spec": { "user": "ann" } });
-    let key = admin.send(post(KEYS.into(), &key)).await.context("a key")?;
+    let key = admin
+        .send(post(KEYS.into(), &key))
+        .await
+        .context("create the access key")?;
     let key: Value = serde_json::from_slice(&key)?;
     let creates = (0..projects).map(|project| {
         let mut admin = admin.clone();
@@ -107,7 +113,10 @@ async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
         }
     });
     let creates = iter(creates).buffer_unordered(PRELOAD_CONCURRENCY);
-    creates.try_for_each(|()| async { Ok(()) }).await.context("fill")?;
+    creates
+        .try_for_each(|()| async { Ok(()) })
+        .await
+        .context("preload the data")?;
     key["spec"]["key"].as_str().map(str::to_owned).context("no key")
 }
 
@@ -132,14 +141,14 @@ async fn run_with_priority<T: Send + 'static>(
     std::thread::spawn(move || {
         let mut runtime = Builder::new_multi_thread();
         let runtime = runtime.worker_threads(threads).on_thread_start(on_start).enable_all();
-        let outcome = runtime.build().context("a runtime").and_then(|runtime| {
+        let outcome = runtime.build().context("build the runtime").and_then(|runtime| {
             let done = runtime.spawn(work);
             runtime.block_on(done).context("the load failed")?
         });
         // The receiver is gone if the program is exiting.
         sender.send(outcome).ok();
     });
-    done.await.context("a thread ended")?
+    done.await.context("the load thread exited without a result")?
 }
 
 fn show(title: &str, stats: &RunStats) {

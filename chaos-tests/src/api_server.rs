@@ -59,7 +59,7 @@ impl ApiServer {
             ..LeafSpec::default()
         };
         let leaf = ca.issue(&spec, now)?;
-        let address = loopback(*free_ports(1)?.first().context("a free port")?);
+        let address = loopback(*free_ports(1)?.first().context("no free port")?);
         // Several API servers may share one cluster directory.
         let path_for = |name: &str| dir.join(format!("kube-apiserver-{}-{name}", address.port()));
         let file = |name: &str, text: &str| {

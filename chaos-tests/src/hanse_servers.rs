@@ -201,8 +201,8 @@ impl SharedConfig<'_> {
             ("key", write("key.pem", &leaf.key)?),
             ("seal_key", write("seal.key", &"s".repeat(32))?),
         ];
-        let (_, key) = TOKEN.split_once('.').context("an access key")?;
-        let (id, secret) = key.split_once('.').context("an access key")?;
+        let (_, key) = TOKEN.split_once('.').context("malformed access key")?;
+        let (id, secret) = key.split_once('.').context("malformed access key")?;
         let mut text = format!(
             "name = '{}'\nid = {}\nregion = '{}'\ndata_dir = '{}'\n[tls]\n",
             name(n),

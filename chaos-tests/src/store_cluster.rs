@@ -382,11 +382,7 @@ impl StoreCluster {
             .status(pb::StatusRequest::default())
             .await
             .context("get a member's status")?;
-        Ok(reply
-            .into_inner()
-            .header
-            .context("a status without a header")?
-            .member_id)
+        Ok(reply.into_inner().header.context("the status has no header")?.member_id)
     }
 
     /// Returns the member that reports itself as the leader.

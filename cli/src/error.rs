@@ -113,7 +113,7 @@ impl Error {
         self.kind
     }
 
-    /// Returns the hint, if any.
+    /// Returns the hint that was set with [`Error::hint`], if any.
     pub(crate) fn remedy(&self) -> Option<&str> {
         self.hint.as_deref()
     }

@@ -189,7 +189,10 @@ mod tests {
     #[test]
     fn writes_are_rejected_below_the_threshold_until_space_is_freed() {
         let (free, monitor) = (Arc::new(AtomicU64::new(1000)), DiskMonitor::default());
-        assert!(!monitor.rejects_writes(GroupId::TENANTS), "nothing is known");
+        assert!(
+            !monitor.rejects_writes(GroupId::TENANTS),
+            "free space has not been measured yet"
+        );
         assert_eq!(monitor.reported_free(), 0);
         monitor.watch(Box::new(FakeDisk(Arc::clone(&free))), 400);
         let rejects_writes = |local_free: u64, others: &[u64]| {
@@ -210,7 +213,11 @@ mod tests {
         );
         assert_eq!(rejects_writes(500, &[]), (false, false));
         assert_eq!(rejects_writes(450, &[]), (false, false));
-        assert_eq!(rejects_writes(900, &[100, 800]), (true, true), "another server's");
+        assert_eq!(
+            rejects_writes(900, &[100, 800]),
+            (true, true),
+            "another server is low on disk space"
+        );
         assert_eq!(rejects_writes(0, &[]), (true, true));
         assert_eq!(monitor.reported_free(), 1);
     }

@@ -210,7 +210,7 @@ mod tests {
         fs::write(dir.path().join(ID_FILE), "x\n").unwrap();
         assert!(
             stored_id(dir.path()).is_err(),
-            "damage is not taken for a new directory"
+            "a corrupt ID file is not treated as missing"
         );
     }
 
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(
             (found.id, found.members[&9].name.as_str(), found.members.len()),
             (9, "b", 2),
-            "without the one that was never started"
+            "the member that never started is excluded"
         );
         assert_eq!(find_self(&membership, "b", "h:2"), None);
     }

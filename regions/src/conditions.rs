@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(
             status_after(all()[..4].to_vec(), false).phase,
             Phase::Pending,
-            "one is missing"
+            "one condition is missing"
         );
         let mut two = all();
         two[4] = ObservedCondition::no(ONLINE, "Late", "late");

@@ -630,7 +630,10 @@ mod tests {
         }
         retire(&objects, "us-1", 5).await.unwrap();
         let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
-        assert!(revoked.items.is_empty(), "the old id has gone, the server has not");
+        assert!(
+            revoked.items.is_empty(),
+            "retiring an old ID does not revoke the server's key"
+        );
         update_rejoined_id(&objects, "nobody", 5, 9).await.unwrap();
     }
 

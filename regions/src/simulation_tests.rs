@@ -71,7 +71,7 @@ async fn tenant_becomes_ready_and_steady_state_writes_nothing() {
     assert_eq!(sim.agents["eu"].last_intent().unwrap().tenants, []);
     assert!(
         matches!(put(&sim, &tenant, 0).await, Err(StoreError::Fenced { .. })),
-        "the fence is up"
+        "writes with the old epoch are fenced"
     );
     put(&sim, &tenant, 1).await.unwrap();
 
@@ -197,7 +197,7 @@ async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
     assert_eq!(sim.lease(&region("eu")).await, before, "no server takes over early");
     sim.run_until_quiet().await;
     let taken = sim.lease(&region("eu")).await;
-    assert_eq!(taken.0, "ap-1", "the first by name goes first");
+    assert_eq!(taken.0, "ap-1", "the first server in name order takes over");
     assert!(taken.1 > before.1);
     assert_eq!(sim.coordinators(&region("eu")), ["ap-1".to_owned()].into());
     let status = sim.region("eu").await.status;

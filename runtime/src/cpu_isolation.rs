@@ -541,9 +541,9 @@ mod tests {
         connection.set_caller("heavy");
         let work = connection.run(async {
             spin_until(on_low_priority_thread).await;
-            panic!("over there");
+            panic!("panic on the low-priority thread");
         });
         let error = tokio::spawn(work).await.unwrap_err().into_panic();
-        assert_eq!(error.downcast_ref::<&str>(), Some(&"over there"));
+        assert_eq!(error.downcast_ref::<&str>(), Some(&"panic on the low-priority thread"));
     }
 }

@@ -380,7 +380,10 @@ mod tests {
         fs::remove_file(&path).unwrap();
         assert!(list.check_for(std::slice::from_ref(&bad)).is_revoked());
         fs::write(&path, ca.revoke(&[], NOW).unwrap()).unwrap();
-        assert!(!list.check_for(&[bad]).is_revoked(), "and back");
+        assert!(
+            !list.check_for(&[bad]).is_revoked(),
+            "an empty list lifts the revocation"
+        );
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl SystemRng {
 impl Rng for SystemRng {
     fn fill(&self, buffer: &mut [u8]) {
         // The kernel's source does not fail after boot. Continuing with weak bytes would be worse than a panic.
-        #[expect(clippy::expect_used, reason = "without random bytes no secret may be made")]
+        #[expect(clippy::expect_used, reason = "secrets cannot be generated without random bytes")]
         OsRng
             .try_fill_bytes(buffer)
             .expect("the operating system gives random bytes");

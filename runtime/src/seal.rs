@@ -167,7 +167,7 @@ mod tests {
             let mut damaged = sealed.clone();
             damaged[i] ^= 1;
             assert!(sealer.open(&damaged, b"tenant-1").is_err(), "byte {i}");
-            assert!(sealer.open(&sealed[..i], b"tenant-1").is_err(), "cut at {i}");
+            assert!(sealer.open(&sealed[..i], b"tenant-1").is_err(), "truncated at {i}");
         }
     }
 

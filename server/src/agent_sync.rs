@@ -1,5 +1,5 @@
-//! Watches the registry to publish the server list to agents, and to update the accepted agent keys and revoked server
-//! keys. It reads local state, so it works without a quorum.
+//! Watches the registry (the stored management objects) to publish the server list to agents, and to update the
+//! accepted agent keys and revoked server keys. It reads the local replica, so it works without a quorum.
 
 use hanse_api::kinds::{AGENT_KEYS, KindName, REVOKED_KEYS, SERVERS};
 use hanse_api::resources::{AgentKey, Server};

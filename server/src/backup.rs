@@ -1,4 +1,4 @@
-//! Online backup and restore. A backup streams a view of the engine from a dedicated thread, as fast as the client
+//! Online backup and restore. A backup streams an engine snapshot from a dedicated thread, as fast as the client
 //! reads it. A restore replaces one tenant's key space at a time.
 
 use crate::VERSION;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Maximum number of concurrent backups. Each one pins a view of the engine, and with it the space of deleted data.
+/// Maximum number of concurrent backups. Each holds an engine snapshot, which keeps deleted data on disk.
 const MAX_CONCURRENT_BACKUPS: usize = 2;
 /// Number of chunks to read ahead of the client.
 const READ_AHEAD_CHUNKS: usize = 4;
@@ -86,7 +86,7 @@ impl Backups for LiveBackups {
             sender,
             _permit: permit,
         };
-        // Use a dedicated thread, because a view borrows the engine and a slow client must not block the runtime.
+        // Use a dedicated thread, because a snapshot borrows the engine and a slow client must not block the runtime.
         let thread = std::thread::Builder::new().name("backup".to_owned());
         thread.spawn(move || job.run(header, &scope)).map_err(|error| {
             tracing::error!(%error, "cannot start the backup thread");
@@ -107,6 +107,7 @@ impl Backups for LiveBackups {
     }
 }
 
+/// One backup in progress. It runs on its own thread and sends chunks to the response stream.
 struct BackupJob {
     engine: SharedEngine,
     clock: SharedClock,
@@ -117,9 +118,9 @@ struct BackupJob {
 
 impl BackupJob {
     fn run(self, header: Header, scope: &Scope) {
-        let view = self.engine.snapshot();
+        let snapshot = self.engine.snapshot();
         let mut bytes = 0;
-        let result = backup::take(view.as_ref(), header, scope, &mut |chunk| {
+        let result = backup::take(snapshot.as_ref(), header, scope, &mut |chunk| {
             bytes += chunk.len();
             self.send(Ok(chunk))
         });

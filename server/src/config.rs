@@ -62,7 +62,7 @@ pub struct TlsConfig {
     pub cert: PathBuf,
     /// This server's private key, in PEM format.
     pub key: PathBuf,
-    /// Key for sealing secrets: 32 random bytes, the same on every server.
+    /// Key that encrypts (seals) secrets at rest: 32 random bytes, the same on every server.
     pub seal_key: PathBuf,
 }
 
@@ -74,8 +74,8 @@ pub struct GatewaySection {
     pub listen: SocketAddr,
     /// HTTPS base URL that clients use, for example that of the load balancer.
     pub external_url: String,
-    /// Lifetime in seconds of the access key from an identity provider login. The user's groups are refreshed when it
-    /// expires.
+    /// Lifetime in seconds of the access key issued by an identity provider login. The user's groups are refreshed when
+    /// it expires.
     #[serde(default = "default_session_ttl_seconds")]
     pub session_ttl_seconds: u64,
     /// Allows login by password. No user has a password until one is set explicitly.
@@ -119,7 +119,7 @@ pub struct RaftSection {
     /// servers.
     ///
     /// The maximum is twice this value. After a leader stops responding, followers wait for the maximum plus a random
-    /// timeout, which is 1.2 to 1.6 s by default.
+    /// election timeout, 1.2 to 1.6 s in total by default.
     #[serde(default = "default_election_ms")]
     pub election_ms: u64,
     /// Maximum snapshot bandwidth to one server in MiB per second, to protect other traffic between regions. 0 means no
@@ -135,6 +135,7 @@ pub struct RaftSection {
     pub initial_cluster_state: InitialClusterState,
     /// Lets this server rejoin automatically under a new ID if it has lost log entries. Otherwise it stops, and an
     /// administrator must add it again.
+    // `Clone::clone` returns the value itself, so the key is omitted when it is true.
     #[serde(default = "default_rejoin", skip_serializing_if = "Clone::clone")]
     pub rejoin: bool,
 }
@@ -150,7 +151,7 @@ pub enum InitialClusterState {
     Existing,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde wants a reference")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(number: &u32) -> bool {
     *number == 0
 }
@@ -238,9 +239,9 @@ impl Validate for ServerConfig {
         }
         errors.require(self.id > 0, "id", "must be 1 or more");
         errors.require(self.raft.heartbeat_ms >= 10, "raft.heartbeat_ms", "must be 10 or more");
-        let enough = self.raft.election_ms >= self.raft.heartbeat_ms.saturating_mul(3);
+        let valid_election_timeout = self.raft.election_ms >= self.raft.heartbeat_ms.saturating_mul(3);
         errors.require(
-            enough,
+            valid_election_timeout,
             "raft.election_ms",
             "must be three times raft.heartbeat_ms or more",
         );
@@ -252,13 +253,9 @@ impl Validate for ServerConfig {
             "gateway.session_ttl_seconds",
             "must be from 60 to 31536000 (a year)",
         );
-        let (failed, steps) = (
-            self.gateway.failed_logins_per_minute,
-            self.gateway.login_requests_per_minute,
-        );
         for (key, rate) in [
-            ("failed_logins_per_minute", failed),
-            ("login_requests_per_minute", steps),
+            ("failed_logins_per_minute", self.gateway.failed_logins_per_minute),
+            ("login_requests_per_minute", self.gateway.login_requests_per_minute),
         ] {
             let in_range = (1..=60_000).contains(&rate);
             errors.require(in_range, &format!("gateway.{key}"), "must be from 1 to 60000");
@@ -282,9 +279,9 @@ impl ServerConfig {
         match self.own_member() {
             None => errors.add("member", format!("no entry has this server's id {}", self.id)),
             Some(own) => {
-                let same = own.name == self.name && own.region == self.region;
+                let matches_config = own.name == self.name && own.region == self.region;
                 errors.require(
-                    same,
+                    matches_config,
                     "member",
                     "the entry with this server's id has another name or region",
                 );
@@ -328,9 +325,9 @@ impl ServerConfig {
 
     fn validate_bootstrap(&self, errors: &mut ConfigErrors) {
         let (id, hash) = (&self.bootstrap.admin_key_id, &self.bootstrap.admin_key_sha256);
-        let both = id.is_some() == hash.is_some();
+        let both_or_neither = id.is_some() == hash.is_some();
         errors.require(
-            both,
+            both_or_neither,
             "bootstrap",
             "admin_key_id and admin_key_sha256 must be set together",
         );

@@ -478,7 +478,7 @@ async fn upgrade_streams_both_ways_on_a_dedicated_connection() {
     let setup = setup().await;
     let head = setup.head(ann(), tenant(), "/switch", &SPDY);
     let UpgradeOutcome::Switched { response, mut io } = setup.proxy.upgrade(head).await else {
-        panic!("not switched")
+        panic!("the connection was not upgraded")
     };
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     for (name, value) in [

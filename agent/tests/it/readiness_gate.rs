@@ -203,7 +203,7 @@ async fn gate_opens_after_startup_once_the_admin_binding_is_in_effect() {
     let state = setup.state.lock().unwrap();
     assert!(
         state.reviews >= 5 && state.lag == 0,
-        "one before the binding, three too early"
+        "expected one review before the binding, three that fail, and one that succeeds"
     );
 }
 

@@ -258,7 +258,7 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     assert_eq!(
         kubectl.statuses_until_ok().await,
         ["503"],
-        "users wait, they are not refused"
+        "users get 503 until the tenant is ready, not an authorization error"
     );
     fixture.log_step("requests are answered");
     wait_ready(&agent, &fixture).await;

@@ -1,4 +1,4 @@
-//! Benchmark driver for both systems. Like client-go, it uses HTTP/2 over TLS with a bearer token.
+//! API client for benchmarking Hanse and kube-apiserver. Like client-go, it uses HTTP/2 over TLS with a bearer token.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -92,7 +92,7 @@ impl Connection {
         stream.set_nodelay(true).context("set TCP_NODELAY")?;
         let name = ServerName::from(target.address.ip());
         let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
-        let stream = stream.context("TLS")?;
+        let stream = stream.context("TLS handshake")?;
         ensure!(
             stream.get_ref().1.alpn_protocol() == Some(b"h2"),
             "the server does not support HTTP/2"
@@ -102,7 +102,7 @@ impl Connection {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(TokioIo::new(stream))
             .await
-            .context("HTTP/2")?;
+            .context("HTTP/2 handshake")?;
         // If the connection ends, requests on it fail and report that.
         tokio::spawn(connection);
         Ok(Self {
@@ -113,7 +113,7 @@ impl Connection {
     }
 
     /// Sends a request and returns the response once its headers arrive, regardless of the status.
-    async fn send_head(&mut self, api_request: ApiRequest) -> Result<Response<Incoming>> {
+    async fn start_request(&mut self, api_request: ApiRequest) -> Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(api_request.method)
             .uri(format!("{}{}", self.base, api_request.path))
@@ -124,9 +124,9 @@ impl Connection {
         }
         let request = request
             .body(Full::new(Bytes::from(api_request.body)))
-            .context("a request")?;
+            .context("build the request")?;
         let sent = tokio::time::timeout(RESPONSE_TIMEOUT, self.sender.send_request(request)).await;
-        sent.context("response timed out")?.context("send")
+        sent.context("response timed out")?.context("send the request")
     }
 
     /// Sends a request and returns the response body.
@@ -146,11 +146,13 @@ impl Connection {
     ///
     /// Returns an error on a transport failure or timeout.
     pub async fn send_raw(&mut self, api_request: ApiRequest) -> Result<(StatusCode, Bytes)> {
-        let (head, body) = self.send_head(api_request).await?.into_parts();
+        let (head, body) = self.start_request(api_request).await?.into_parts();
         let body = tokio::time::timeout(RESPONSE_TIMEOUT, body.collect()).await;
         Ok((
             head.status,
-            body.context("response body timed out")?.context("read")?.to_bytes(),
+            body.context("response body timed out")?
+                .context("read the response body")?
+                .to_bytes(),
         ))
     }
 
@@ -160,11 +162,11 @@ impl Connection {
     ///
     /// Returns an error if the request fails or the status is not 2xx.
     pub async fn watch(&mut self, path: String) -> Result<Incoming> {
-        let (head, body) = self.send_head(ApiRequest::get(path)).await?.into_parts();
+        let (head, body) = self.start_request(ApiRequest::get(path)).await?.into_parts();
         if head.status.is_success() {
             return Ok(body);
         }
-        let body = body.collect().await.context("read")?.to_bytes();
+        let body = body.collect().await.context("read the response body")?.to_bytes();
         anyhow::bail!("{}: {}", head.status, excerpt(&body))
     }
 }

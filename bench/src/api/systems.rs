@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 /// Path prefix of the management API.
 const MANAGEMENT_PREFIX: &str = "/kubernetes/management";
-/// Path at which both systems serve projects.
+/// Path at which Hanse and kube-apiserver serve projects.
 pub(super) const PROJECTS: &str = "/apis/management.loft.sh/v1/projects";
 
 /// System under test.
@@ -74,7 +74,7 @@ impl Deployment {
             connection
                 .send(ApiRequest::get(format!("{PROJECTS}?limit=1")))
                 .await
-                .context("the first list")?;
+                .context("wait for the first list")?;
         }
         Ok(deployment)
     }
@@ -145,7 +145,7 @@ async fn start_hanse(programs: &Programs, nodes: usize) -> Result<HanseServers> 
 pub(super) async fn schema(programs: &Programs) -> Result<Value> {
     let servers = start_hanse(programs, 1).await?;
     let targets = targets(&servers);
-    let mut connection = Connection::open(targets.first().context("a server")?).await?;
+    let mut connection = Connection::open(targets.first().context("no server is running")?).await?;
     let path = "/openapi/v3/apis/management.loft.sh/v1".to_owned();
     let document = connection
         .send(ApiRequest::get(path))

@@ -51,13 +51,15 @@ pub(super) async fn run(deployment: &Deployment, plan: &Plan, window: Window) ->
 /// Runs one watcher until it has seen the last write.
 async fn follow(mut connection: Connection, from: String, mut watcher: WatchRecorder) -> Result<WatchRecorder> {
     let path = format!("{PROJECTS}?watch=true&resourceVersion={from}&timeoutSeconds={WATCH_TIMEOUT_SECONDS}");
-    let mut stream = connection.watch(path).await.context("watch")?;
+    let mut stream = connection.watch(path).await.context("start the watch")?;
     watcher.mark_established();
     let mut decoder = EventDecoder::default();
     while !watcher.is_done() {
         let frame = tokio::time::timeout(WATCH_TIMEOUT, stream.frame()).await;
         let frame = frame.with_context(|| watcher.progress())?;
-        let frame = frame.context("the server ended a watch")?.context("a watch broke")?;
+        let frame = frame
+            .context("the server ended a watch")?
+            .context("read from a watch")?;
         if let Some(data) = frame.data_ref() {
             decoder.feed(data, |stamp| watcher.record(stamp))?;
         }
@@ -93,13 +95,13 @@ impl EventDecoder {
 
 /// Returns the time at which the write behind an event was sent, or `None` if the event has no timestamp.
 fn stamp(line: &[u8]) -> Result<Option<u64>> {
-    let text = std::str::from_utf8(line).context("an event")?;
+    let text = std::str::from_utf8(line).context("the event is not UTF-8")?;
     ensure!(!text.contains(r#""type":"ERROR""#), "a watch failed: {text}");
     let Some((_, rest)) = text.split_once(STAMP_PREFIX) else {
         return Ok(None);
     };
-    let digits = rest.split_once('"').context("an event")?.0;
-    Ok(Some(digits.parse().context("the stamp of an event")?))
+    let digits = rest.split_once('"').context("malformed event")?.0;
+    Ok(Some(digits.parse().context("parse the timestamp of an event")?))
 }
 
 #[cfg(test)]
@@ -120,7 +122,7 @@ mod tests {
             for part in [&text[..cut], &text[cut..]] {
                 decoder.feed(part.as_bytes(), |stamp| seen.push(stamp)).unwrap();
             }
-            assert_eq!(seen, [7, 12_345], "cut at {cut}");
+            assert_eq!(seen, [7, 12_345], "split at {cut}");
         }
     }
 

@@ -186,7 +186,10 @@ pub(super) async fn preload(deployment: &Deployment, plan: &Plan) -> Result<()> 
         }
     });
     let creates = iter(creates).buffer_unordered(PRELOAD_CONCURRENCY);
-    creates.try_for_each(|_| async { Ok(()) }).await.context("fill")
+    creates
+        .try_for_each(|_| async { Ok(()) })
+        .await
+        .context("preload the data")
 }
 
 /// State of one benchmark client.
@@ -218,7 +221,7 @@ struct Metadata {
 }
 
 pub(super) fn revision(body: &[u8]) -> Result<String> {
-    let object: Object = serde_json::from_slice(body).context("an object or a list")?;
+    let object: Object = serde_json::from_slice(body).context("decode the response")?;
     Ok(object.metadata.resource_version)
 }
 
@@ -345,13 +348,13 @@ fn random_below(count: usize, rng: &SeededRng) -> usize {
 
 /// Counts the objects in a list by text search. Parsing would take CPU time away from the servers.
 fn count_objects(body: &[u8]) -> Result<usize> {
-    let text = std::str::from_utf8(body).context("a list")?;
+    let text = std::str::from_utf8(body).context("the list is not UTF-8")?;
     Ok(text.matches(r#""uid":""#).count())
 }
 
 /// Extracts a list's continue token.
 fn continue_token(body: &[u8]) -> Result<Option<String>> {
-    let text = std::str::from_utf8(body).context("a list")?;
+    let text = std::str::from_utf8(body).context("the list is not UTF-8")?;
     let token = text
         .split_once(r#""continue":""#)
         .and_then(|(_, rest)| rest.split_once('"'));

@@ -67,7 +67,7 @@ where
     let elapsed = finished - started - pauses.lost_time(started, finished);
     let (mut latencies, mut completions, mut errors, mut first_error) = (Vec::new(), Vec::new(), 0, None);
     for worker in workers {
-        let (samples, failed, last_error) = worker.await.context("a client of the load failed")?;
+        let (samples, failed, last_error) = worker.await.context("a load generator task failed")?;
         completions.extend(samples.iter().map(|(started, elapsed)| *started + *elapsed));
         latencies.extend(
             samples

@@ -137,12 +137,12 @@ where
         ticks.tick().await;
         puts.spawn(put(n, u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX)));
         while let Some(done) = puts.try_join_next() {
-            done.context("a write")?
+            done.context("a write task panicked")?
                 .context("a write failed, so events are missing")?;
         }
     }
     while let Some(done) = puts.join_next().await {
-        done.context("a write")?
+        done.context("a write task panicked")?
             .context("a write failed, so events are missing")?;
     }
     Ok(())

@@ -384,7 +384,7 @@ pub(super) async fn preload(cluster: &StoreCluster, prefix: &'static str, count:
                     success: puts.collect(),
                     ..Default::default()
                 };
-                let reply = kv.txn(request).await.context("fill")?.into_inner();
+                let reply = kv.txn(request).await.context("preload the data")?.into_inner();
                 ensure!(reply.succeeded, "a transaction without conditions did not succeed");
             }
             Ok(())

@@ -151,7 +151,7 @@ fn check_etcdctl_access(installation: &Installation) -> Result<()> {
     // A snapshot is in etcd's own database format.
     let file = installation.scratch_path("one.db").display().to_string();
     one.etcdctl(&["snapshot", "save", &file])?;
-    let size = std::fs::metadata(&file).context("the snapshot")?.len();
+    let size = std::fs::metadata(&file).context("stat the snapshot file")?.len();
     ensure!(size > 100_000, "{size} bytes are no tenant");
     // A tenant that does not exist has no store, and the certificate does not allow membership changes.
     let none = EtcdctlEnv::for_tenant(installation, "none")?.etcdctl(&["get", "", "--prefix"]);

@@ -157,7 +157,7 @@ fn check_tenant_backup(installation: &Installation, dir: &Path) -> Result<()> {
         installation,
         &["backup", path_arg(&dir.join("work")), "--tenant", "work"],
     )?;
-    let spaces = part["spaces"].as_array().context("spaces")?;
+    let spaces = part["spaces"].as_array().context("the output has no `spaces` array")?;
     ensure!(spaces.len() == 1 && spaces[0]["tenant"] == "default/work", "{part}");
     let refusals = [
         (dir.join("none"), "nope", "the tenant clusters are: work"),
@@ -187,7 +187,10 @@ fn check_admin_only(installation: &Installation, dir: &Path) -> Result<()> {
         "default",
     ])?;
     let created = hanse_json(installation, &["key", "create", "laptop", "--user", "ann"])?;
-    let key = created.pointer("/spec/key").and_then(Value::as_str).context("a key")?;
+    let key = created
+        .pointer("/spec/key")
+        .and_then(Value::as_str)
+        .context("no access key was returned")?;
     let file = dir.join("ann.backup");
     let key_file = dir.join("ann.key");
     fs::write(&key_file, key)?;
@@ -255,7 +258,11 @@ async fn verify_audit_log(installation: &Installation, known: Option<&str>) -> R
     args.extend(known.iter().flat_map(|known| ["--checkpoint", known]));
     let checked = hanse_json(installation, &args)?;
     let (last, hash) = (checked["last"].as_u64(), checked["hash"].as_str());
-    let checkpoint = format!("{}:{}", last.context("a number")?, hash.context("a hash")?);
+    let checkpoint = format!(
+        "{}:{}",
+        last.context("the output has no `last`")?,
+        hash.context("the output has no `hash`")?
+    );
     ensure!(last > Some(0), "nothing was audited: {checked}");
     let started = Instant::now();
     loop {
@@ -360,7 +367,10 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     ensure!(again.is_err(), "a backup overwrote an existing file");
     check_tenant_backup(&installation, dir.path())?;
     lose_and_restore(&installation, &files, &backup)?;
-    let (first, last) = (before.first().context("a write")?, all.last().context("a write")?);
+    let (first, last) = (
+        before.first().context("no write was recorded")?,
+        all.last().context("no write was recorded")?,
+    );
     let found = list_restored(&installation, &context, first, last).await?;
     check_no_lost_writes("writes acknowledged before the backup", &before, &found)?;
     verify_audit_log(&installation, Some(&known)).await?;
@@ -374,7 +384,7 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     let mut more = tenant_writes(&installation.client(&context).await?, "after");
     more.wait_for_acks(ACKS_PER_PHASE)
         .await
-        .context("the restored system takes writes")?;
+        .context("write to the restored installation")?;
     more.stop().await?;
     Arc::into_inner(installation)
         .context("the installation is still in use")?

@@ -426,7 +426,7 @@ async fn check_revocation(installation: &Installation, key: &str) -> Result<()> 
         let server = installation.kubectl(&context, &SERVER_OF_CONTEXT)?;
         for path in ["", "/../project/default/virtualcluster/demo"] {
             let url = format!("{}{path}", server.trim()).replace("/management/..", "");
-            let mut config = kube::Config::new(url.parse().context("an address")?);
+            let mut config = kube::Config::new(url.parse().context("parse the URL")?);
             config.accept_invalid_certs = true;
             config.auth_info.token = Some(key.to_owned().into());
             let client = kube::Client::try_from(config).context("make a client")?;
@@ -434,14 +434,14 @@ async fn check_revocation(installation: &Installation, key: &str) -> Result<()> 
                 let api: Api<DynamicObject> = Api::all_with(client, &resource);
                 api.watch(&WatchParams::default(), "0")
                     .await
-                    .context("watch")?
+                    .context("start the watch")?
                     .map_ok(|_| ())
                     .left_stream()
             } else {
                 let api: Api<k8s_openapi::api::core::v1::ConfigMap> = Api::all(client);
                 api.watch(&WatchParams::default(), "0")
                     .await
-                    .context("watch")?
+                    .context("start the watch")?
                     .map_ok(|_| ())
                     .right_stream()
             };
@@ -451,7 +451,7 @@ async fn check_revocation(installation: &Installation, key: &str) -> Result<()> 
                 .try_next()
                 .await
                 .with_context(|| format!("watch at {url}"))?
-                .context("an event")?;
+                .context("the watch ended without an event")?;
             watches.push((url, stream));
         }
     }

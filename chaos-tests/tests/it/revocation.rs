@@ -82,7 +82,12 @@ impl AccessApis {
             let created = self
                 .create(&self.keys, &format!("of-{name}"), json!({ "user": name }))
                 .await?;
-            keys.push(created.data["spec"]["key"].as_str().context("a key")?.to_owned());
+            keys.push(
+                created.data["spec"]["key"]
+                    .as_str()
+                    .context("no access key was returned")?
+                    .to_owned(),
+            );
         }
         self.create(&self.teams, "ops", json!({ "users": ["dan"] })).await?;
         merge(&self.projects, "default", Self::members("")).await?;

@@ -146,7 +146,7 @@ fn use_secrets(installation: &Installation) -> Result<(Vec<String>, Vec<u8>)> {
     let key = login_config
         .split('"')
         .find(|part| part.starts_with("hak1."))
-        .context("a key is kept")?;
+        .context("no access key was found")?;
     secrets.push(secret_of(key)?);
     let wrong = write_private(installation, "wrong", WRONG_PASSWORD)?;
     let guess = write_private(installation, "guess", &format!("hak1.ci.{GUESSED_KEY}"))?;

@@ -52,7 +52,12 @@ fn check_token_rules(installation: &Installation, used: &JoiningServer) -> Resul
     let path = "/apis/management.loft.sh/v1/clusters/eu/enrolmenttoken";
     let created = installation.kubectl(MANAGEMENT, &["create", "--raw", path, "-f", path_arg(&body)])?;
     let created: Value = serde_json::from_str(&created)?;
-    fs::write(&other_token, created["status"]["token"].as_str().context("a token")?)?;
+    fs::write(
+        &other_token,
+        created["status"]["token"]
+            .as_str()
+            .context("the response has no token")?,
+    )?;
     fs::set_permissions(&other_token, fs::Permissions::from_mode(0o600))?;
     wait_for_rejection(installation, &["not valid, or not for a server"], || {
         thief.join(installation, &other_token)

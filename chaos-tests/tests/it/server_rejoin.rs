@@ -160,7 +160,7 @@ async fn check_rejoin_after_corruption(
     let current = fs::read_to_string(data.join("store/CURRENT"))?;
     let manifest = data.join("store").join(current.trim());
     let mut bytes = fs::read(&manifest)?;
-    *bytes.get_mut(20).context("an empty manifest")? ^= 1;
+    *bytes.get_mut(20).context("the manifest is too short")? ^= 1;
     fs::write(manifest, bytes)?;
     start(installation, region)?;
     wait_for_voter(installation, name, 5)?;

@@ -103,7 +103,7 @@ async fn rejection_messages(channel: &Channel) -> Result<Vec<String>> {
 /// Checks that another client's write completes promptly, and returns its revision.
 async fn check_put_is_served(channel: &Channel) -> Result<i64> {
     let result = tokio::time::timeout(TIMEOUT / 6, KvClient::new(channel.clone()).put(put("other", 10))).await;
-    let response = result.context("a put takes too long")?.context("a put")?;
+    let response = result.context("the put timed out")?.context("the put failed")?;
     Ok(response.into_inner().header.context("no header")?.revision)
 }
 
@@ -113,7 +113,7 @@ async fn check_deep_transactions(cluster: &mut StoreCluster) -> Result<()> {
     let mut kv = KvClient::new(cluster.channel(0)?);
     kv.txn(nested(MAX_TXN_DEPTH))
         .await
-        .context("a transaction of some depth")?;
+        .context("the nested transaction failed")?;
     for depth in [MAX_TXN_DEPTH + 1, 48, 49, 50, 51, 100] {
         let status = kv
             .txn(nested(depth))

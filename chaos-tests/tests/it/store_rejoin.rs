@@ -50,9 +50,9 @@ fn lose_entries(data: &Path) -> Result<()> {
     let engine = RocksEngine::open(&data.join("store"), &RocksOptions::default())?;
     let prefix = GroupId::MANAGEMENT.prefix();
     let end = prefix_end(&prefix);
-    let last = engine.last(Cf::Log, &prefix, &end)?.context("an empty log")?.0;
+    let last = engine.last(Cf::Log, &prefix, &end)?.context("the log is empty")?.0;
     let index = last.last_chunk().map(|bytes| u64::from_be_bytes(*bytes));
-    let index = index.context("a key without an index")?;
+    let index = index.context("the log key has no index")?;
     let first = [prefix.as_slice(), &(index + 1 - LOST_ENTRIES).to_be_bytes()].concat();
     let mut batch = WriteBatch::new();
     batch.delete_range(Cf::Log, first, end);

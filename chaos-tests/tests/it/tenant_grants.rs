@@ -35,7 +35,7 @@ impl<'a> TestUser<'a> {
         installation.hanse(&["user", "create", name])?;
         let key = installation.hanse(&["key", "create", &format!("of-{name}"), "--user", name])?;
         let key = key.split_whitespace().find(|word| word.starts_with("hak1."));
-        let key = key.context("a key")?.to_owned();
+        let key = key.context("no access key was returned")?.to_owned();
         Ok(Self {
             world: installation,
             key,
@@ -303,7 +303,10 @@ fn check_connected_cluster(installation: &Installation) -> Result<()> {
     ensure!(error.contains("no Kubernetes API of its own"), "{error}");
     // Any API server can stand in for the cluster's. This one is run by the same agent and outlives it.
     let tenants = installation.region_dir("eu").join("agent/tenants");
-    let tenant = std::fs::read_dir(&tenants)?.next().context("a tenant")??.path();
+    let tenant = std::fs::read_dir(&tenants)?
+        .next()
+        .context("the agent has no tenant directory")??
+        .path();
     let file = installation.region_dir("eu").join("agent.toml");
     let config = std::fs::read_to_string(&file)?;
     let kubeconfig = tenant.join("later.kubeconfig");

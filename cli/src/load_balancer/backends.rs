@@ -183,7 +183,10 @@ mod tests {
         let mut waiting = std::pin::pin!(backend.died());
         assert!(futures::poll!(&mut waiting).is_pending());
         backend.set_health(Health::NotReady);
-        assert!(futures::poll!(&mut waiting).is_pending(), "not ready is not dead");
+        assert!(
+            futures::poll!(&mut waiting).is_pending(),
+            "an unready backend is not reported as dead"
+        );
         backend.set_health(Health::Dead);
         waiting.await;
         backend.died().await;

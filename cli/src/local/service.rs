@@ -1,4 +1,4 @@
-//! Lifecycle of one detached process of the local installation.
+//! Lifecycle of one background process of the local installation, which `hanse up` creates.
 //!
 //! The process writes its own PID file and holds a lock for as long as it runs (see `register_process`). A crash of the
 //! parent therefore cannot leave an untracked process, and no process can run twice.
@@ -115,7 +115,7 @@ impl Service {
 
     fn read_pid_file(&self) -> Option<ProcessIdentity> {
         let text = std::fs::read_to_string(&self.pid_file).ok()?;
-        // Treat a corrupt or foreign PID file as missing.
+        // Treat a PID file that cannot be parsed as missing.
         serde_json::from_str(&text).ok()
     }
 
@@ -147,6 +147,7 @@ impl Service {
         }
     }
 
+    /// Spawns the process. It inherits `lock` as its standard input and holds it until it has written its PID file.
     fn spawn(&self, lock: &InstallationLock) -> Result<Child> {
         for path in [&self.pid_file, &self.log] {
             if let Some(dir) = path.parent() {
@@ -245,7 +246,7 @@ pub(crate) struct PidFileGuard {
 ///
 /// A process of the local installation calls this first.
 pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
-    // This fails only if the process is already a session leader.
+    // This fails only if the process already leads a process group.
     let _already_leader = rustix::process::setsid().is_err();
     let path = pid_file.with_extension("lock");
     let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
@@ -260,7 +261,7 @@ pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
     let identity =
         ProcessIdentity::current().ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
     let text =
-        serde_json::to_string(&identity).map_err(|e| Error::failed(format!("cannot write the pid file: {e}")))?;
+        serde_json::to_string(&identity).map_err(|e| Error::failed(format!("cannot serialize the PID file: {e}")))?;
     files::write(pid_file, text.as_bytes(), files::PUBLIC)?;
     // The PID file now exists, so release the installation lock inherited from the parent.
     let dev_null = File::open("/dev/null").map_err(|e| Error::io("open", Path::new("/dev/null"), &e))?;

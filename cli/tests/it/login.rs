@@ -117,7 +117,7 @@ impl Installation {
         let address = self.url.trim_start_matches("https://").to_owned();
         loop {
             let exit_status = self.server.try_wait().unwrap();
-            assert!(exit_status.is_none(), "the server ended: {}", self.log());
+            assert!(exit_status.is_none(), "the server exited: {}", self.log());
             if TcpStream::connect(&address).await.is_ok() {
                 let (code, _, _) = self.browser().step("GET", &format!("{}/readyz", self.url), "").await;
                 if code == 200 {
@@ -209,7 +209,7 @@ impl LoginProcess {
             let read = with_timeout("it tells an address", self.stderr.read_line(&mut line))
                 .await
                 .unwrap();
-            assert!(read > 0, "it ended: {all}");
+            assert!(read > 0, "the process exited: {all}");
             if let Some(url) = line
                 .split_whitespace()
                 .find(|word| word.starts_with("https://") && word.contains('?'))

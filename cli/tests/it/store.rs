@@ -317,7 +317,7 @@ fn etcdctl_maintenance_commands() {
         .args(["--endpoints", &at, "move-leader", &old])
         .output()
         .unwrap();
-    assert!(!rejected.status.success(), "a follower has no leadership to give");
+    assert!(!rejected.status.success(), "a follower rejects move-leader");
 }
 
 #[test]
@@ -428,7 +428,7 @@ fn etcd_restores_from_our_snapshot() {
     ];
     for query in queries {
         let [want, have] = [&theirs.endpoint, ours].map(|endpoint| query_fields(&cluster.etcdctl, endpoint, query));
-        assert_eq!(have, want, "{query:?} (ours is left, etcd's right)");
+        assert_eq!(have, want, "{query:?} (left: Hanse, right: etcd)");
     }
     let compacted = Command::new(&cluster.etcdctl)
         .args(["--endpoints", &theirs.endpoint, "get", "leased", "--rev=149"])
@@ -520,7 +520,7 @@ fn etcd_dashboard_metrics_match_etcd() {
     }
     let (theirs, ours) = (metric_types(&etcd.endpoint), metric_types(&cluster.endpoints[0]));
     for name in METRICS {
-        assert!(theirs.contains_key(*name), "an etcd has no {name}");
+        assert!(theirs.contains_key(*name), "etcd does not export {name}");
         assert_eq!(ours.get(*name), theirs.get(*name), "{name}");
     }
     // Any other metric must have the `hanse_` prefix, so that it is not mistaken for one of etcd's.

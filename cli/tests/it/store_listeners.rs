@@ -50,7 +50,11 @@ impl Process {
         let file = File::options().create(true).append(true).open(log).unwrap();
         let mut process = Self(command.stdout(Stdio::null()).stderr(file).spawn().unwrap());
         wait_for("member that serves", || {
-            assert!(process.0.try_wait().unwrap().is_none(), "it ended: {}", read_log(log));
+            assert!(
+                process.0.try_wait().unwrap().is_none(),
+                "the process exited: {}",
+                read_log(log)
+            );
             (served() > before).then_some(())
         });
         process

@@ -383,9 +383,13 @@ pub(super) mod tests {
         assert_eq!(queues.enqueue(NOW, &'b', 10, 0).unwrap(), [('b', 0)]);
         assert!(queues.release(NOW, &'b').is_empty());
         let admitted: usize = (1..20).map(|n| queues.enqueue(NOW, &'a', 10, n).unwrap().len()).sum();
-        assert_eq!(admitted, 3, "another wrote a moment ago");
+        assert_eq!(admitted, 3, "another key space wrote recently");
         let later = NOW + ACTIVE_WINDOW;
-        assert_eq!(queues.enqueue(later, &'a', 10, 99).unwrap().len(), 7, "it has stopped");
+        assert_eq!(
+            queues.enqueue(later, &'a', 10, 99).unwrap().len(),
+            7,
+            "the other key space is now idle"
+        );
     }
 
     /// Otherwise the baseline would be measured from a noisy neighbour's first writes, which all arrive at once.
@@ -445,7 +449,11 @@ pub(super) mod tests {
     fn remote_writes_of_another_space_count_as_contention() {
         let mut queues = FairQueue::new(limits(10, 3, 100));
         queues.record_remote_write(NOW, &'a', 10);
-        assert_eq!(queues.charge(NOW, &'a', 10, ACTIVE_WINDOW), None, "it is the same one");
+        assert_eq!(
+            queues.charge(NOW, &'a', 10, ACTIVE_WINDOW),
+            None,
+            "a key space does not contend with itself"
+        );
         queues.record_remote_write(NOW, &'b', 10);
         let admitted: usize = (0..20).map(|n| queues.enqueue(NOW, &'a', 10, n).unwrap().len()).sum();
         assert_eq!(admitted, 3);
@@ -540,7 +548,11 @@ pub(super) mod tests {
         );
         assert_eq!(waits.len(), 21);
         assert_eq!(waits.last(), Some(&Duration::from_secs(1)));
-        assert_eq!(queues.pace(NOW, &'b', 10), Ok(Duration::ZERO), "another space");
+        assert_eq!(
+            queues.pace(NOW, &'b', 10),
+            Ok(Duration::ZERO),
+            "another key space is not delayed"
+        );
         assert_eq!(
             queues.pace(NOW + Duration::from_millis(100), &'a', 10),
             Ok(Duration::from_secs(1))

@@ -335,7 +335,7 @@ mod tests {
         assert_eq!(third.status().message(), "etcdserver: too many requests");
         assert!(
             futures::poll!(std::pin::pin!(controller.acquire(&'b', 1, UNLIMITED))).is_pending(),
-            "another space may wait"
+            "another key space can still queue a write"
         );
     }
 }

@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(
             indexes(cache.read(4, 9, 10)),
             None,
-            "the engine says where the log ends"
+            "a read past the end of the cache is a miss"
         );
     }
 

@@ -165,7 +165,11 @@ mod tests {
             Some(60),
             "unapplied entries are never purged"
         );
-        assert_eq!(purge(settings(1000, 1000, 2000), at(100, None)), None, "short enough");
+        assert_eq!(
+            purge(settings(1000, 1000, 2000), at(100, None)),
+            None,
+            "the log is within its limits"
+        );
     }
 
     #[test]

@@ -127,9 +127,9 @@ mod tests {
                 prop_assert!(size.bytes() <= real + 3 * SEGMENT_BYTES && real <= size.bytes() + lost);
                 let upto = size.purge_index_for(keep).unwrap_or(0);
                 let retained: u64 = log.iter().filter(|(index, _)| *index > upto).map(|(_, bytes)| bytes).sum();
-                prop_assert!(retained <= keep + SEGMENT_BYTES + lost, "{retained} stay of {keep}");
+                prop_assert!(retained <= keep + SEGMENT_BYTES + lost, "{retained} bytes retained, target {keep}");
                 if upto > 0 && lost == 0 {
-                    prop_assert!(retained + 3 * SEGMENT_BYTES > keep, "only {retained} stay of {keep}");
+                    prop_assert!(retained + 3 * SEGMENT_BYTES > keep, "only {retained} bytes retained, target {keep}");
                 }
             }
         }

@@ -582,7 +582,10 @@ pub(super) mod tests {
         let desired = reconcile(&current, &observed_state(&[1, 2], &[(2, 5)]), &acked, &none);
         assert!(desired.voters.contains(&2));
         let down = reconcile(&current, &observed_state(&[1], &[(2, 5)]), &acked, &none);
-        assert!(!down.voters.contains(&2), "a dead one would cost the quorum");
+        assert!(
+            !down.voters.contains(&2),
+            "promoting an unreachable member would lose the quorum"
+        );
         let beside_a_dead_one = reconcile(
             &membership(&[1, 3, 4, 5], &[], &[2]),
             &observed_state(&[1, 2], &[(2, 5)]),

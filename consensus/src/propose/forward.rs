@@ -336,7 +336,7 @@ mod tests {
         for expected in [2, 1] {
             assert_eq!(requests.next().await.unwrap().writes.len(), expected);
         }
-        assert!(requests.next().now_or_never().is_none(), "nothing waits any more");
+        assert!(requests.next().now_or_never().is_none(), "the queue is empty");
     }
 
     #[tokio::test]

@@ -376,7 +376,7 @@ mod tests {
         let own = |term| reply(vec![with_own_member(leader_status(GroupId::TENANTS, term), false)]);
         assert!(
             is_removed(&[other.clone(), own(6)]),
-            "it does not know yet that another leads"
+            "this server has not yet learned of the new leader"
         );
         assert!(!is_removed(&[other.clone(), own(8)]), "it leads that group itself");
         other.groups = vec![

@@ -441,6 +441,9 @@ mod tests {
             leader_commit: None,
         };
         let result = network.stream_append(futures::stream::iter([request]), option()).await;
-        assert!(matches!(result, Err(RPCError::Unreachable(_))), "a request is tried");
+        assert!(
+            matches!(result, Err(RPCError::Unreachable(_))),
+            "a request attempts to connect"
+        );
     }
 }

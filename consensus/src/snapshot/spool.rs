@@ -519,7 +519,7 @@ mod tests {
         assert_eq!(
             files(dir.path()).len(),
             2,
-            "of this group only the last: {:?}",
+            "only the latest transfer of this group is retained: {:?}",
             files(dir.path())
         );
         let mut whole = spool.receive(9).unwrap();
@@ -570,7 +570,7 @@ mod tests {
             let mut flipped = whole.clone();
             flipped[offset] ^= 1 << (offset % 8);
             assert!(install(&flipped).is_err(), "byte {offset}");
-            assert!(install(&whole[..offset]).is_err(), "cut at {offset}");
+            assert!(install(&whole[..offset]).is_err(), "truncated at {offset}");
         }
         let error = install(&whole[..whole.len() - 1]).unwrap_err();
         assert!(

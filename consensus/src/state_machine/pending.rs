@@ -187,7 +187,7 @@ mod tests {
         let mut waiter = local.register();
         assert!(
             remote.resolve(waiter.id, Outcome::default()).is_some(),
-            "another member's"
+            "another member's write ID does not resolve a local waiter"
         );
         assert!(local.resolve(waiter.id, Outcome::default()).is_none());
         assert!(waiter.outcome().await.is_some());

@@ -181,7 +181,12 @@ mod tests {
             Ok(Response::new(responses))
         };
         let response = futures::FutureExt::now_or_never(reusable.send_request(7, slow));
-        assert_eq!(response.expect("no round trip is waited for").unwrap(), (1, 7));
+        assert_eq!(
+            response
+                .expect("the request completes without an extra round trip")
+                .unwrap(),
+            (1, 7)
+        );
     }
 
     #[tokio::test]

@@ -399,6 +399,6 @@ mod tests {
         let own = &hanse_runtime::pki::load_certs(&ours.cert).unwrap()[0];
         let own = hanse_runtime::pki::cert_key_sha256(own).unwrap();
         tls.revoked().set([own].into());
-        assert!(!verify("eu", &ours.cert), "of a server that was removed");
+        assert!(!verify("eu", &ours.cert), "the key of a removed server is rejected");
     }
 }

@@ -163,7 +163,10 @@ async fn idle_key_expires_and_used_key_does_not() {
         .list(&KEY_ACTIVITIES, None, Page::default())
         .await
         .unwrap();
-    assert!(stored.items.is_empty(), "no request writes");
+    assert!(
+        stored.items.is_empty(),
+        "requests do not write key activity to the store"
+    );
     clock.advance(Duration::from_secs(3601));
     assert_rejected(&idle).await;
     assert_rejected(&idle).await;
@@ -300,7 +303,10 @@ async fn password_form_is_same_origin_only_and_continues_the_login() {
     };
     let done = send("?cli=true", "same-origin", form).await;
     assert_eq!(done.code, 200, "{}", done.text);
-    assert!(!done.headers.contains_key("location"), "forms may not lead elsewhere");
+    assert!(
+        !done.headers.contains_key("location"),
+        "a form submission must not redirect"
+    );
     let (_, key) = done.text.split_once("url=http://localhost:25843/login?key=").unwrap();
     let key = key.split('"').next().unwrap().to_owned();
     assert_eq!(whoami(&world.client(Some(key))).await["accessKeyType"], "Login");
@@ -400,11 +406,7 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
     let change = |current: &str| json!({ "currentPassword": current, "password": "a new horse battery" });
     second.post(&profile, &change("wrong")).await.fails(422);
     second.post(&profile, &change("correct horse battery")).await.ok();
-    assert_eq!(
-        soon(watch.next()).await,
-        None,
-        "what was opened with an ended login ends"
-    );
+    assert_eq!(soon(watch.next()).await, None, "a watch ends when its login is revoked");
     assert_rejected(&first).await;
     whoami(&second).await;
     whoami(&world.bob()).await;

@@ -151,7 +151,7 @@ async fn audit_events_match_kube_apiserver() {
     let theirs = wait_for_last_event(async || oracle.events()).await;
     let (ours, theirs) = (brief(&ours, base), brief(&theirs, ""));
     for (at, (ours, theirs)) in ours.iter().zip(&theirs).enumerate() {
-        assert_eq!(ours, theirs, "event {at}: here and there");
+        assert_eq!(ours, theirs, "event {at} (left: Hanse, right: kube-apiserver)");
     }
     assert_eq!(ours.len(), theirs.len(), "{ours:#?} {theirs:#?}");
     assert!(ours.len() >= 15, "{ours:#?}");

@@ -109,10 +109,10 @@ async fn assert_protobuf_interoperates(ours: &Client, theirs: &Client) {
         let (want, _) = dry_run_create(theirs, &path, (JSON, JSON), object.to_string()).await;
         let (_, written) = dry_run_create(theirs, &path, (JSON, PROTOBUF), object.to_string()).await;
         let (have, _) = dry_run_create(ours, &here, (PROTOBUF, JSON), written).await;
-        assert_eq!(have, want, "read here: {}", served.plural);
+        assert_eq!(have, want, "protobuf decoded by Hanse: {}", served.plural);
         let (_, written) = dry_run_create(ours, &here, (JSON, PROTOBUF), object.to_string()).await;
         let (have, _) = dry_run_create(theirs, &path, (PROTOBUF, JSON), written).await;
-        assert_eq!(have, want, "written here: {}", served.plural);
+        assert_eq!(have, want, "protobuf encoded by Hanse: {}", served.plural);
     }
 }
 

@@ -533,7 +533,7 @@ async fn every_kind_matches_kubernetes() {
     let mut differences = Differences::default();
     // A rule that never matches could hide a future bug.
     if compare(&admin, &oracle.client, kinds, &mut differences).await {
-        assert_eq!(differences.unused(), [""; 0], "rules that are of no use any more");
+        assert_eq!(differences.unused(), [""; 0], "these rules matched no difference");
     }
 }
 

@@ -19,7 +19,7 @@ async fn fetch(client: &Client, path: &str, encodings: &str, accept: &str) -> (T
     assert_eq!(
         compression_headers(&client.send_h2(request()).await),
         compression_headers(&response),
-        "by HTTP/2"
+        "HTTP/2 returns the same headers"
     );
     let mut text = Vec::new();
     match response.headers.get("content-encoding") {

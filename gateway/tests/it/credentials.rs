@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use std::process::Stdio;
 use tokio::process::Command;
 
-const VCI: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/demo";
+const DEMO_INSTANCE: &str =
+    "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/demo";
 
 async fn make_bob_the_owner(world: &World) {
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "bob" } });
@@ -24,7 +25,7 @@ async fn make_bob_the_owner(world: &World) {
 /// Returns the audit events as `verb resource/subresource`, and the whole list as text.
 async fn audit_events(world: &World) -> (Vec<String>, String) {
     let list = world.admin().get(&format!("{API}/events")).await.ok();
-    let brief = |item: &Value| {
+    let summarize = |item: &Value| {
         let (event, object_ref) = (&item["status"], &item["status"]["objectRef"]);
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         format!(
@@ -35,12 +36,13 @@ async fn audit_events(world: &World) -> (Vec<String>, String) {
         )
     };
     (
-        list["items"].as_array().unwrap().iter().map(brief).collect(),
+        list["items"].as_array().unwrap().iter().map(summarize).collect(),
         list.to_string(),
     )
 }
 
-fn secret(key: &str) -> &str {
+/// Returns the secret of a key or token of the form `<prefix>.<id>.<secret>`.
+fn secret_part(key: &str) -> &str {
     key.split('.').nth(2).unwrap()
 }
 
@@ -56,7 +58,7 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
     let world = World::start().await;
     make_bob_the_owner(&world).await;
     let bob = world.bob();
-    let path = format!("{VCI}/kubeconfig");
+    let path = format!("{DEMO_INSTANCE}/kubeconfig");
     let created = bob
         .post(&path, &json!({ "spec": { "certificateTTL": 3600 } }))
         .await
@@ -77,30 +79,33 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
     let spec = key_spec(&world, token).await;
     assert_eq!(spec["user"], "bob");
     assert!(spec["expires"].is_string(), "{spec}");
-    let holder = world.client(Some(token.to_owned()));
+    let key_client = world.client(Some(token.to_owned()));
     world
         .agent
         .respond(|_, _| plain(200, r#"{"major":"1","minor":"36","gitVersion":"v1.36.0-canary"}"#));
-    assert_eq!(holder.get(&format!("{DEMO}/version")).await.code, 200);
+    assert_eq!(key_client.get(&format!("{DEMO}/version")).await.code, 200);
     assert_eq!(world.agent.last().verified.claims.principal.user, "bob");
-    for outside in [
+    for out_of_scope in [
         format!("{API}/users"),
         format!("/kubernetes/cluster/{CLUSTER}/version"),
         "/kubernetes/project/default/virtualcluster/other/version".to_owned(),
     ] {
-        holder.get(&outside).await.fails(403);
+        key_client.get(&out_of_scope).await.fails(403);
     }
     // The key cannot create more keys, not even for the same cluster.
-    holder.post(&path, &json!({})).await.fails(403);
-    holder
+    key_client.post(&path, &json!({})).await.fails(403);
+    key_client
         .post(&format!("{API}/ownedaccesskeys"), &json!({}))
         .await
         .fails(403);
-    let (events, all) = audit_events(&world).await;
-    for wanted in ["create accesskeys/", "create virtualclusterinstances/kubeconfig"] {
-        assert!(events.iter().any(|e| e == wanted), "{wanted}: {events:?}");
+    let (events, audit_log) = audit_events(&world).await;
+    for expected in ["create accesskeys/", "create virtualclusterinstances/kubeconfig"] {
+        assert!(events.iter().any(|e| e == expected), "{expected}: {events:?}");
     }
-    assert!(!all.contains(secret(token)), "the audit log contains a secret");
+    assert!(
+        !audit_log.contains(secret_part(token)),
+        "the audit log contains a secret"
+    );
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("config");
     std::fs::write(&file, &text).unwrap();
@@ -124,12 +129,17 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
 async fn issuing_credentials_requires_authorization() {
     let world = World::start().await;
     let (admin, bob) = (world.admin(), world.bob());
-    let (config, key) = (format!("{VCI}/kubeconfig"), format!("{VCI}/accesskey"));
+    let (config, key) = (
+        format!("{DEMO_INSTANCE}/kubeconfig"),
+        format!("{DEMO_INSTANCE}/accesskey"),
+    );
     bob.post(&config, &json!({})).await.fails(403);
     bob.get(&key).await.fails(403);
-    for part in ["accesskey", "agentconfig", "members"] {
-        bob.get(&format!("{API}/clusters/{CLUSTER}/{part}")).await.fails(403);
-        let path = format!("{API}/clusters/none/{part}");
+    for subresource in ["accesskey", "agentconfig", "members"] {
+        bob.get(&format!("{API}/clusters/{CLUSTER}/{subresource}"))
+            .await
+            .fails(403);
+        let path = format!("{API}/clusters/none/{subresource}");
         admin.get(&path).await.fails(404);
     }
     // Any user with access gets a kubeconfig. Only the owner gets an access key for the tenant cluster's own
@@ -184,8 +194,8 @@ async fn dry_run_neither_creates_nor_deletes_credentials() {
         all
     };
     let before = stored_credentials().await;
-    let wanted = json!({ "spec": { "user": "admin" } });
-    for (path, secret) in [
+    let body = json!({ "spec": { "user": "admin" } });
+    for (path, secret_field) in [
         (format!("{API}/ownedaccesskeys"), "/spec/key"),
         (
             "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys".into(),
@@ -196,22 +206,25 @@ async fn dry_run_neither_creates_nor_deletes_credentials() {
             "/kubernetes/management/apis/hanse.dev/v1/regions/eu/jointoken".into(),
             "/status/token",
         ),
-        (format!("{VCI}/kubeconfig"), "/status/kubeConfig"),
+        (format!("{DEMO_INSTANCE}/kubeconfig"), "/status/kubeConfig"),
     ] {
-        let response = admin.post(&format!("{path}?dryRun=All"), &wanted).await.ok();
-        let text = response.pointer(secret).and_then(Value::as_str).unwrap_or_default();
+        let response = admin.post(&format!("{path}?dryRun=All"), &body).await.ok();
+        let text = response
+            .pointer(secret_field)
+            .and_then(Value::as_str)
+            .unwrap_or_default();
         assert!(
             text.is_empty() || text.contains(r#""token": null"#),
             "{path}: {response}"
         );
         assert_eq!(stored_credentials().await, before, "{path}");
-        admin.post(&format!("{path}?dryRun=Some"), &wanted).await.fails(422);
+        admin.post(&format!("{path}?dryRun=Some"), &body).await.fails(422);
     }
     let own = format!("{API}/ownedaccesskeys/admin");
     admin.delete(&format!("{own}?dryRun=All")).await.ok();
     let json = [("content-type", "application/json")];
-    let dry = admin.request("DELETE", &own, &json, r#"{ "dryRun": ["All"] }"#);
-    admin.send(dry).await.ok();
+    let dry_run = admin.request("DELETE", &own, &json, r#"{ "dryRun": ["All"] }"#);
+    admin.send(dry_run).await.ok();
     assert_eq!(stored_credentials().await, before);
 }
 
@@ -221,8 +234,8 @@ async fn patch_cannot_read_or_write_hidden_fields() {
     let admin = world.admin();
     let path = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys/bob";
     let hash = key_spec(&world, &access_key("bob", "")).await["secretSha256"].clone();
-    let patch = async |media: &str, body: Value| {
-        let headers = [("content-type", media)];
+    let patch = async |content_type: &str, body: Value| {
+        let headers = [("content-type", content_type)];
         admin
             .send(admin.request("PATCH", path, &headers, body.to_string()))
             .await
@@ -236,9 +249,9 @@ async fn patch_cannot_read_or_write_hidden_fields() {
     // A patch cannot write fields that an update cannot write.
     let overwrite = json!({ "spec": { "secretSha256": "0000" } });
     patch("application/merge-patch+json", overwrite).await.fails(422);
-    let named = json!({ "spec": { "displayName": "Bob's" } });
-    let shown = patch("application/merge-patch+json", named).await.ok();
-    assert_eq!(shown["spec"]["displayName"], "Bob's");
+    let rename = json!({ "spec": { "displayName": "Bob's" } });
+    let patched = patch("application/merge-patch+json", rename).await.ok();
+    assert_eq!(patched["spec"]["displayName"], "Bob's");
     assert_eq!(key_spec(&world, &access_key("bob", "")).await["secretSha256"], hash);
     world.bob().get(&format!("{API}/ownedaccesskeys")).await.ok();
 }
@@ -256,7 +269,10 @@ async fn cluster_access_key_contains_what_an_agent_needs_to_enrol() {
     let token = first["accessKey"].as_str().unwrap();
     assert!(token.starts_with(hanse_gateway::ENROLMENT_TOKEN_PREFIX), "{token}");
     let second = admin.get(&path).await.ok();
-    assert_ne!(first["accessKey"], second["accessKey"], "each is shown once");
+    assert_ne!(
+        first["accessKey"], second["accessKey"],
+        "each request returns a new token"
+    );
     let head = admin.send(admin.request("HEAD", &path, &[], "")).await;
     assert_eq!(head.code, 405);
     let config = admin.get(&format!("{API}/clusters/{CLUSTER}/agentconfig")).await.ok();
@@ -265,13 +281,16 @@ async fn cluster_access_key_contains_what_an_agent_needs_to_enrol() {
         (&json!(CLUSTER), &json!("https://gateway"))
     );
     assert_eq!(config["tokenCaCert"], first["caCert"]);
-    let (events, all) = audit_events(&world).await;
-    let count = |wanted: &str| events.iter().filter(|e| *e == wanted).count();
+    let (events, audit_log) = audit_events(&world).await;
+    let count = |event: &str| events.iter().filter(|e| *e == event).count();
     // Each token has two events: one for its creation and one for the request.
     assert_eq!(count("get enrolmenttokens/"), 2, "{events:?}");
     assert_eq!(count("get clusters/accesskey"), 2, "{events:?}");
     assert_eq!(count("get clusters/agentconfig"), 0, "{events:?}");
-    assert!(!all.contains(secret(token)), "the audit log contains a secret");
+    assert!(
+        !audit_log.contains(secret_part(token)),
+        "the audit log contains a secret"
+    );
 }
 
 #[tokio::test]
@@ -310,13 +329,13 @@ async fn cluster_members_come_from_projects_allowed_to_use_it() {
             .map(|m| m["info"]["name"].as_str().unwrap().to_owned())
             .collect::<Vec<_>>()
     };
-    let of_cluster = admin.get(&format!("{API}/clusters/{CLUSTER}/members")).await.ok();
-    assert_eq!(of_cluster["kind"], "ClusterMembers");
-    assert_eq!(names(&of_cluster["users"]), ["ann", "bob", "carl"]);
-    assert_eq!(names(&of_cluster["teams"]), ["net", "ops"]);
-    let of_project = admin.get(&format!("{API}/projects/here/members")).await.ok();
-    assert_eq!(names(&of_project["users"]), ["ann", "bob"]);
-    assert_eq!(names(&of_project["teams"]), ["ops"]);
-    let holder = world.client(Some(access_key("bob", "bob-secret")));
-    holder.get(&format!("{API}/projects/here/members")).await.ok();
+    let cluster_members = admin.get(&format!("{API}/clusters/{CLUSTER}/members")).await.ok();
+    assert_eq!(cluster_members["kind"], "ClusterMembers");
+    assert_eq!(names(&cluster_members["users"]), ["ann", "bob", "carl"]);
+    assert_eq!(names(&cluster_members["teams"]), ["net", "ops"]);
+    let project_members = admin.get(&format!("{API}/projects/here/members")).await.ok();
+    assert_eq!(names(&project_members["users"]), ["ann", "bob"]);
+    assert_eq!(names(&project_members["teams"]), ["ops"]);
+    let key_client = world.client(Some(access_key("bob", "bob-secret")));
+    key_client.get(&format!("{API}/projects/here/members")).await.ok();
 }

@@ -18,7 +18,7 @@ async fn expect_lines(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&st
     let mut wanted = wanted.to_vec();
     let wait = async {
         while !wanted.is_empty() {
-            let line = lines.next_line().await.unwrap().expect("the informer goes on");
+            let line = lines.next_line().await.unwrap().expect("the informer is still running");
             wanted.retain(|words| !words.iter().all(|word| line.contains(word)));
         }
     };

@@ -42,7 +42,7 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
             }
             assert!(
                 child.try_wait().unwrap().is_none(),
-                "it ended before it opened a browser"
+                "the process exited before it opened a browser"
             );
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
@@ -52,7 +52,10 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     let back = browser.log_in(&page, "corp", "ann-1").await;
     assert!(back.url.starts_with(CLI_CALLBACK), "{back:?}");
     let response = with_long_timeout(plain_get(back.url.trim_start_matches("http://"))).await;
-    assert!(response.contains(&format!("{url}/spaces")), "it leads on: {response}");
+    assert!(
+        response.contains(&format!("{url}/spaces")),
+        "the response links to /spaces: {response}"
+    );
     assert!(with_long_timeout(child.wait()).await.unwrap().success());
     drop(lock);
     let me = with_long_timeout(vcluster(&["platform", "get", "current-user"]).output())

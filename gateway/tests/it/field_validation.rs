@@ -118,7 +118,11 @@ async fn ignored_fields_produce_a_warning() {
     );
     let path = format!("{API}/projects/limited{strict}");
     let renamed = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;
-    assert!(warnings(&renamed).is_empty(), "said once: {:?}", warnings(&renamed));
+    assert!(
+        warnings(&renamed).is_empty(),
+        "the warning is not repeated: {:?}",
+        warnings(&renamed)
+    );
     let vault = json!({ "spec": { "vault": { "enabled": true } } });
     assert_eq!(warnings(&admin.merge(&path, &vault).await).len(), 1);
 

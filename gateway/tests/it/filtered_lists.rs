@@ -98,7 +98,7 @@ async fn change(world: &World, random: &Random) {
 
 async fn counter(world: &World, name: &str) -> u64 {
     let text = world.admin().get("/metrics").await.text;
-    let line = text.lines().find(|line| line.starts_with(name)).expect("the metric");
+    let line = text.lines().find(|line| line.starts_with(name)).expect("metric exists");
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 

@@ -284,7 +284,7 @@ async fn kubectl_cascades() {
                 let owners = kubectl
                     .ok(&["get", &dependent, "-o", "jsonpath={.metadata.ownerReferences}"])
                     .await;
-                assert_eq!(owners, "", "forgotten before the owner went");
+                assert_eq!(owners, "", "the owner reference is removed before the owner is deleted");
             }
         }
     }

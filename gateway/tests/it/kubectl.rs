@@ -238,7 +238,7 @@ async fn waiting_and_watching_through_kubectl() {
     let line = async |lines: &mut tokio::io::Lines<_>| {
         tokio::time::timeout(TIMEOUT, lines.next_line())
             .await
-            .expect("a line in time")
+            .expect("a line arrives before the timeout")
             .unwrap()
             .expect("a line")
     };

@@ -275,7 +275,7 @@ async fn concurrent_logins_in_one_browser_both_complete() {
     let second = browser.get(&locations[1]).await;
     let second = browser.at_provider(second, "ann-1").await;
     assert!(second.text.contains("Your code"), "{second:?}");
-    assert!(browser.cookies(&url).is_empty(), "nothing is left of them");
+    assert!(browser.cookies(&url).is_empty(), "the login cookies are cleared");
 }
 
 #[tokio::test]
@@ -473,7 +473,7 @@ async fn device_flow_issues_a_key_after_approval() {
     let created = poll(device).await.ok();
     let ann = world.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
-    assert_ne!(poll(device).await.code, 200, "it is given once");
+    assert_ne!(poll(device).await.code, 200, "the access key is returned only once");
     poll(&format!("{device}A")).await.fails(403);
     let grants = world
         .objects
@@ -553,5 +553,5 @@ async fn only_login_routes_are_public() {
 pub async fn with_long_timeout<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(std::time::Duration::from_secs(120), future)
         .await
-        .expect("it happens in time")
+        .expect("timed out after 120 s")
 }

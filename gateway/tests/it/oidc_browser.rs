@@ -96,7 +96,12 @@ impl RealProvider {
     async fn expect_line(&mut self, start: &str) -> String {
         let line = async {
             loop {
-                let line = self.output.next_line().await.unwrap().expect("the provider goes on");
+                let line = self
+                    .output
+                    .next_line()
+                    .await
+                    .unwrap()
+                    .expect("the provider is still running");
                 if let Some(rest) = line.strip_prefix(start) {
                     return rest.to_owned();
                 }

@@ -623,7 +623,11 @@ async fn signing_keys_rotate_and_are_published_before_use() {
     let (status, tokens) = issuer.refresh(&tokens).await;
     assert_eq!((status, kid(&tokens)), (200, before[1].clone()), "{tokens}");
     let after = issuer.keys().await;
-    assert_eq!(&after[..2], &before[..], "what the old one signed is still good");
+    assert_eq!(
+        &after[..2],
+        &before[..],
+        "the previous signing keys are still published"
+    );
     assert_eq!(after.len(), 3);
     // An administrator can delete a compromised key, and never sees its private part.
     let keys = "/kubernetes/management/apis/hanse.dev/v1/oidckeys";

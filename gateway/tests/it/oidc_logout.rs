@@ -110,7 +110,7 @@ async fn logout_without_session_id_ends_all_logins_of_the_user() {
     for ended in [&here, &existing, &token] {
         ended.get(PROJECTS).await.fails(401);
     }
-    assert_eq!(whoami(&bob).await["user"]["name"], "bob", "others stay");
+    assert_eq!(whoami(&bob).await["user"]["name"], "bob", "other users stay logged in");
     let again = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     assert_eq!(whoami(&again).await["user"]["name"], "ann");
 }
@@ -188,14 +188,14 @@ async fn only_a_valid_logout_token_is_accepted_and_only_once() {
     assert_eq!(
         post_logout(&anonymous, "honest", good.clone()).await.code,
         400,
-        "another provider's"
+        "a logout token of another provider is rejected"
     );
     assert_eq!(post_logout(&anonymous, "nobody", good.clone()).await.code, 404);
     assert_eq!(post_logout(&anonymous, "evil", "a".repeat(20_000)).await.code, 413);
     assert_eq!(
         whoami(&client).await["user"]["name"],
         "mallory",
-        "none of that ended anything"
+        "the rejected requests did not end the session"
     );
     // A logout token is not a credential, even with a generic `typ` and the API's audience.
     let shown = logout_token(&issuer, &valid_header(), &json!({ "aud": "kubectl" }));

@@ -147,7 +147,7 @@ async fn possibly_delivered_request_is_retried_only_if_safe() {
     response.fails(504);
     assert!(
         !response.headers.contains_key("retry-after"),
-        "client-go would repeat it"
+        "Retry-After would make client-go retry the request"
     );
     assert_eq!(attempts.swap(0, Ordering::SeqCst), 1);
     let response = admin.get(&format!("{DEMO}/api/v1/namespaces/a/pods/p")).await;

@@ -76,7 +76,7 @@ async fn bytes_flow_both_ways_after_a_101() {
         assert_eq!(seen.head.headers["upgrade"], protocol);
         assert!(
             !format!("{:?}", seen.head.headers).contains("c2VjcmV0"),
-            "the token in the subprotocol stays here"
+            "the token in the subprotocol is not forwarded"
         );
         let mut pod = soon(ends.recv()).await.unwrap();
         let upgraded = soon(hyper::upgrade::on(&mut response)).await.unwrap();

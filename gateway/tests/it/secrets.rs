@@ -27,7 +27,7 @@ async fn stored(world: &World, kind: &KindName, namespace: &str, name: &str) -> 
     let text = String::from_utf8(stored.value.to_vec()).unwrap();
     assert!(
         !text.contains(VALUE) && !text.contains(PLAIN),
-        "it is stored in clear: {text}"
+        "the secret is stored in plaintext: {text}"
     );
     (stored.revision, serde_json::from_str(&text).unwrap())
 }
@@ -45,16 +45,13 @@ async fn secret_is_stored_sealed_and_returned_in_plaintext() {
         let (_, raw) = stored(&world, kind, namespace, "foo").await;
         assert_eq!(
             raw["spec"]["displayName"], "For the registry",
-            "only what is secret is sealed"
+            "only secret fields are sealed"
         );
         assert_eq!(admin.get(&one).await.ok(), created);
         assert_eq!(admin.get(&all).await.ok()["items"][0]["spec"], created["spec"]);
         assert_eq!(watch.next().await.unwrap()["object"]["spec"], created["spec"]);
         let same = admin.put(&one, &created).await.ok();
-        assert_eq!(
-            same["metadata"], created["metadata"],
-            "a change that changes nothing writes nothing"
-        );
+        assert_eq!(same["metadata"], created["metadata"], "a no-op update writes nothing");
         let more = admin
             .merge(&one, &json!({ "spec": { "data": { "more": "YQ==" } } }))
             .await

@@ -85,7 +85,11 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
         }
     };
     soon(again).await;
-    assert_eq!(audited_failures(&admin).await, attempts, "every failure, and no more");
+    assert_eq!(
+        audited_failures(&admin).await,
+        attempts,
+        "each failure is audited exactly once"
+    );
 }
 
 #[tokio::test]

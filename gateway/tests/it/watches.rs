@@ -74,7 +74,10 @@ async fn objects_enter_and_leave_a_selection() {
         (&event["type"], &event["object"]["metadata"]["resourceVersion"]),
         (&json!("DELETED"), &left["metadata"]["resourceVersion"])
     );
-    assert_eq!(event["object"]["metadata"]["labels"]["team"], "red", "shown as it was");
+    assert_eq!(
+        event["object"]["metadata"]["labels"]["team"], "red",
+        "the event has the object's previous labels"
+    );
 }
 
 #[tokio::test]
@@ -242,7 +245,7 @@ async fn one_change_reaches_many_watches_each_in_its_own_format() {
         assert_eq!(
             row["object"]["columnDefinitions"] == json!([]),
             team == "blue",
-            "headings come once"
+            "only the first event has column definitions"
         );
         let metadata = bare.next().await.unwrap();
         assert_eq!(metadata["object"]["metadata"], now["metadata"]);

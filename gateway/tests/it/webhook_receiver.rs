@@ -83,7 +83,7 @@ impl Receiver {
     pub async fn stop(&mut self) {
         if let Some(serving) = self.serving.take() {
             serving.abort();
-            assert!(serving.await.is_err(), "it served until now");
+            assert!(serving.await.is_err(), "the server was still running");
         }
     }
 

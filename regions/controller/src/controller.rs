@@ -523,7 +523,7 @@ mod tests {
                 }
                 tokio::task::yield_now().await;
             }
-            panic!("never happened; {:?}", self.stats.lock());
+            panic!("timed out waiting for the condition; {:?}", self.stats.lock());
         }
     }
 

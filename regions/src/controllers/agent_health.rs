@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(
             cluster_status(&fixture, START),
             Err(Some(START.plus(OFFLINE_GRACE))),
-            "just started: wait and see"
+            "no status is written during the startup grace period"
         );
         let offline = cluster_status(&fixture, START.plus(OFFLINE_GRACE)).unwrap();
         assert_eq!(

@@ -343,9 +343,9 @@ mod tests {
         assert_eq!(
             written(&fixture, "eu"),
             Some((vec![], 0)),
-            "an empty intent is an intent"
+            "an intent is written even if it has no tenants"
         );
-        assert_eq!(written(&fixture, "us"), None, "another region's");
+        assert_eq!(written(&fixture, "us"), None, "no intent is written for another region");
         fixture
             .tenant(&vci("b"))
             .store("b", "eu")

@@ -663,10 +663,14 @@ mod tests {
         assert_eq!(
             observed(&fixture).status.reason,
             "Stopping",
-            "the agent works by the old intent"
+            "the agent has not yet observed the new intent"
         );
         fixture.observed(EU, without, &[("demo", TenantState::Stopping)]);
-        assert_eq!(observed(&fixture).status.reason, "Stopping", "something is left");
+        assert_eq!(
+            observed(&fixture).status.reason,
+            "Stopping",
+            "the agent still reports the tenant"
+        );
         fixture.cluster(EU, EU, false);
         let status = observed(&fixture).status;
         assert_eq!(status.reason, "AgentOffline");

@@ -339,7 +339,7 @@ impl Simulation {
             }
             self.round().await;
         }
-        panic!("never happened: {what}; controllers: {:#?}", self.status());
+        panic!("timed out waiting for: {what}; controllers: {:#?}", self.status());
     }
 
     /// Runs rounds for the simulated duration `time`.

@@ -545,6 +545,6 @@ pub(crate) mod tests {
         finish_quarantine(dir.path(), &record, 7).unwrap();
         assert!(dir.path().join("store/data").exists());
         fs::write(dir.path().join(RECORD_FILE), "{}").unwrap();
-        assert!(read_record(dir.path()).is_err(), "damage is not taken for another id");
+        assert!(read_record(dir.path()).is_err(), "a corrupt record is an error");
     }
 }

@@ -61,7 +61,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        assert!(path.exists(), "as a killed process leaves it");
+        assert!(path.exists(), "the stale socket file exists");
         let (listener, file) = listen(&path).await.unwrap();
         UnixStream::connect(&path).await.unwrap();
         let second = listen(&path).await.unwrap_err().to_string();

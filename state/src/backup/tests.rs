@@ -157,10 +157,7 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
         .filter(|s| s.space.group() == GroupId::TENANTS && !s.dropped)
     {
         let found = before.hash_at(&access(&space.space), 0).unwrap();
-        assert_eq!(
-            found.hash, space.hash,
-            "the backup's hash is that on which members agree"
-        );
+        assert_eq!(found.hash, space.hash, "the backup has the same hash as the store");
     }
 
     let fresh: SharedEngine = Arc::new(MemoryEngine::new());
@@ -242,7 +239,7 @@ fn every_bit_flip_and_truncation_is_rejected() {
         } else {
             "truncated"
         };
-        assert!(cut.to_string().contains(expected), "cut at {at}: {cut}");
+        assert!(cut.to_string().contains(expected), "truncated at {at}: {cut}");
     }
     let longer = [file.as_slice(), b"x"].concat();
     assert!(verify(longer.as_slice()).is_err());
@@ -295,7 +292,7 @@ fn encrypted_backup_requires_passphrase_and_detects_damage() {
             "byte {at}: {flipped}"
         );
         let cut = decrypt_and_verify(&file[..at]).unwrap_err();
-        assert!(cut.to_string().contains("truncated"), "cut at {at}: {cut}");
+        assert!(cut.to_string().contains("truncated"), "truncated at {at}: {cut}");
     }
     assert!(decrypt_and_verify(&[file.as_slice(), b"x"].concat()).is_err());
     let short = encrypt(Vec::new(), &passphrase("short")).err().unwrap();

@@ -90,7 +90,7 @@ async fn oversized_events_are_rejected(store: &Arc<dyn Store>, prefix: &str) {
     assert_eq!(create(store, &key, &many).await.err(), Some(StoreError::TooManyOps));
     let large = "x".repeat(MAX_EVENT_BYTES);
     assert_eq!(create(store, &key, &[&large]).await.err(), Some(StoreError::TooLarge));
-    assert_eq!(list(store, &key).await, [], "and the change is not made either");
+    assert_eq!(list(store, &key).await, [], "a rejected transaction writes nothing");
     let max_events = vec!["most"; MAX_EVENTS];
     assert!(create(store, &key, &max_events).await.unwrap().succeeded);
 }

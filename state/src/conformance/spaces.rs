@@ -108,7 +108,7 @@ pub(super) async fn dropped(t: &Tenant) {
     assert!(matches!(late, Err(StoreError::Fenced { .. })));
     with_timeout("drop", t.store.drop_space(t.access.space.tenant()))
         .await
-        .expect("dropping twice is no error");
+        .expect("dropping a key space is idempotent");
 }
 
 /// Executes one restore step, retrying until the group has reached the required feature level.

@@ -94,7 +94,7 @@ pub(super) async fn future(t: &Tenant) {
     assert_eq!(
         ahead.watch.progress(),
         None,
-        "a watch from the future says nothing before its start"
+        "a watch at a future revision sends nothing before that revision"
     );
     let mut last = now;
     // Other tenants of the group may consume revisions in the meantime.

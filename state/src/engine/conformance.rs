@@ -33,7 +33,11 @@ pub fn engine_suite(engine: &dyn Engine) {
     engine.write(batch, true).unwrap();
     assert_eq!(engine.get(Cf::Key, b"a").unwrap().unwrap(), "1");
     assert_eq!(engine.get(Cf::Log, b"a").unwrap().unwrap(), "log");
-    assert_eq!(engine.get(Cf::Rev, b"a").unwrap(), None, "families are apart");
+    assert_eq!(
+        engine.get(Cf::Rev, b"a").unwrap(),
+        None,
+        "column families are independent"
+    );
     for (from, to, want) in [
         ("", "", "a=1 b=2 c=3 d=4"),
         ("b", "d", "b=2 c=3"),
@@ -62,14 +66,14 @@ fn cursors(engine: &dyn Engine) {
     cursor.seek(b"bx").unwrap();
     assert_eq!(cursor.current(), Some((b"c".as_slice(), b"3".as_slice())));
     cursor.advance().unwrap();
-    assert_eq!(cursor.current(), None, "a cursor keeps to its range");
+    assert_eq!(cursor.current(), None, "a cursor stays within its range");
     cursor.advance().unwrap();
     assert_eq!(cursor.current(), None);
     cursor.seek(b"a").unwrap();
     assert_eq!(
         cursor.current(),
         Some((b"b".as_slice(), b"2".as_slice())),
-        "also downwards"
+        "seeking below the range stops at its first key"
     );
 }
 

@@ -95,6 +95,10 @@ mod tests {
             assert!(read(&path).is_err());
         }
         fs::write(&path, TEXT).unwrap();
-        assert_eq!(read(&path).unwrap().unwrap(), TEXT, "of an earlier version");
+        assert_eq!(
+            read(&path).unwrap().unwrap(),
+            TEXT,
+            "a file in the earlier format is readable"
+        );
     }
 }

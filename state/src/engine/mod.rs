@@ -1,9 +1,9 @@
-//! The storage engine interface: ordered keys in a few column families, atomic batches, and a single order of
-//! durability.
+//! The storage engine interface: ordered keys in a few column families, and atomic batches that become durable in the
+//! order in which they were written.
 //!
-//! One engine stores the Raft logs, votes and applied state of all groups of a server. After a crash, the engine
-//! recovers a prefix of all writes, synced or not, so the applied state is never ahead of the log entries that produced
-//! it.
+//! One engine stores the Raft logs, votes and applied state of all Raft groups of a server. After a crash, the
+//! engine recovers a prefix of all writes that includes every synced one, so the applied state is never ahead of the
+//! log entries that produced it.
 
 mod bit_flip;
 pub mod conformance;
@@ -31,9 +31,9 @@ pub type SharedEngine = Arc<dyn Engine>;
 pub enum Cf {
     /// Raft log entries.
     Log,
-    /// Events by revision.
+    /// MVCC events, ordered by revision.
     Rev,
-    /// Versions by key.
+    /// MVCC versions, ordered by key and then from newest to oldest.
     Key,
     /// Leases.
     Lease,
@@ -270,7 +270,7 @@ pub trait Engine: Reader + 'static {
     ///
     /// Returns an error if the sync fails.
     fn sync(&self) -> Result<(), EngineError>;
-    /// Records the length of the engine's manifest, so that truncation is detected at the next startup. Call it
+    /// Records the length of RocksDB's `MANIFEST` file, so that truncation is detected at the next startup. Call it
     /// periodically. Engines without files do nothing.
     ///
     /// # Errors

@@ -88,7 +88,7 @@ mod tests {
                 peak.fetch_max(active.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
                 std::thread::yield_now();
                 active.fetch_sub(1, Ordering::SeqCst);
-                assert_ne!(number, 7, "one fails");
+                assert_ne!(number, 7, "deliberate panic");
                 number
             })
         };

@@ -153,7 +153,7 @@ mod tests {
                 };
                 assert_eq!((revision, events.len()), (expected, 1));
             }
-            assert_eq!(watch.progress(), None, "it has not looked for more yet");
+            assert_eq!(watch.progress(), None, "the watch has not yet polled for more events");
         }
         assert!(cache.0.lock().next_id > 20, "evicted chunks were read again");
     }
@@ -181,7 +181,7 @@ mod tests {
             TakeResult::Item(item(32)),
             TakeResult::Exhausted,
         ] {
-            assert_eq!(large.take(), expected, "one alone may be as large as it is");
+            assert_eq!(large.take(), expected, "a single chunk may exceed the size limit");
         }
         drop((first, third, large));
         let state = cache.0.lock();

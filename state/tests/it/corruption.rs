@@ -79,7 +79,7 @@ fn create_store(dir: &Path) -> Rows {
     while tables() < 3 {
         engine.write(batch(number), true).unwrap();
         number += 1;
-        assert!(number < 20_000, "nothing is put into tables");
+        assert!(number < 20_000, "the engine did not flush enough SST files");
     }
     for number in number..number + UNFLUSHED_BATCHES {
         engine.write(batch(number), true).unwrap();
@@ -119,7 +119,7 @@ fn damaged_files_never_yield_wrong_data() {
             Ok(rows) if rows == original => {}
             Ok(rows) => assert!(
                 is_log(&file) && !what.ends_with("flipped") && is_prefix(&rows, &original),
-                "{name}, {what}: something else is served"
+                "{name}, {what}: the engine returned wrong data"
             ),
         };
         let size = content.len() as u64;
@@ -132,13 +132,13 @@ fn damaged_files_never_yield_wrong_data() {
                 read_damaged(dir.path(), &file, Some(&flipped)),
             );
             check(
-                &format!("cut at {offset}"),
+                &format!("truncated at {offset}"),
                 read_damaged(dir.path(), &file, Some(&content[..offset])),
             );
         }
         check("gone", read_damaged(dir.path(), &file, None));
     }
-    assert!(rejected > 20, "{rejected} damages were found");
+    assert!(rejected > 20, "only {rejected} corruptions were detected");
 }
 
 /// After a power failure, only the write-ahead log has a record of the last write.

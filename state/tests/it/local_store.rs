@@ -90,7 +90,7 @@ async fn restart_preserves_compact_revision_fences_leases_and_history() {
     let left = store.lease_time_to_live(&access, 42, true).await.unwrap();
     assert!(
         (590..=600).contains(&left.ttl),
-        "a lease gets its whole time again: {left:?}"
+        "the lease is reset to its full TTL: {left:?}"
     );
     let req = WatchRequest {
         key: "a".into(),

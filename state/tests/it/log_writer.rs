@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 #[derive(Default)]
 struct FaultyEngine {
     inner: MemoryEngine,
-    broken: AtomicBool,
+    fail_writes: AtomicBool,
     write_lock: Mutex<()>,
 }
 
@@ -34,7 +34,7 @@ impl Reader for FaultyEngine {
 impl Engine for FaultyEngine {
     fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), EngineError> {
         let _guard = self.write_lock.lock().unwrap();
-        if self.broken.load(Ordering::SeqCst) {
+        if self.fail_writes.load(Ordering::SeqCst) {
             return Err(EngineError::Write("the disk is gone".to_owned()));
         }
         self.inner.write(batch, sync)
@@ -92,28 +92,32 @@ async fn requests_share_syncs_and_complete_in_order() {
     tokio::task::spawn_blocking(move || writer.close()).await.unwrap();
 }
 
-/// A process that exits while the writer thread is still closing RocksDB aborts with a failure status.
+/// The thread must be joined, because a process aborts if it exits while that thread is still closing RocksDB.
 #[test]
 fn dropping_last_handle_joins_thread_and_releases_engine() {
     for round in 0..20_usize {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let writer = LogWriter::start(Arc::clone(&engine), WriterOptions::default()).unwrap();
-        let (other, wrote) = (writer.clone(), Arc::<AtomicUsize>::default());
-        let counted = Arc::clone(&wrote);
+        let (second_handle, completed) = (writer.clone(), Arc::<AtomicUsize>::default());
+        let counter = Arc::clone(&completed);
         writer.submit_blocking(
             batch(round),
             Box::new(move |result| {
                 result.unwrap();
-                counted.fetch_add(1, Ordering::SeqCst);
+                counter.fetch_add(1, Ordering::SeqCst);
             }),
         );
-        drop(other);
+        drop(second_handle);
         drop(writer);
-        assert_eq!(wrote.load(Ordering::SeqCst), 1, "what was queued is written first");
+        assert_eq!(
+            completed.load(Ordering::SeqCst),
+            1,
+            "queued batches are written before the thread exits"
+        );
         assert_eq!(
             Arc::strong_count(&engine),
             1,
-            "round {round}: the thread has the engine still"
+            "round {round}: the writer thread still holds the engine"
         );
     }
 }
@@ -123,16 +127,21 @@ async fn nothing_is_written_after_a_failed_write() {
     let engine = Arc::new(FaultyEngine::default());
     let writer = LogWriter::start(engine.clone(), WriterOptions::default()).unwrap();
     writer.write(batch(1)).await.unwrap();
-    engine.broken.store(true, Ordering::SeqCst);
+    engine.fail_writes.store(true, Ordering::SeqCst);
     assert_eq!(
         writer.write(batch(2)).await,
         Err(EngineError::Write("the disk is gone".to_owned()))
     );
     // Writes stay rejected even if the disk recovers.
-    engine.broken.store(false, Ordering::SeqCst);
+    engine.fail_writes.store(false, Ordering::SeqCst);
     assert!(matches!(writer.write(batch(3)).await, Err(EngineError::Stopped(_))));
     assert!(matches!(
-        writer.append(batch(4), Box::new(|_| panic!("never"))).await,
+        writer
+            .append(
+                batch(4),
+                Box::new(|_| panic!("the callback of a rejected append must not run"))
+            )
+            .await,
         Err(EngineError::Stopped(_))
     ));
     assert_eq!(engine.scan(Cf::Log, b"", b"", usize::MAX).unwrap().len(), 1);
@@ -145,7 +154,7 @@ async fn disk_failure_stops_acknowledgements_and_shuts_down() {
     let fixture = Fixture::with_engine(shared);
     let access = Access::tenant("t");
     let revision = put(&fixture.store, &access, "a", "1").await;
-    engine.broken.store(true, Ordering::SeqCst);
+    engine.fail_writes.store(true, Ordering::SeqCst);
     let write = |value: &str| pb::TxnRequest {
         success: vec![put_op("a", value)],
         ..Default::default()
@@ -155,7 +164,7 @@ async fn disk_failure_stops_acknowledgements_and_shuts_down() {
     assert!(failed.unwrap_err().outcome_unknown());
     fixture.supervisor.shutdown_token().cancelled().await;
     assert!(fixture.supervisor.failure().unwrap().contains("the disk is gone"));
-    engine.broken.store(false, Ordering::SeqCst);
+    engine.fail_writes.store(false, Ordering::SeqCst);
     assert!(fixture.store.txn(&access, write("3")).await.is_err());
     // A write that was staged but never became durable is not visible.
     assert_eq!(fixture.store.revision(), revision);

@@ -149,5 +149,5 @@ async fn acknowledged_writes_survive_power_failure_at_any_point() {
         }
         losses += 1;
     }
-    assert!(losses >= 6, "only {losses} places to fail at");
+    assert!(losses >= 6, "only {losses} crash points were tested");
 }

@@ -193,7 +193,7 @@ async fn restored_space_gets_new_revisions_and_its_watches_end() {
     assert_eq!((done.keys, done.leases), (201, 1));
     assert!(
         after.kvs.iter().all(|kv| kv.mod_revision > seen),
-        "no revision comes twice"
+        "revisions are not reused"
     );
     let hash = store.machine().hash_at(&a, 0).unwrap();
     assert_eq!(hash.hash, done.hash);

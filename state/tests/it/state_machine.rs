@@ -292,7 +292,7 @@ async fn check_watches(model: &Model, machine: &Machine) {
         }
         for expected in start.max(2)..=model.revision {
             let Some(WatchItem::Events { revision, events }) = watch.next().await else {
-                panic!("nothing of {expected} from {start}")
+                panic!("no events at revision {expected} in the watch from {start}")
             };
             let received = events.into_iter().map(|event| {
                 let kv = event.kv.unwrap();
@@ -505,7 +505,7 @@ fn command_of_newer_format_stops_the_machine() {
     let after = machine.apply(vec![command_of(&Step::Put(1, 1), 1)], None);
     assert!(
         matches!(after, Err(StoreError::Corrupt(_))),
-        "nothing is applied after what could not be"
+        "nothing is applied after an entry fails to apply"
     );
     assert_eq!(machine.revision(), 1);
 }

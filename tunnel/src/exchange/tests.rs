@@ -271,7 +271,7 @@ async fn upgraded_stream_is_raw_and_supports_half_close() {
     });
     let UpgradeOutcome::Switched { response, mut io } = client::upgrade(ours, "server", head(true)).await.unwrap()
     else {
-        panic!("not switched")
+        panic!("the connection was not upgraded")
     };
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     far.write_all(b"banner").await.unwrap();

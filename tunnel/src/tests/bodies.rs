@@ -150,7 +150,7 @@ async fn upgraded_connections_are_bidirectional_and_half_close() {
         .await
         .unwrap();
     let UpgradeOutcome::Switched { response, io } = switched else {
-        panic!("not switched")
+        panic!("the connection was not upgraded")
     };
     assert_eq!(response.headers()["upgrade"], "echo");
     let (mut read, mut write) = tokio::io::split(io);

@@ -120,7 +120,7 @@ mod tests {
         }
         for end in 0..FILE_BYTES {
             fs::write(&path, &encode(position)[..end]).unwrap();
-            assert_eq!(stored(), DurablePosition::default(), "cut at {end}");
+            assert_eq!(stored(), DurablePosition::default(), "truncated at {end}");
         }
     }
 }

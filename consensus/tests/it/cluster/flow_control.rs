@@ -65,7 +65,7 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
                 break;
             }
             done = noise.next() => {
-                done.expect("the single write is done before the noise").unwrap();
+                done.expect("the single write completes before the noisy tenant's backlog").unwrap();
                 before += 1;
             }
         }
@@ -128,7 +128,11 @@ async fn space_is_throttled_when_another_writes_through_a_different_member() {
         cluster.get(3, "k").await.unwrap();
         [2, 3].map(|id| metric(&cluster.store(id, TENANTS), "hanse_store_throttled_keyspaces") > 0.0)
     };
-    assert_eq!(throttled_after_a_write().await, [false; 2], "it is alone");
+    assert_eq!(
+        throttled_after_a_write().await,
+        [false; 2],
+        "a tenant is not throttled without contention"
+    );
     cluster.put(1, "k", "v").await.unwrap();
     cluster.get(2, "k").await.unwrap();
     assert_eq!(throttled_after_a_write().await, [true; 2]);

@@ -141,12 +141,15 @@ async fn peers_detect_an_intact_but_outdated_disk() {
             break;
         }
     }
-    assert!(is_leader(), "the first did not become the leader");
+    assert!(is_leader(), "server 1 did not become the leader");
     for n in 0..10 {
         cluster.put(1, &format!("k{n}"), "v").await.unwrap();
     }
     cluster.assert_consistent().await;
-    for (id, evidence) in [(2, "what it acknowledged"), (1, "what it had as the leader")] {
+    for (id, evidence) in [
+        (2, "lost acknowledged entries"),
+        (1, "lost entries that it wrote as the leader"),
+    ] {
         cluster.kill(id);
         drop(cluster.disk_image(id).await);
         cluster.replace_disk(id, images.remove(&id).unwrap());
@@ -177,7 +180,7 @@ async fn peers_detect_an_outdated_disk_with_nothing_applied() {
     cluster.kill(old);
     drop(cluster.disk_image(old).await);
     cluster.replace_disk(old, image);
-    let error = cluster.try_boot(old).await.expect_err("what it acknowledged");
+    let error = cluster.try_boot(old).await.expect_err("lost acknowledged entries");
     assert!(error.is_data_loss(), "{error}");
 }
 

@@ -293,7 +293,7 @@ async fn without_a_quorum_writes_fail_and_serializable_reads_succeed() {
         assert_eq!(
             store.txn(&access(), txn).await.is_ok(),
             succeeds,
-            "a transaction that reads"
+            "read-only transaction"
         );
     }
     wait_for("the loss of the leader", || (!store.has_leader()).then_some(())).await;

@@ -111,7 +111,7 @@ async fn damage(dir: &Path) -> (usize, usize) {
                 let mut flipped = content.clone();
                 flipped[offset] ^= 1 << (offset % 8);
                 cases.push((format!("a bit of byte {offset} flipped"), Some(flipped)));
-                cases.push((format!("cut at {offset}"), Some(content[..offset].to_vec())));
+                cases.push((format!("truncated at {offset}"), Some(content[..offset].to_vec())));
             }
         }
         for (case, content) in cases {

@@ -175,7 +175,11 @@ async fn assert_recovers(engine: CrashEngine, dir: &Path, acked: Acknowledged, c
     );
     if agree && last > applied {
         server.apply(last).await.unwrap();
-        assert_eq!(server.values(), expected_values(last), "after the others; {case}");
+        assert_eq!(
+            server.values(),
+            expected_values(last),
+            "after applying the remaining entries; {case}"
+        );
     }
 }
 

@@ -113,7 +113,7 @@ mod tests {
         let call = |&polls: &usize| {
             let (sender, receiver) = oneshot::channel();
             executor.execute(async move {
-                assert!(polls > 0, "as it was asked to");
+                assert!(polls > 0, "deliberate panic");
                 for _ in 1..polls {
                     yield_now().await;
                 }

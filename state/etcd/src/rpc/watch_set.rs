@@ -13,12 +13,15 @@ use std::task::{Context, Poll, Waker};
 /// A watch item, tagged with the watch that produced it.
 pub(crate) struct TaggedItem {
     pub(crate) id: i64,
+    /// Whether the client allows large responses to be split, as in `WatchCreateRequest.fragment`.
     pub(crate) fragment: bool,
     pub(crate) item: WatchItem,
 }
 
+/// A watch that is shared between the ID map and `SelectAll`, which has no lookup or removal by key.
 #[derive(Default)]
 struct Slot {
+    /// `None` once the watch has been removed.
     watch: Option<Watch>,
     waker: Option<Waker>,
 }
@@ -65,6 +68,7 @@ impl WatchSet {
     }
 
     /// Returns the ID for a new watch: `requested` if it is unused, or the next unused ID if `requested` is 0.
+    /// Returns `None` if `requested` is in use.
     pub(crate) fn allocate_id(&mut self, requested: i64) -> Option<i64> {
         if requested != 0 {
             return (!self.slots.contains_key(&requested)).then_some(requested);

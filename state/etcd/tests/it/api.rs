@@ -225,7 +225,7 @@ async fn fragments_and_cancelled_watches() {
         let response = watch.next().await;
         events += response.events.len();
         responses += 1;
-        assert_eq!(response.events.len(), 1, "two of these are more than a fragment");
+        assert_eq!(response.events.len(), 1, "only one event fits in each fragment");
     }
     assert_eq!(responses, 3);
     watch

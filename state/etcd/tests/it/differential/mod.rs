@@ -567,7 +567,7 @@ async fn generated_calls_match_etcd() {
         let call = call(&random, now);
         let want = theirs.run(call.clone()).await;
         let have = ours.run(call.clone()).await;
-        assert_eq!(have, want, "call {index} (ours is left, etcd's right): {call:?}");
+        assert_eq!(have, want, "call {index} (left: Hanse, right: etcd): {call:?}");
         if let Call::Grant(SHORT_LEASE, _) = call {
             let revoke = Call::Revoke(SHORT_LEASE);
             assert_eq!(ours.run(revoke.clone()).await, theirs.run(revoke).await);
@@ -596,7 +596,7 @@ async fn generated_watches_match_etcd() {
             _ => Call::Put(random.put()),
         };
         let (have, want) = (ours.run(call.clone()).await, theirs.run(call.clone()).await);
-        assert_eq!(have, want, "ours is left, etcd's right: {call:?}");
+        assert_eq!(have, want, "left: Hanse, right: etcd: {call:?}");
         now = theirs.now().await;
     }
     let compaction = Call::Compact(now - 250);
@@ -629,7 +629,7 @@ async fn generated_watches_match_etcd() {
         }
         assert_eq!(
             responses[1], responses[0],
-            "watch {index} (ours is left, etcd's right): {create:?}"
+            "watch {index} (left: Hanse, right: etcd): {create:?}"
         );
     }
 }
