@@ -1,14 +1,14 @@
 //! The gateway's dependencies. The `server` crate provides them; tests use fakes.
 
-use crate::audit::policy::AuditPolicy;
-use crate::audit::settings::AuditRetention;
-use crate::audit::sinks::AuditSinks;
-use crate::oidc::Oidc;
-use crate::throttle::LoginLimits;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use hanse_api::resources::Server;
+use hanse_audit::policy::AuditPolicy;
+use hanse_audit::settings::AuditRetention;
+use hanse_audit::sinks::AuditSinks;
+use hanse_auth::throttle::LoginLimits;
+use hanse_oidc::config::Oidc;
+use hanse_resources::cluster_status::ClusterStatus;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
@@ -24,37 +24,6 @@ use hanse_tunnel::assertion::Signer;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Error from a membership change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum MembershipError {
-    /// The change was rejected for the given reason.
-    Rejected(String),
-    /// The store failed. The change may or may not have been applied.
-    Store(StoreError),
-}
-
-/// Status and membership of the installation's servers.
-#[async_trait]
-pub trait ClusterStatus: Send + Sync + 'static {
-    /// Returns all servers with their status. An unreachable server is listed with `online: false`.
-    async fn servers(&self) -> Vec<Server>;
-    /// Returns true if this server started recently and is waiting for agents that are connected to other servers.
-    /// Until then it is not ready, because a load balancer would send it requests for tenants that it cannot reach.
-    fn is_awaiting_agents(&self) -> bool;
-    /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the removal is rejected or the store fails.
-    async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError>;
-    /// Changes the peer address (`host:port`) of the server with this ID.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the change is rejected or the store fails.
-    async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), MembershipError>;
-}
 
 /// Scope of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]

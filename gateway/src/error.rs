@@ -8,22 +8,6 @@ pub enum GatewayError {
     /// The gateway's TLS certificate or key is invalid.
     #[error("invalid gateway certificate or key; check that they match")]
     Certificate(#[source] rustls::Error),
-    /// An identity provider's configuration is invalid.
-    #[error("the identity provider {id:?} (section [[oidc]]): {reason}")]
-    IdentityProvider {
-        /// ID of the provider.
-        id: String,
-        /// Description of the problem.
-        reason: String,
-    },
-    /// An audit sink's configuration is invalid.
-    #[error("the audit sink {name:?} (section [[audit.sink]]): {reason}")]
-    AuditSink {
-        /// Name of the sink.
-        name: String,
-        /// Description of the problem.
-        reason: String,
-    },
     /// The listener can no longer accept connections.
     #[error("the gateway's listener failed")]
     Listener(#[source] io::Error),
@@ -33,7 +17,7 @@ impl GatewayError {
     /// Returns true if a retry may succeed without a configuration change.
     pub const fn retryable(&self) -> bool {
         match self {
-            Self::Certificate(_) | Self::IdentityProvider { .. } | Self::AuditSink { .. } => false,
+            Self::Certificate(_) => false,
             Self::Listener(_) => true,
         }
     }

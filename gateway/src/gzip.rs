@@ -1,11 +1,11 @@
 //! Compresses large responses for clients that accept gzip. The threshold and level are those of kube-apiserver,
 //! because Kubernetes clients request gzip by default and expect its behaviour.
 
-use crate::body::{Body, Response};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::stream;
+use hanse_apiserver::body::{Body, Response};
 use hanse_runtime::BoxError;
 use http::HeaderMap;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderValue, VARY};
@@ -107,8 +107,8 @@ impl Compressor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{answer, body};
     use flate2::read::GzDecoder;
+    use hanse_apiserver::{body, response};
     use http::StatusCode;
     use std::io::Read as _;
 
@@ -120,7 +120,7 @@ mod tests {
         // The content varies, so that a misplaced chunk is detected.
         let text: Vec<u8> = (0..bytes).map(|n| b'a' + (n / 1000 % 26) as u8).collect();
         let pieces = text.chunks(60_000).map(Bytes::copy_from_slice).collect();
-        answer::with_body(StatusCode::OK, "application/json", body::chunks(pieces))
+        response::with_body(StatusCode::OK, "application/json", body::chunks(pieces))
     }
 
     async fn bytes(response: Response) -> Vec<u8> {

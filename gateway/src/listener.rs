@@ -1,32 +1,31 @@
 //! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
 //! shutdown.
 
-use crate::body::{Body, Response};
 use crate::error::GatewayError;
-use crate::{Inner, middleware};
+use crate::middleware::ClientAddress;
+use crate::router::router;
+use crate::state::GatewayState;
+use axum::Router;
 use futures::FutureExt;
-use futures::future::BoxFuture;
-use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cork::Cork;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
-use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::ServerConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use tower::ServiceExt as _;
 
 /// Maximum number of headers in an HTTP/1.1 request. A user with many groups sends more than a hundred.
 const MAX_HEADERS: usize = 1000;
@@ -71,12 +70,12 @@ pub fn tls_config(
 
 /// Accepts connections until shutdown begins. Connections close themselves in the drain phase.
 pub(crate) async fn serve(
-    inner: Arc<Inner>,
+    state: Arc<GatewayState>,
     listener: TcpListener,
     tls: Arc<ServerConfig>,
 ) -> Result<(), GatewayError> {
-    let acceptor = TlsAcceptor::from(tls);
-    let permits = Arc::new(Semaphore::new(inner.deps.limits.connections));
+    let (acceptor, router) = (TlsAcceptor::from(tls), router(&state));
+    let permits = Arc::new(Semaphore::new(state.deps.limits.connections));
     let mut failures = 0;
     loop {
         // Accept only below the connection limit. Further connections wait in the kernel's backlog.
@@ -84,7 +83,7 @@ pub(crate) async fn serve(
             return Ok(());
         };
         let accepted = tokio::select! {
-            () = inner.shutdown.cancelled() => return Ok(()),
+            () = state.shutdown.cancelled() => return Ok(()),
             accepted = listener.accept() => accepted,
         };
         let (stream, peer) = match accepted {
@@ -93,21 +92,22 @@ pub(crate) async fn serve(
             Err(error) => {
                 failures += 1;
                 tracing::warn!(%error, "failed to accept a connection");
-                inner.deps.clock.sleep(ACCEPT_BACKOFF).await;
+                state.deps.clock.sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
         failures = 0;
-        let (task_inner, acceptor) = (Arc::clone(&inner), acceptor.clone());
-        inner
+        let (task_state, acceptor, router) = (Arc::clone(&state), acceptor.clone(), router.clone());
+        state
             .deps
             .supervisor
             .spawn(TaskKind::Request, "gateway connection", async move {
                 let _permit = permit;
-                let _gauge_guard = GaugeGuard::new(&task_inner.metrics.connections);
-                let lane_connection = task_inner.deps.lanes.connection();
+                let _gauge_guard = GaugeGuard::new(&task_state.metrics.connections);
+                let lane_connection = task_state.deps.lanes.connection();
                 let serving = serve_connection(
-                    Arc::clone(&task_inner),
+                    Arc::clone(&task_state),
+                    router,
                     acceptor,
                     stream,
                     (peer.ip(), lane_connection.clone()),
@@ -122,35 +122,34 @@ pub(crate) async fn serve(
 }
 
 async fn serve_connection(
-    inner: Arc<Inner>,
+    state: Arc<GatewayState>,
+    router: Router,
     acceptor: TlsAcceptor,
     stream: TcpStream,
     (client, lane_connection): (IpAddr, ConnectionAccount),
 ) -> Result<(), String> {
     stream.set_nodelay(true).map_err(|e| e.to_string())?;
     let handshake = timeout(
-        inner.deps.clock.as_ref(),
-        inner.deps.limits.handshake,
+        state.deps.clock.as_ref(),
+        state.deps.limits.handshake,
         acceptor.accept(stream),
     );
     let stream = handshake.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-    let service = {
-        let (inner, lane_connection) = (Arc::clone(&inner), lane_connection.clone());
-        service_fn(move |request: http::Request<Incoming>| {
-            let mut request = request.map(|body| -> Body { body.map_err(|e| -> BoxError { e.into() }).boxed_unsync() });
-            request.extensions_mut().insert(lane_connection.clone());
-            handle_request(Arc::clone(&inner), request, client)
-        })
-    };
-    let drain = inner.shutdown.phase(Phase::Drain);
+    let account = lane_connection.clone();
+    let service = service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(account.clone());
+        request.extensions_mut().insert(ClientAddress(client));
+        router.clone().oneshot(request)
+    });
+    let drain = state.shutdown.phase(Phase::Drain);
     // Draining has two steps: stop accepting requests, then close the connection after twice the grace period for
     // streams.
     let force_close = async {
         drain.cancelled().await;
-        inner.deps.clock.sleep(inner.deps.limits.drain * 2).await;
+        state.deps.clock.sleep(state.deps.limits.drain * 2).await;
     };
     let mut force_close = force_close.boxed();
-    let shutdown = inner.shutdown.clone();
+    let shutdown = state.shutdown.clone();
     if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
         let (stream, cork) = Cork::pair(stream);
         let serving = http2(lane_connection).serve_connection(TokioIo::new(stream), service);
@@ -164,7 +163,7 @@ async fn serve_connection(
             () = &mut force_close => Ok(()),
         }
     } else {
-        let serving = http1(&inner)
+        let serving = http1(&state)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         tokio::pin!(serving);
@@ -179,20 +178,11 @@ async fn serve_connection(
     }
 }
 
-/// Handles one request. The future is boxed to keep the connection's type small.
-fn handle_request(
-    inner: Arc<Inner>,
-    request: http::Request<Body>,
-    client: IpAddr,
-) -> BoxFuture<'static, Result<Response, Infallible>> {
-    async move { Ok(middleware::handle(inner, request, client).await) }.boxed()
-}
-
-fn http1(inner: &Inner) -> hyper::server::conn::http1::Builder {
+fn http1(state: &GatewayState) -> hyper::server::conn::http1::Builder {
     let mut builder = hyper::server::conn::http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(inner.deps.limits.head)
+        .header_read_timeout(state.deps.limits.head)
         .max_headers(MAX_HEADERS)
         .max_buf_size(MAX_HEAD_BYTES)
         .keep_alive(true);

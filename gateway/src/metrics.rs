@@ -18,8 +18,6 @@ pub(crate) struct GatewayMetrics {
     pub(crate) connections: IntGauge,
     pub(crate) panics: IntCounter,
     pub(crate) rejected: IntCounter,
-    logins_failed: IntCounter,
-    logins_throttled: IntCounterVec,
 }
 
 impl GatewayMetrics {
@@ -57,26 +55,7 @@ impl GatewayMetrics {
                 "hanse_gateway_requests_rejected_total",
                 "Number of requests rejected because of a concurrency limit.",
             ),
-            logins_failed: counter(
-                "hanse_gateway_logins_failed_total",
-                "Number of invalid credentials and rejected logins.",
-            ),
-            logins_throttled: counter_vec(
-                "hanse_gateway_logins_throttled_total",
-                "Number of failed logins and login requests that were throttled, by the limit exceeded.",
-                &["limit"],
-            ),
         }
-    }
-
-    /// Counts a failed login.
-    pub(crate) fn login_failed(&self) {
-        self.logins_failed.inc();
-    }
-
-    /// Counts a throttled login. `limit` names the limit that was exceeded: `address`, `account` or `requests`.
-    pub(crate) fn login_throttled(&self, limit: &'static str) {
-        self.logins_throttled.with_label_values(&[limit]).inc();
     }
 
     /// Records a response and its latency.

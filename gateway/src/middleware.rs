@@ -1,138 +1,301 @@
-//! The handler chain. Every request passes through these steps in order:
+//! The steps that a request passes through after the router has matched its path, in order:
 //!
 //! 1. Assign an `Audit-Id`, ignoring any that the client sent. It correlates the logs of the gateway and the API
-//!    servers.
+//!    servers ([`observe`]).
 //! 2. Catch panics, so that a panic fails only its own request, with 500.
 //! 3. Record metrics for all later steps.
 //! 4. Serve health probes and the version, which must work when nothing else does.
-//! 5. Take an in-flight permit before doing any lookup for an unauthenticated client.
-//! 6. Serve the login endpoints, if login is enabled. They need no credentials.
-//! 7. Authenticate. Every later response, including 404, requires credentials.
+//! 5. Take an in-flight permit before doing any lookup for an unauthenticated client ([`limit_in_flight`]).
+//! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
+//! 7. Authenticate. Every later response, including 404, requires credentials ([`authenticate`]).
 //! 8. Apply impersonation.
-//! 9. Apply flow control between users (docs/design/0020-flow-control.md).
-//! 10. Call the route's handler, which does its own authorization. Short requests have a timeout.
+//! 9. In the handler: apply flow control between users (docs/design/0020-flow-control.md).
+//! 10. In the handler: authorize and serve the request. Short requests have a timeout.
 
-use crate::apiserver::backend::Backend;
-use crate::apiserver::{self, ApiRequest, WatchTerminator};
-use crate::audit::{self, AuditContext};
-use crate::authn::{Authenticator, Identity, impersonate};
-use crate::body::{self, Body, Response};
-use crate::oidc::{self, LoginRoute, Oidc};
-use crate::proxy::path::RequestInfo;
-use crate::proxy::{self, ProxyContext, Upstream};
-use crate::query::Query;
-use crate::rights::{EndReason, Grant, OwnedTarget};
-use crate::router::{Probe, Route, route};
-use crate::throttle::Throttled;
-use crate::{GatewayDeps, Inner, answer, authz, backup, ops, restore, seats};
+use crate::route::{Resolver, Route};
+use crate::state::{GatewayState, InFlightPermit};
+use axum::extract::{FromRequestParts, Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
-use hanse_api::access::{Principal, Target};
+use hanse_api::access::Principal;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::{body, response};
+use hanse_audit::context::{AUDIT_ID, AuditContext, denial_reason};
+use hanse_auth::authn::impersonation_headers::parse_headers;
+use hanse_auth::authn::{Authenticator, Identity};
+use hanse_auth::throttle::Throttled;
+use hanse_oidc::config::Oidc;
+use hanse_oidc::endpoints;
+use hanse_oidc::handler::LoginHandler;
+use hanse_oidc::route::LoginRoute;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
 use http::header::{CONNECTION, HeaderValue};
-use http::{HeaderMap, Method, Request, Version};
+use http::request::Parts;
+use http::{Extensions, HeaderMap, Method, Version};
+use http_body_util::BodyExt as _;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
 
-/// Handles one request. Errors become responses.
-pub(crate) async fn handle(inner: Arc<Inner>, request: Request<Body>, client: IpAddr) -> Response {
-    let id = inner.deps.rng.uuid();
-    let version = request.version();
-    let audit_context = Arc::new(AuditContext::new(id, &request, client, inner.deps.clock.wall()));
-    let route = route(request.uri().path());
-    let label = route.label();
-    let (started, _gauge_guard) = (inner.deps.clock.mono(), GaugeGuard::new(&inner.metrics.in_flight));
-    let is_public = route.is_public();
-    let login = match &route {
+/// IP address of the client. The listener adds it to every request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientAddress(pub(crate) IpAddr);
+
+/// A failed request. Its response is the `Status`, which [`observe`] also records in the audit log.
+#[derive(Clone, Debug)]
+pub(crate) struct ApiError(pub(crate) Box<Status>);
+
+impl From<Box<Status>> for ApiError {
+    fn from(status: Box<Status>) -> Self {
+        Self(status)
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let mut response = response::failure(&self.0).into_response();
+        response.extensions_mut().insert(self);
+        response
+    }
+}
+
+/// What [`observe`] passes to the later steps.
+#[derive(Clone)]
+struct Observed {
+    route: Route,
+    audit: Arc<AuditContext>,
+}
+
+/// A request that has passed authentication and impersonation. Handlers take it as an extractor.
+#[derive(Clone)]
+pub(crate) struct Authenticated {
+    pub(crate) route: Route,
+    pub(crate) audit: Arc<AuditContext>,
+    pub(crate) identity: Identity,
+    /// The effective principal, after impersonation.
+    pub(crate) principal: Principal,
+    pub(crate) in_flight: InFlightPermit,
+}
+
+impl<S: Sync> FromRequestParts<S> for Authenticated {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
+        take(&mut parts.extensions)
+    }
+}
+
+/// Removes a value that an earlier step has added, so that the request does not keep its permits alive.
+fn take<T: Send + Sync + 'static>(extensions: &mut Extensions) -> Result<T, ApiError> {
+    extensions.remove().ok_or_else(|| {
+        tracing::error!(missing = std::any::type_name::<T>(), "a middleware step did not run");
+        internal_error()
+    })
+}
+
+fn internal_error() -> ApiError {
+    let message = "internal server error; see the server log for details";
+    ApiError(Box::new(Status::new(Reason::InternalError, message)))
+}
+
+/// Steps 1 to 3. Also records denials and, if the policy asks for them, responses in the audit log.
+pub(crate) async fn observe(
+    State((state, resolver)): State<(Arc<GatewayState>, Resolver)>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let ClientAddress(client) = take(request.extensions_mut())?;
+    let route = resolver.route(request.uri().path());
+    let (label, is_public, version) = (route.label(), route.is_public(), request.version());
+    let login_route = match &route {
         Route::Login(login_route) => Some(login_route.clone()),
         _ => None,
     };
-    let work = std::pin::pin!(dispatch(Arc::clone(&inner), request, route, Arc::clone(&audit_context)));
-    let outcome = AssertUnwindSafe(work).catch_unwind().await;
-    let response = match outcome {
-        Ok(Ok(response)) => {
-            // A rejected login or logout is an `Ok` response: an HTML page, or a reply to the identity provider.
-            let code = response.status().as_u16();
-            if let Some(login_route) = login.filter(|login_route| login_route.is_rejection(code)) {
-                audit_denial(
-                    &inner,
-                    &audit_context,
-                    code,
-                    &format!("the {} was refused", login_route.verb()),
-                );
-            }
+    let (id, now) = (state.deps.rng.uuid(), state.deps.clock.wall());
+    let registry = state.context.backend.registry;
+    let audit = Arc::new(AuditContext::new(
+        id,
+        &request,
+        route.audit_destination(),
+        registry,
+        client,
+        now,
+    ));
+    request.extensions_mut().insert(Observed {
+        route,
+        audit: Arc::clone(&audit),
+    });
+    let (started, _gauge_guard) = (state.deps.clock.mono(), GaugeGuard::new(&state.metrics.in_flight));
+
+    let mut response = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
+        Ok(mut response) => {
+            audit_failure(&state, &audit, login_route.as_ref(), &mut response);
             response
         }
-        Ok(Err(status)) => {
-            if let Some((code, reason)) = audit::denial_reason(&status) {
-                audit_denial(&inner, &audit_context, code, reason);
-            } else if !inner.deps.audit_policy.is_empty() {
-                audit_context.set_error_status(&status);
-            }
-            answer::failure(&status)
-        }
         Err(panic) => {
-            inner.metrics.panics.inc();
+            state.metrics.panics.inc();
             let text = panic.downcast_ref::<&str>().copied().unwrap_or("no message");
-            tracing::error!(audit_id = audit_context.id, panic = text, "request handler panicked");
-            answer::failure(&Status::new(
-                Reason::InternalError,
-                "internal server error; see the server log for details",
-            ))
+            tracing::error!(audit_id = audit.id, panic = text, "request handler panicked");
+            internal_error().into_response()
         }
     };
-    let mut response = if is_public {
-        response
-    } else {
-        audit_response(&inner, &audit_context, response).await
-    };
-    if let Ok(value) = HeaderValue::from_str(&audit_context.id) {
-        response.headers_mut().insert(proxy::AUDIT_ID, value);
+    if !is_public {
+        response = audit_response(&state, &audit, response).await;
+    }
+    if let Ok(value) = HeaderValue::from_str(&audit.id) {
+        response.headers_mut().insert(AUDIT_ID, value);
     }
     // Tell HTTP/1 clients that the server is draining. HTTP/2 uses GOAWAY.
-    if inner.is_draining() && version < Version::HTTP_2 && response.status() != 101 {
+    if state.is_draining() && version < Version::HTTP_2 && response.status() != 101 {
         response
             .headers_mut()
             .insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    let elapsed = inner.deps.clock.mono().saturating_sub(started);
-    let (method, code) = (&audit_context.method, response.status().as_u16());
-    inner.metrics.record_response(label, method, code, elapsed);
-    tracing::debug!(audit_id = audit_context.id, route = label, %method, code, ?elapsed, "request handled");
-    response
+    let elapsed = state.deps.clock.mono().saturating_sub(started);
+    let (method, code) = (&audit.method, response.status().as_u16());
+    state.metrics.record_response(label, method, code, elapsed);
+    tracing::debug!(audit_id = audit.id, route = label, %method, code, ?elapsed, "request handled");
+    Ok(response)
 }
 
-fn audit_denial(inner: &Inner, audit_context: &AuditContext, code: u16, reason: &str) {
-    if let Some(denial) = audit_context.denial_event(&inner.deps.audit_policy, code, reason, inner.deps.clock.wall()) {
-        inner.recorder.record_denial(denial);
+/// Step 5.
+pub(crate) async fn limit_in_flight(
+    State(state): State<Arc<GatewayState>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    request.extensions_mut().insert(state.acquire_in_flight_permit()?);
+    Ok(next.run(request).await)
+}
+
+/// Step 6. The request goes on to authentication if login is disabled or the path names no valid provider.
+pub(crate) async fn login(
+    State(state): State<Arc<GatewayState>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let oidc = state.deps.oidc.as_deref().filter(|oidc| oidc.is_enabled());
+    let observed = request.extensions().get::<Observed>().cloned();
+    let (
+        Some(oidc),
+        Some(Observed {
+            route: Route::Login(login_route),
+            audit,
+        }),
+    ) = (oidc, observed)
+    else {
+        return Ok(next.run(request).await);
+    };
+    let mut request = request.map(request_body);
+    let _in_flight: InFlightPermit = take(request.extensions_mut())?;
+    let result = serve_login(&state, oidc, request, login_route.clone(), Arc::clone(&audit)).await;
+    Ok(count_rejected_login(&state, &audit, &login_route, result)?.into_response())
+}
+
+/// Steps 7 and 8.
+pub(crate) async fn authenticate(
+    State(state): State<Arc<GatewayState>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let Observed { route, audit } = take(request.extensions_mut())?;
+    let in_flight = take(request.extensions_mut())?;
+    let identity = state.context.authenticator.authenticate(request.headers()).await;
+    let mut identity = identity.map_err(|status| failed_login(&state, request.headers(), &audit, status))?;
+    if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
+        connection.set_caller(&identity.principal.user);
+    }
+    let principal = impersonate(&state, &mut identity, request.headers(), &route).await;
+    let audited_as = principal.as_ref().unwrap_or(&identity.principal);
+    audit.set_user(&identity.principal, &identity.key, audited_as);
+    let principal = principal?;
+    request.extensions_mut().insert(Authenticated {
+        route,
+        audit,
+        identity,
+        principal,
+        in_flight,
+    });
+    Ok(next.run(request).await)
+}
+
+/// Adds the impersonation that the headers ask for to `caller`, and returns the effective principal.
+async fn impersonate(
+    state: &GatewayState,
+    caller: &mut Identity,
+    headers: &HeaderMap,
+    route: &Route,
+) -> Result<Principal, Box<Status>> {
+    caller.impersonation = parse_headers(headers)?;
+    let target = route.cluster_target();
+    state
+        .context
+        .authorizer
+        .effective_principal(caller, target.as_ref())
+        .await
+}
+
+/// Converts the router's request body into the type that the handlers use.
+pub(crate) fn request_body(body: axum::body::Body) -> body::Body {
+    body.map_err(axum::Error::into_inner).boxed_unsync()
+}
+
+/// Records a denial in the audit log, or keeps the status of another failure for the response event.
+fn audit_failure(
+    state: &GatewayState,
+    audit_context: &AuditContext,
+    login_route: Option<&LoginRoute>,
+    response: &mut Response,
+) {
+    let code = response.status().as_u16();
+    if let Some(ApiError(status)) = response.extensions_mut().remove() {
+        if let Some((code, reason)) = denial_reason(&status) {
+            audit_denial(state, audit_context, code, reason);
+        } else if !state.deps.audit_policy.is_empty() {
+            audit_context.set_error_status(&status);
+        }
+    } else if let Some(login_route) = login_route.filter(|login_route| login_route.is_rejection(code)) {
+        // A rejected login or logout is an ordinary response: an HTML page, or a reply to the identity provider.
+        let reason = format!("the {} was refused", login_route.verb());
+        audit_denial(state, audit_context, code, &reason);
+    }
+}
+
+fn audit_denial(state: &GatewayState, audit_context: &AuditContext, code: u16, reason: &str) {
+    if let Some(denial) = audit_context.denial_event(&state.deps.audit_policy, code, reason, state.deps.clock.wall()) {
+        state.recorder.record_denial(denial);
     }
 }
 
 /// Returns the error for invalid credentials, or 429 after too many failures. Throttled attempts get no audit event;
 /// the next event includes their count.
-fn failed_login(inner: &Inner, headers: &HeaderMap, audit_context: &AuditContext, status: Box<Status>) -> Box<Status> {
+fn failed_login(
+    state: &GatewayState,
+    headers: &HeaderMap,
+    audit_context: &AuditContext,
+    status: Box<Status>,
+) -> Box<Status> {
     let account = Authenticator::throttle_key(headers).filter(|_| status.code == 401);
-    match account.map(|account| count_failure(inner, audit_context, account.as_deref())) {
+    match account.map(|account| count_failure(state, audit_context, account.as_deref())) {
         Some(Err(exceeded)) => exceeded,
         Some(Ok(())) | None => status,
     }
 }
 
-fn count_failure(inner: &Inner, audit_context: &AuditContext, account: Option<&str>) -> Result<(), Box<Status>> {
-    inner.metrics.login_failed();
-    let now = inner.deps.clock.mono();
-    let result = inner.throttle.lock().record_failure(audit_context.source, account, now);
+fn count_failure(state: &GatewayState, audit_context: &AuditContext, account: Option<&str>) -> Result<(), Box<Status>> {
+    state.login_metrics.login_failed();
+    let now = state.deps.clock.mono();
+    let result = state.throttle.lock().record_failure(audit_context.source, account, now);
     result
         .map(|times| audit_context.set_failed_logins(times))
-        .map_err(|exceeded| throttled_error(inner, exceeded))
+        .map_err(|exceeded| throttled_error(state, exceeded))
 }
 
-fn throttled_error(inner: &Inner, exceeded: Throttled) -> Box<Status> {
-    inner.metrics.login_throttled(exceeded.limit);
+fn throttled_error(state: &GatewayState, exceeded: Throttled) -> Box<Status> {
+    state.login_metrics.login_throttled(exceeded.limit);
     let message = match exceeded.limit {
         "requests" => "too many login requests from this address; try again later",
         _ => "too many failed logins; check the credentials and try again later",
@@ -141,173 +304,54 @@ fn throttled_error(inner: &Inner, exceeded: Throttled) -> Box<Status> {
 }
 
 /// Records the response in the audit log if the policy requires it. Denials are already recorded.
-async fn audit_response(inner: &Inner, audit_context: &AuditContext, response: Response) -> Response {
-    let (policy, code) = (&inner.deps.audit_policy, response.status().as_u16());
+async fn audit_response(state: &GatewayState, audit_context: &AuditContext, response: Response) -> Response {
+    let (policy, code) = (&state.deps.audit_policy, response.status().as_u16());
     if policy.is_empty() || matches!(code, 401 | 403) {
         return response;
     }
-    let Some(event) = audit_context.response_event(policy, code, inner.deps.clock.wall()) else {
+    let Some(event) = audit_context.response_event(policy, code, state.deps.clock.wall()) else {
         return response;
     };
     if !matches!(audit_context.method, Method::GET | Method::HEAD) {
         // The change has already happened, so an audit failure must not make it look failed.
-        inner.recorder.record_or_log(event).await;
+        state.recorder.record_or_log(event).await;
         return response;
     }
-    match inner.recorder.record(event).await {
+    match state.recorder.record(event).await {
         Ok(()) => response,
-        Err(status) => answer::failure(&status),
+        Err(status) => ApiError(status).into_response(),
     }
-}
-
-async fn dispatch(
-    inner: Arc<Inner>,
-    request: Request<Body>,
-    route: Route,
-    audit_context: Arc<AuditContext>,
-) -> Result<Response, Box<Status>> {
-    if route.is_public() {
-        return serve_public(&inner, &request, &route);
-    }
-    let permit = Arc::clone(&inner.requests)
-        .try_acquire_owned()
-        .map_err(|_| inner.too_many_requests())?;
-    let oidc = inner.deps.oidc.clone().filter(|oidc| oidc.is_enabled());
-    let route = match (route, oidc) {
-        // Boxed, so that the state of the rare login does not enlarge every request's future.
-        (Route::Login(login_route), Some(oidc)) => {
-            let result = serve_login(
-                Arc::clone(&inner),
-                oidc,
-                request,
-                login_route.clone(),
-                Arc::clone(&audit_context),
-            )
-            .boxed()
-            .await;
-            return count_rejected_login(&inner, &audit_context, &login_route, result);
-        }
-        (route, _) => route,
-    };
-    let mut identity = match inner.authenticator.authenticate(request.headers()).await {
-        Ok(identity) => identity,
-        Err(status) => return Err(failed_login(&inner, request.headers(), &audit_context, status)),
-    };
-    if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
-        connection.set_caller(&identity.principal.user);
-    }
-    let principal = effective_principal(&inner, &mut identity, request.headers(), &route).await;
-    let principal = principal.inspect_err(|_| audit_context.set_user(&identity, &identity.principal))?;
-    audit_context.set_user(&identity, &principal);
-    // Large handlers are boxed, so that their state is not copied with every proxied request.
-    let (upstream, rest) = match route {
-        Route::Health(_) | Route::Version => return serve_public(&inner, &request, &route),
-        Route::Metrics => return serve_metrics(&inner, request.method(), &principal).await,
-        Route::Backup => {
-            return backup::serve(inner, &request.into_parts().0, identity, principal, &audit_context)
-                .boxed()
-                .await;
-        }
-        Route::Restore => {
-            return restore::serve(inner, request, identity, principal, audit_context)
-                .boxed()
-                .await;
-        }
-        Route::Management { rest } => match apiserver::logs_target(request.method(), &rest) {
-            Some((project, name)) => (Upstream::Logs { project, name }, rest),
-            None => {
-                return serve_management(inner, request, &rest, identity, principal, (audit_context, permit))
-                    .boxed()
-                    .await;
-            }
-        },
-        Route::Unknown | Route::Login(_) => return Err(apiserver::unknown_path()),
-        Route::Tenant { project, name, rest } => (Upstream::Tenant { project, name }, rest),
-        Route::Cluster { name, rest } => (Upstream::Cluster { name }, rest),
-    };
-    let permit = inner
-        .acquire_seat(&inner.proxied, &identity.principal.user, 1, permit)
-        .await?;
-    let proxied = ProxyContext {
-        inner,
-        audit: audit_context,
-        identity,
-        principal,
-        upstream,
-        permit,
-        path: &rest,
-    };
-    proxy::serve(proxied, request).await
-}
-
-/// Returns the effective principal, after impersonation.
-async fn effective_principal(
-    inner: &Inner,
-    caller: &mut Identity,
-    headers: &HeaderMap,
-    route: &Route,
-) -> Result<Principal, Box<Status>> {
-    caller.impersonation = impersonate::parse_headers(headers)?;
-    match &caller.impersonation {
-        None => Ok(caller.principal.clone()),
-        // Boxed, so that the state of the rare impersonation does not enlarge every request's future.
-        impersonation => {
-            let target = match route {
-                Route::Tenant { project, name, .. } => Some(Target::Tenant { project, name }),
-                Route::Cluster { name, .. } => Some(Target::Cluster { name }),
-                _ => None,
-            };
-            let deps = (&inner.authenticator, &inner.backend);
-            let effective =
-                impersonate::effective_principal(deps, &caller.principal, impersonation.as_ref(), target.as_ref());
-            effective.boxed().await
-        }
-    }
-}
-
-fn serve_public(inner: &Inner, request: &Request<Body>, route: &Route) -> Result<Response, Box<Status>> {
-    if !matches!(request.method().as_str(), "GET" | "HEAD") {
-        return Err(apiserver::method_not_allowed());
-    }
-    let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
-    Ok(match route {
-        Route::Version => answer::json(http::StatusCode::OK, &ops::version()),
-        Route::Health(probe) => ops::health(*probe, &inner.backend, inner.is_draining(), &query),
-        _ => ops::health(Probe::Live, &inner.backend, inner.is_draining(), &query),
-    })
-}
-
-/// Returns a backend that audits the writes of this request.
-fn audited_backend(inner: &Inner, audit_context: Arc<AuditContext>) -> Backend {
-    let GatewayDeps {
-        clock, audit_policy, ..
-    } = &inner.deps;
-    let writer = audit::AuditWriter::new(audit_context, clock.clone(), audit_policy.clone());
-    inner.backend.with_author(writer)
 }
 
 /// Handles an unauthenticated login request. It counts against the in-flight limit like any other request.
 async fn serve_login(
-    inner: Arc<Inner>,
-    oidc: Arc<Oidc>,
-    request: Request<Body>,
+    state: &GatewayState,
+    oidc: &Oidc,
+    request: Request<body::Body>,
     login_route: LoginRoute,
     audit_context: Arc<AuditContext>,
-) -> Result<Response, Box<Status>> {
+) -> Result<body::Response, Box<Status>> {
     if login_route.is_expensive() {
-        let now = inner.deps.clock.mono();
-        let result = inner.throttle.lock().record_request(audit_context.source, now);
+        let now = state.deps.clock.mono();
+        let result = state.throttle.lock().record_request(audit_context.source, now);
         if let Err(exceeded) = result {
-            return oidc::render_rejection(&login_route, request.headers(), throttled_error(&inner, exceeded));
+            return endpoints::render_rejection(&login_route, request.headers(), throttled_error(state, exceeded));
         }
     }
-    let limit = inner.deps.limits.request;
+    let limit = state.deps.limits.request;
     let source = audit_context.source;
-    let backend = audited_backend(&inner, audit_context);
+    let backend = state.audited_context(audit_context).backend;
+    let handler = LoginHandler {
+        oidc,
+        backend: &backend,
+        passwords: &state.context.passwords,
+        rbac: state.context.authorizer.rbac(),
+        source,
+    };
     let result = timeout(
-        inner.deps.clock.as_ref(),
+        state.deps.clock.as_ref(),
         limit,
-        oidc::serve(&backend, &oidc, request, (login_route, source)),
+        endpoints::serve(handler, login_route, request),
     );
     result.await.unwrap_or_else(|_| {
         let message = format!("the login did not complete within {} s; start again", limit.as_secs());
@@ -317,149 +361,16 @@ async fn serve_login(
 
 /// Counts a rejected login. Returns the result unchanged, or 429 after too many failures.
 fn count_rejected_login(
-    inner: &Inner,
+    state: &GatewayState,
     audit_context: &AuditContext,
     login_route: &LoginRoute,
-    result: Result<Response, Box<Status>>,
-) -> Result<Response, Box<Status>> {
+    result: Result<body::Response, Box<Status>>,
+) -> Result<body::Response, Box<Status>> {
     let code = result
         .as_ref()
         .map_or_else(|status| status.code, |page| page.status().as_u16());
     if login_route.is_rejection(code) {
-        count_failure(inner, audit_context, None)?;
+        count_failure(state, audit_context, None)?;
     }
     result
-}
-
-async fn serve_metrics(inner: &Inner, method: &Method, principal: &Principal) -> Result<Response, Box<Status>> {
-    authz::authorize(&inner.backend, principal, &["get"], &Target::Path("/metrics")).await?;
-    if method != Method::GET {
-        return Err(apiserver::method_not_allowed());
-    }
-    Ok(ops::metrics(&inner.deps.metrics))
-}
-
-async fn serve_management(
-    inner: Arc<Inner>,
-    request: Request<Body>,
-    path: &str,
-    identity: Identity,
-    principal: Principal,
-    (audit_context, permit): (Arc<AuditContext>, OwnedSemaphorePermit),
-) -> Result<Response, Box<Status>> {
-    let (head, body) = request.into_parts();
-    if proxy::wants_upgrade(&head.headers, head.version)? {
-        return Err(Box::new(Status::new(
-            Reason::BadRequest,
-            "the management API does not support protocol upgrades",
-        )));
-    }
-    let query =
-        Query::parse(head.uri.query().unwrap_or_default()).map_err(|e| Box::new(Status::new(Reason::BadRequest, e)))?;
-    let info = apiserver::request_info(&head.method, path, &query)?;
-    let end = watch_terminator(&inner, &info, &identity, &principal)?;
-    let cost = seats::cost(&info, query.first("limit"));
-    let _seat = inner
-        .acquire_seat(&inner.seats, &identity.principal.user, cost, permit)
-        .await?;
-    let audited;
-    let is_read = matches!(head.method, Method::GET | Method::HEAD);
-    let backend = if is_read && !apiserver::issues_credentials(&info) {
-        &inner.backend
-    } else {
-        audited = audited_backend(&inner, Arc::clone(&audit_context));
-        &audited
-    };
-    let work = async {
-        let body = capture_body(&inner, &audit_context, &head.headers, body).await?;
-        let request = ApiRequest {
-            method: &head.method,
-            path,
-            query: &query,
-            headers: &head.headers,
-            uri: &head.uri,
-            body,
-            body_limit: inner.deps.limits.body,
-            identity: &identity,
-            authenticator: &inner.authenticator,
-            source: audit_context.source,
-            principal: &principal,
-            terminator: end,
-        };
-        apiserver::serve(backend, request).await
-    };
-    let limit = inner.deps.limits.request;
-    let result = timeout(inner.deps.clock.as_ref(), limit, work).await;
-    let response = result.unwrap_or_else(|_| {
-        let message = format!(
-            "the request did not complete within {} s; check whether it took effect before you retry",
-            limit.as_secs()
-        );
-        Err(Box::new(Status::new(Reason::Timeout, message)))
-    })?;
-    if audit::is_sensitive(&info) {
-        // The request is authorized, and no part of the response has been sent yet.
-        inner.audit_request_start(&audit_context).await?;
-    }
-    Ok(inner.gzip.compress(&head.headers, response))
-}
-
-/// Returns the request body, and captures it for the audit event if the policy requires that.
-async fn capture_body(
-    inner: &Inner,
-    audit_context: &AuditContext,
-    headers: &HeaderMap,
-    body: Body,
-) -> Result<Body, Box<Status>> {
-    let Some(max_bytes) = audit_context.body_limit(&inner.deps.audit_policy) else {
-        return Ok(body);
-    };
-    let bytes = body::read(headers, body, inner.deps.limits.body).await?;
-    if !bytes.is_empty() {
-        audit_context.set_request_body(apiserver::decode_for_audit(headers, &bytes, max_bytes), max_bytes);
-    }
-    Ok(body::full(bytes))
-}
-
-/// Returns a builder for the future that ends a watch early. The future holds the watch's stream permit.
-fn watch_terminator(
-    inner: &Arc<Inner>,
-    info: &RequestInfo,
-    identity: &Identity,
-    principal: &Principal,
-) -> Result<WatchTerminator, Box<Status>> {
-    if !info.is_resource || info.verb != "watch" {
-        return Ok(Box::new(|_partial| futures::future::pending().boxed()));
-    }
-    let target = OwnedTarget::Resource {
-        group: info.group.clone(),
-        resource: info.resource.clone(),
-        subresource: String::new(),
-        namespace: info.namespace.clone(),
-        name: info.name.clone(),
-    };
-    let grant = Grant {
-        identity: identity.clone(),
-        principal: principal.clone(),
-        verbs: vec![info.verb.clone()],
-        target,
-        filtered: false,
-        forwarded_groups: Vec::new(),
-    };
-    let (permit, inner) = (inner.acquire_stream_permit()?, Arc::clone(inner));
-    let end = move |partial: bool| {
-        let grant = Grant {
-            filtered: partial,
-            ..grant
-        };
-        let end = async move {
-            let _permit = permit;
-            tokio::select! {
-                ending = grant.revoked(Arc::clone(&inner)) => ending,
-                () = inner.drain() => EndReason::Terminated,
-            }
-        };
-        end.boxed()
-    };
-    Ok(Box::new(end))
 }

@@ -1,14 +1,19 @@
-//! Maps a request path to its handler. Unknown paths also require credentials.
+//! What a request is addressed to, and the strict parsers for the paths that name a cluster or an identity provider.
+//!
+//! They read the raw path. The router's own path parameters are percent-decoded, which would hide the difference
+//! between a slash and `%2F`.
 
-use crate::oidc::LoginRoute;
-use crate::query::decode;
+use hanse_api::access::Target;
 use hanse_api::name::check_label;
+use hanse_apiserver::query::decode;
+use hanse_audit::context::Destination;
+use hanse_oidc::route::LoginRoute;
 
-/// Handler of a request.
+/// The endpoint of a request, as the router has resolved it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// Health probe. Needs no credentials.
-    Health(Probe),
+    Health,
     /// Server version. Needs no credentials.
     Version,
     /// Login endpoint. Needs no credentials if login is enabled, and is treated as unknown otherwise.
@@ -33,25 +38,74 @@ pub(crate) enum Route {
     Unknown,
 }
 
-/// Kind of a health probe.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Probe {
-    /// `/healthz` and `/livez`: the process is alive.
-    Live,
-    /// `/readyz`: the server can handle requests.
-    Ready,
-}
-
 impl Route {
     /// Returns true if the route never needs credentials and must work even when the store does not.
     pub(crate) const fn is_public(&self) -> bool {
-        matches!(self, Self::Health(_) | Self::Version)
+        matches!(self, Self::Health | Self::Version)
+    }
+
+    /// Parses `/kubernetes/management[/...]`.
+    pub(crate) fn management(path: &str) -> Option<Self> {
+        let rest = path.strip_prefix("/kubernetes/management")?.to_owned();
+        Some(Self::Management { rest })
+    }
+
+    /// Parses `/kubernetes/cluster/NAME[/...]`.
+    pub(crate) fn cluster(path: &str) -> Option<Self> {
+        let (name, rest) = split_segment(path.strip_prefix("/kubernetes/cluster/")?);
+        Some(Self::Cluster {
+            name: decode_label(name)?,
+            rest: rest.to_owned(),
+        })
+    }
+
+    /// Parses `/kubernetes/project/PROJECT/virtualcluster/NAME[/...]`.
+    pub(crate) fn tenant(path: &str) -> Option<Self> {
+        let (project, rest) = split_segment(path.strip_prefix("/kubernetes/project/")?);
+        let (name, rest) = split_segment(rest.strip_prefix("/virtualcluster/")?);
+        Some(Self::Tenant {
+            project: decode_label(project)?,
+            name: decode_label(name)?,
+            rest: rest.to_owned(),
+        })
+    }
+
+    /// Parses `/auth/PROVIDER/...` as the login endpoint `step`. The ID `password` is reserved for password login.
+    pub(crate) fn provider(path: &str, step: fn(String) -> LoginRoute) -> Option<Self> {
+        let (id, _) = split_segment(path.strip_prefix("/auth/")?);
+        (id != "password" && check_label(id).is_ok()).then(|| Self::Login(step(id.to_owned())))
+    }
+
+    /// Returns the cluster that the request is proxied to, if any.
+    pub(crate) fn cluster_target(&self) -> Option<Target<'_>> {
+        match self {
+            Self::Tenant { project, name, .. } => Some(Target::Tenant { project, name }),
+            Self::Cluster { name, .. } => Some(Target::Cluster { name }),
+            _ => None,
+        }
+    }
+
+    /// Describes the route for the audit log.
+    pub(crate) fn audit_destination(&self) -> Destination {
+        match self.clone() {
+            Self::Management { rest } => Destination::Management { path: rest },
+            Self::Tenant { project, name, rest } => Destination::Tenant {
+                project,
+                name,
+                path: rest,
+            },
+            Self::Cluster { name, rest } => Destination::Cluster { name, path: rest },
+            Self::Login(login) => Destination::Login { verb: login.verb() },
+            Self::Health | Self::Version | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
+                Destination::Server
+            }
+        }
     }
 
     /// Returns the route's metrics label.
     pub(crate) const fn label(&self) -> &'static str {
         match self {
-            Self::Health(_) => "health",
+            Self::Health => "health",
             Self::Version => "version",
             Self::Login(_) => "login",
             Self::Metrics => "metrics",
@@ -65,45 +119,23 @@ impl Route {
     }
 }
 
-/// Returns the route for a raw path without its query.
-pub(crate) fn route(path: &str) -> Route {
-    match path {
-        "/healthz" | "/livez" => return Route::Health(Probe::Live),
-        "/readyz" => return Route::Health(Probe::Ready),
-        "/version" | "/version/" => return Route::Version,
-        "/metrics" => return Route::Metrics,
-        "/backup" => return Route::Backup,
-        "/restore" => return Route::Restore,
-        _ => {}
-    }
-    let Some(suffix) = path.strip_prefix("/kubernetes/") else {
-        return LoginRoute::from_path(path).map_or(Route::Unknown, Route::Login);
-    };
-    let (area, rest) = split_segment(suffix);
-    match area {
-        "management" => Route::Management { rest: rest.to_owned() },
-        "cluster" => {
-            let (name, rest) = split_segment(rest.strip_prefix('/').unwrap_or_default());
-            decode_label(name).map_or(Route::Unknown, |name| Route::Cluster {
-                name,
-                rest: rest.to_owned(),
-            })
-        }
-        "project" => tenant_route(rest).unwrap_or(Route::Unknown),
-        _ => Route::Unknown,
-    }
+/// The way in which an endpoint of the router gets its [`Route`].
+#[derive(Clone)]
+pub(crate) enum Resolver {
+    /// The path has no parameters.
+    Fixed(Route),
+    /// A parser reads them from the raw path.
+    Parsed(fn(&str) -> Option<Route>),
 }
 
-fn tenant_route(rest: &str) -> Option<Route> {
-    let (project, rest) = split_segment(rest.strip_prefix('/')?);
-    let (area, rest) = split_segment(rest.strip_prefix('/')?);
-    let (name, rest) = split_segment(rest.strip_prefix('/')?);
-    let (project, name) = (decode_label(project)?, decode_label(name)?);
-    (area == "virtualcluster").then(|| Route::Tenant {
-        project,
-        name,
-        rest: rest.to_owned(),
-    })
+impl Resolver {
+    /// Returns the route for a raw path that the router has matched. A path with an invalid name is unknown.
+    pub(crate) fn route(&self, path: &str) -> Route {
+        match self {
+            Self::Fixed(route) => route.clone(),
+            Self::Parsed(parse) => parse(path).unwrap_or(Route::Unknown),
+        }
+    }
 }
 
 /// Splits off the first segment. The remainder keeps its leading slash.
@@ -114,122 +146,4 @@ fn split_segment(path: &str) -> (&str, &str) {
 /// Decodes a path segment and returns it if it is a DNS label.
 fn decode_label(segment: &str) -> Option<String> {
     decode(segment, false).ok().filter(|text| check_label(text).is_ok())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::oidc::IssuerEndpoint;
-
-    #[test]
-    fn known_paths_are_routed() {
-        let management = |rest: &str| Route::Management { rest: rest.into() };
-        let cluster = |rest: &str| Route::Cluster {
-            name: "eu".into(),
-            rest: rest.into(),
-        };
-        let tenant = |rest: &str| Route::Tenant {
-            project: "p".into(),
-            name: "v".into(),
-            rest: rest.into(),
-        };
-        for (path, want) in [
-            ("/healthz", Route::Health(Probe::Live)),
-            ("/backup", Route::Backup),
-            ("/restore", Route::Restore),
-            ("/readyz", Route::Health(Probe::Ready)),
-            ("/version", Route::Version),
-            ("/metrics", Route::Metrics),
-            ("/login", Route::Login(LoginRoute::LoginPage)),
-            ("/login/device", Route::Login(LoginRoute::DevicePage)),
-            ("/login/reset", Route::Login(LoginRoute::ResetPage)),
-            ("/auth/password/login", Route::Login(LoginRoute::PasswordLogin)),
-            ("/auth/password/reset", Route::Login(LoginRoute::SetPassword)),
-            ("/spaces", Route::Login(LoginRoute::DonePage)),
-            ("/auth/info", Route::Login(LoginRoute::Info)),
-            ("/auth/exchange", Route::Login(LoginRoute::Exchange)),
-            ("/auth/device/start", Route::Login(LoginRoute::DeviceStart)),
-            ("/auth/device/poll", Route::Login(LoginRoute::DevicePoll)),
-            ("/auth/device/confirm", Route::Login(LoginRoute::DeviceConfirm)),
-            ("/auth/corp/login", Route::Login(LoginRoute::Start("corp".into()))),
-            ("/auth/corp/callback", Route::Login(LoginRoute::Callback("corp".into()))),
-            (
-                "/auth/corp/backchannel-logout",
-                Route::Login(LoginRoute::BackChannelLogout("corp".into())),
-            ),
-            (
-                "/auth/corp/frontchannel-logout",
-                Route::Login(LoginRoute::FrontChannelLogout("corp".into())),
-            ),
-            (
-                "/oidc/.well-known/openid-configuration",
-                Route::Login(LoginRoute::Issuer(IssuerEndpoint::Discovery)),
-            ),
-            ("/oidc/jwks", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Keys))),
-            (
-                "/oidc/authorize",
-                Route::Login(LoginRoute::Issuer(IssuerEndpoint::Authorize)),
-            ),
-            ("/oidc/token", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Token))),
-            (
-                "/oidc/userinfo",
-                Route::Login(LoginRoute::Issuer(IssuerEndpoint::UserInfo)),
-            ),
-            ("/oidc/revoke", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Revoke))),
-            ("/kubernetes/management", management("")),
-            ("/kubernetes/management/apis", management("/apis")),
-            ("/kubernetes/cluster/eu", cluster("")),
-            ("/kubernetes/cluster/eu/api/v1/pods", cluster("/api/v1/pods")),
-            ("/kubernetes/project/p/virtualcluster/v", tenant("")),
-            ("/kubernetes/project/p/virtualcluster/v/", tenant("/")),
-            ("/kubernetes/project/p/virtualcluster/%76/api//x", tenant("/api//x")),
-        ] {
-            assert_eq!(route(path), want, "{path}");
-        }
-    }
-
-    #[test]
-    fn unknown_paths_have_no_route() {
-        for unknown in [
-            "",
-            "/",
-            "/kubernetes",
-            "/kubernetes/",
-            "/kubernetes/cluster",
-            "/kubernetes/cluster/",
-            "/kubernetes/cluster/..",
-            "/kubernetes/cluster/a%2Fb/x",
-            "/kubernetes/managementx",
-            "/kubernetes/project/p",
-            "/kubernetes/project/p/space/v/",
-            "/kubernetes/project//virtualcluster/v",
-            "/kubernetes//management",
-            "/Healthz",
-            "/healthz/",
-            "/metrics/x",
-            "/backup/",
-            "/restore/x",
-            "/login/",
-            "/login/x",
-            "/auth",
-            "/auth/",
-            "/auth/corp",
-            "/auth/corp/login/",
-            "/auth/corp/callback/x",
-            "/auth/CORP/login",
-            "/auth/../login",
-            "/auth/device/x",
-            "/auth/password",
-            "/auth/password/callback",
-            "/oidc",
-            "/oidc/",
-            "/oidc/token/",
-            "/oidc/.well-known",
-            "/oidc/../login",
-            "/kubernetes/project/p/virtualcluster/..%2f..",
-            "/kubernetes/project/P/virtualcluster/v",
-        ] {
-            assert_eq!(route(unknown), Route::Unknown, "{unknown}");
-        }
-    }
 }

@@ -4,16 +4,16 @@
 //! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or
 //! secrets change.
 
-use crate::apiserver::backend::Backend;
-use crate::authn::revocation::PermissionChanges;
-use crate::kinds;
-use crate::{Gateway, Inner, authz};
+use crate::gateway::Gateway;
+use crate::state::GatewayState;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
 use hanse_api::kinds::{PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::check_subdomain;
 use hanse_api::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
+use hanse_apiserver::backend::Backend;
+use hanse_auth::permission_changes::PermissionChanges;
 use hanse_state::objects::ObjectKey;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ const DEBOUNCE: Duration = Duration::from_millis(200);
 
 /// One tenant cluster's subscription to project secrets.
 struct Subscription {
-    inner: Arc<Inner>,
+    state: Arc<GatewayState>,
     changes: PermissionChanges,
     /// Returns true while the requesting agent still hosts the tenant cluster.
     is_hosted: Box<dyn Fn() -> bool + Send + Sync>,
@@ -50,12 +50,12 @@ impl Gateway {
         request: SecretSyncRequest,
         is_hosted: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Option<BoxStream<'static, Bytes>> {
-        let permit = Arc::clone(&self.inner.streams).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.state.streams).try_acquire_owned().ok()?;
         let valid_names = request.secrets.into_iter().filter(|name| check_subdomain(name).is_ok());
         let subscription = Subscription {
-            inner: Arc::clone(&self.inner),
+            state: Arc::clone(&self.state),
             // Subscribe before the first read, so that no change is missed.
-            changes: self.inner.changes.clone(),
+            changes: self.state.context.authorizer.permission_changes(),
             is_hosted: Box::new(is_hosted),
             _permit: permit,
             namespace,
@@ -103,9 +103,9 @@ impl Subscription {
             }
             tokio::select! {
                 () = self.changes.changed() => {}
-                () = self.inner.drain() => return None,
+                () = self.state.drain() => return None,
             }
-            self.inner.deps.clock.sleep(DEBOUNCE).await;
+            self.state.deps.clock.sleep(DEBOUNCE).await;
             refresh = true;
         }
     }
@@ -113,10 +113,10 @@ impl Subscription {
     /// Returns the owner of the tenant cluster, if that owner exists and is enabled.
     async fn owner(&self) -> Option<Principal> {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, &self.namespace, &self.tenant);
-        let stored = self.inner.backend.objects.get_local(&key).await.ok()??;
+        let stored = self.state.context.backend.objects.get_local(&key).await.ok()??;
         let object: Value = serde_json::from_slice(&stored.value).ok()?;
         let owner = ObjectAccess::from_spec(&object["spec"]).owner;
-        self.inner.authenticator.owner_principal(&owner).await.ok()
+        self.state.context.authenticator.owner_principal(&owner).await.ok()
     }
 
     /// Returns the revision and data of a secret, or `(0, None)` unless the owner may use it.
@@ -128,7 +128,7 @@ impl Subscription {
     }
 
     async fn read_if_allowed(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
-        let (backend, kind) = (&self.inner.backend, &PROJECT_SECRETS);
+        let (backend, kind) = (&self.state.context.backend, &PROJECT_SECRETS);
         let target = Target::Resource {
             group: kind.group,
             resource: kind.plural,
@@ -136,13 +136,16 @@ impl Subscription {
             namespace: Some(&self.namespace),
             name: Some(secret),
         };
-        let decision = authz::decision(backend, self.owner.as_ref()?, &Action { verb: "use" }, &target).await;
+        let authorizer = &self.state.context.authorizer;
+        let decision = authorizer
+            .decision(self.owner.as_ref()?, &Action { verb: "use" }, &target)
+            .await;
         if !decision.allowed {
             return None;
         }
         let key = ObjectKey::new(kind, &self.namespace, secret);
         let stored = backend.objects.get_local(&key).await.ok()??;
-        let served_kind = kinds::find(kind.group, kind.version, kind.plural)?;
+        let served_kind = backend.registry.find(kind.group, kind.version, kind.plural)?;
         let mut object = backend.present(served_kind, Backend::parse(&stored).ok()?).ok()?;
         if object["metadata"].get("deletionTimestamp").is_some() {
             return None;

@@ -17,7 +17,7 @@ use std::path::Path;
 const CERT_VALIDITY_DAYS: u32 = 3650;
 /// Public ID of the administrator's access key.
 const ADMIN_KEY_ID: &str = "admin";
-/// Prefix of every access key (see gateway/src/authn/bearer.rs).
+/// Prefix of every access key (see gateway/auth/src/authn/bearer.rs).
 pub(crate) const ACCESS_KEY_PREFIX: &str = "hak1";
 
 /// Randomness and current time for generating keys and certificates.

@@ -257,7 +257,7 @@ async fn all_identity_provider_flows_log_in() {
     // Device flow.
     let mut login = installation.login("device", "--device");
     let page = browser.log_in(&login.address().await, "corp", "ann-1").await;
-    let form = format!("question={}", page.between("name=\"question\" value=\"", "\""));
+    let form = format!("confirmation={}", page.between("name=\"confirmation\" value=\"", "\""));
     let page = browser
         .post(&format!("{}/auth/device/confirm", installation.url), &form)
         .await;
@@ -288,7 +288,7 @@ async fn all_identity_provider_flows_log_in() {
     assert!(success, "{text}");
     let (success, text) = run("admin", &["auth", "test-login", "corp"]).await;
     assert!(
-        success && text.contains("/auth/corp/login?trial=") && !text.contains("Failed"),
+        success && text.contains("/auth/corp/login?test=") && !text.contains("Failed"),
         "{text}"
     );
     let (success, text) = run("admin", &["auth", "test-login", "nobody"]).await;

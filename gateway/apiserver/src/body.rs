@@ -14,22 +14,22 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 /// A request or response body. An error aborts the exchange.
-pub(crate) type Body = UnsyncBoxBody<Bytes, BoxError>;
+pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 /// An HTTP response.
-pub(crate) type Response = http::Response<Body>;
+pub type Response = http::Response<Body>;
 
 /// Returns an empty body.
-pub(crate) fn empty() -> Body {
+pub fn empty() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
 
 /// Returns a body with the given bytes.
-pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
+pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
 /// Returns a body that consists of several chunks.
-pub(crate) fn chunks(chunks: Vec<Bytes>) -> Body {
+pub fn chunks(chunks: Vec<Bytes>) -> Body {
     let remaining = chunks.iter().map(|chunk| chunk.len() as u64).sum();
     let chunks = chunks.into();
     ChunkedBody { chunks, remaining }
@@ -65,8 +65,12 @@ impl http_body::Body for ChunkedBody {
     }
 }
 
-/// Reads a whole body. Fails with 413 if it exceeds `limit` bytes.
-pub(crate) async fn read(headers: &HeaderMap, mut body: Body, limit: usize) -> Result<Bytes, Box<Status>> {
+/// Reads a whole body.
+///
+/// # Errors
+///
+/// Returns 413 if the body exceeds `limit` bytes, or 400 if it cannot be read.
+pub async fn read(headers: &HeaderMap, mut body: Body, limit: usize) -> Result<Bytes, Box<Status>> {
     let content_length = headers
         .get(CONTENT_LENGTH)
         .and_then(|v| v.to_str().ok())

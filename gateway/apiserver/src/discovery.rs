@@ -1,54 +1,45 @@
 //! API discovery: `/api`, `/apis` and the paths below them, in the legacy and the aggregated format.
 
-use super::negotiation::ResponseFormat;
-use super::special::{self, SpecialResource};
-use crate::kinds::{KINDS, Kind};
+use crate::negotiation::ResponseFormat;
+use crate::registry::KindRegistry;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
 
 /// Media type of aggregated discovery.
 pub(crate) const AGGREGATED_MEDIA_TYPE: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 /// Returns the discovery document at `path`, if there is one.
-pub(crate) fn document(path: &str, form: ResponseFormat) -> Option<Value> {
+pub fn document(registry: &KindRegistry, path: &str, form: ResponseFormat) -> Option<Value> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     match (parts.as_slice(), form) {
-        (["api"], ResponseFormat::Discovery) => Some(aggregated(&[""])),
-        (["apis"], ResponseFormat::Discovery) => Some(aggregated(&groups())),
+        (["api"], ResponseFormat::Discovery) => Some(aggregated(registry, &[""])),
+        (["apis"], ResponseFormat::Discovery) => Some(aggregated(registry, &registry.groups())),
         (["api"], _) => Some(json!({ "kind": "APIVersions", "versions": ["v1"], "serverAddressByClientCIDRs": [] })),
         (["apis"], _) => {
-            let groups: Vec<Value> = groups().into_iter().map(group).collect();
+            let groups: Vec<Value> = registry.groups().into_iter().map(group).collect();
             Some(json!({ "kind": "APIGroupList", "apiVersion": "v1", "groups": groups }))
         }
-        (["api", "v1"], _) => Some(resources("", "v1")),
-        (["apis", name], _) if groups().contains(name) => {
+        (["api", "v1"], _) => Some(resources(registry, "", "v1")),
+        (["apis", name], _) if registry.groups().contains(name) => {
             let mut group = group(name);
             group["kind"] = "APIGroup".into();
             group["apiVersion"] = "v1".into();
             Some(group)
         }
-        (["apis", name, version @ "v1"], _) if groups().contains(name) => Some(resources(name, version)),
-        ([], _) => Some(json!({ "paths": paths() })),
+        (["apis", name, version @ "v1"], _) if registry.groups().contains(name) => {
+            Some(resources(registry, name, version))
+        }
+        ([], _) => Some(json!({ "paths": paths(registry, ) })),
         _ => None,
     }
 }
 
-/// Returns all API groups except the core group.
-pub(crate) fn groups() -> Vec<&'static str> {
-    let kinds = KINDS.iter().map(|k| k.names().group);
-    let all: BTreeSet<&str> = kinds
-        .chain(special::ALL.iter().map(|s| s.group))
-        .filter(|g| !g.is_empty())
-        .collect();
-    all.into_iter().collect()
-}
-
-fn paths() -> Vec<String> {
+fn paths(registry: &KindRegistry) -> Vec<String> {
     let mut paths: Vec<String> = ["/api", "/api/v1", "/apis", "/openapi/v2", "/openapi/v3", "/version"]
         .map(str::to_owned)
         .into();
     paths.extend(
-        groups()
+        registry
+            .groups()
             .into_iter()
             .flat_map(|g| [format!("/apis/{g}"), format!("/apis/{g}/v1")]),
     );
@@ -61,17 +52,9 @@ fn group(name: &str) -> Value {
     json!({ "name": name, "versions": [version], "preferredVersion": version })
 }
 
-fn kinds_of(group: &str) -> impl Iterator<Item = &'static dyn Kind> {
-    KINDS.iter().copied().filter(move |k| k.names().group == group)
-}
-
-fn specials_of(group: &str) -> impl Iterator<Item = &'static SpecialResource> {
-    special::ALL.iter().filter(move |s| s.group == group)
-}
-
-fn resources(group: &str, version: &str) -> Value {
+fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
     let mut list = Vec::new();
-    for kind in kinds_of(group) {
+    for kind in registry.kinds_of(group) {
         let names = kind.names();
         list.push(json!({
             "name": names.plural, "singularName": kind.singular(), "namespaced": names.namespaced, "kind": names.kind,
@@ -88,7 +71,7 @@ fn resources(group: &str, version: &str) -> Value {
         }
         list.extend(kind.subresources().iter().map(|s| entry(s.name, s.kind, s.verbs)));
     }
-    list.extend(specials_of(group).map(|s| {
+    list.extend(registry.specials_of(group).map(|s| {
         json!({ "name": s.plural, "singularName": s.singular, "namespaced": false, "kind": s.kind, "verbs": s.verbs })
     }));
     let group_version = if group.is_empty() {
@@ -100,17 +83,17 @@ fn resources(group: &str, version: &str) -> Value {
 }
 
 /// Verbs of `/status`.
-pub(crate) const STATUS_VERBS: &[&str] = &["get", "patch", "update"];
+pub const STATUS_VERBS: &[&str] = &["get", "patch", "update"];
 
-fn aggregated(groups: &[&str]) -> Value {
-    let items: Vec<Value> = groups.iter().map(|g| aggregated_group(g)).collect();
+fn aggregated(registry: &KindRegistry, groups: &[&str]) -> Value {
+    let items: Vec<Value> = groups.iter().map(|g| aggregated_group(registry, g)).collect();
     json!({ "kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items })
 }
 
-fn aggregated_group(group: &str) -> Value {
+fn aggregated_group(registry: &KindRegistry, group: &str) -> Value {
     let gvk = |kind: &str| json!({ "group": group, "version": "v1", "kind": kind });
     let mut resources = Vec::new();
-    for kind in kinds_of(group) {
+    for kind in registry.kinds_of(group) {
         let names = kind.names();
         let sub = |name: &str, response_kind: &str, verbs: &[&str]| json!({ "subresource": name, "responseKind": gvk(response_kind), "verbs": verbs });
         let mut subresources: Vec<Value> = kind
@@ -132,7 +115,7 @@ fn aggregated_group(group: &str) -> Value {
             "subresources": subresources,
         }));
     }
-    resources.extend(specials_of(group).map(|s| {
+    resources.extend(registry.specials_of(group).map(|s| {
         json!({
             "resource": s.plural, "responseKind": gvk(s.kind), "scope": "Cluster", "singularResource": s.singular,
             "verbs": s.verbs,
@@ -144,46 +127,4 @@ fn aggregated_group(group: &str) -> Value {
         json!({ "name": group })
     };
     json!({ "metadata": metadata, "versions": [{ "version": "v1", "resources": resources, "freshness": "Current" }] })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn legacy_and_aggregated_discovery_list_every_kind() {
-        for kind in KINDS {
-            let names = kind.names();
-            let path = if names.group.is_empty() {
-                "/api/v1".to_owned()
-            } else {
-                format!("/apis/{}/v1", names.group)
-            };
-            let old = document(&path, ResponseFormat::Objects).unwrap();
-            let listed = old["resources"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .any(|r| r["name"] == names.plural);
-            assert!(listed, "{}", names.plural);
-            let root = if names.group.is_empty() { "/api" } else { "/apis" };
-            let new = document(root, ResponseFormat::Discovery).unwrap();
-            assert!(
-                new.to_string().contains(&format!("\"resource\":\"{}\"", names.plural)),
-                "{}",
-                names.plural
-            );
-        }
-    }
-
-    #[test]
-    fn unknown_paths_have_no_document() {
-        for path in ["/apis/other.dev", "/apis/hanse.dev/v2", "/api/v2", "/x"] {
-            assert!(document(path, ResponseFormat::Objects).is_none(), "{path}");
-        }
-        assert_eq!(
-            document("/apis/hanse.dev", ResponseFormat::Objects).unwrap()["kind"],
-            "APIGroup"
-        );
-    }
 }

@@ -1,50 +1,21 @@
-//! Registry of the kinds that the management API serves. Each kind's file holds everything specific to it, so that the
-//! code in [`crate::apiserver`] stays generic.
+//! The [`Kind`] trait, which describes one kind of object to the generic handlers, and helpers for implementing it.
 
-mod access_key;
-pub(crate) mod announcement;
-mod audit;
-mod cluster;
-mod cluster_access;
-mod cluster_role_template;
-pub(crate) mod config;
-pub(crate) mod contents;
-pub(crate) mod feature;
-mod grants;
-mod identity;
-mod identity_provider;
-pub(crate) mod license;
-mod namespace;
-pub(crate) mod native;
-mod oidc;
-mod project;
-mod read_only;
-mod region;
-mod secret;
-mod server;
-mod storage;
-mod team;
-mod user;
-mod virtual_cluster_instance;
+pub mod schema;
 
-use crate::apiserver::backend::Backend;
-use crate::apiserver::made::VirtualStorage;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::protobuf::descriptors::Message;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, KindName};
+use hanse_api::kinds::KindName;
 use hanse_api::status::{Cause, Status};
-use hanse_state::objects::{ObjectKey, Op};
-use native::BuiltinTraits;
+use hanse_state::objects::{ObjectKey, Objects};
+use schema::KindSchemas;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 
 /// Verbs of a fully writable kind.
-pub(crate) const ALL_VERBS: &[&str] = &[
+pub const ALL_VERBS: &[&str] = &[
     "create",
     "delete",
     "deletecollection",
@@ -55,23 +26,23 @@ pub(crate) const ALL_VERBS: &[&str] = &[
     "watch",
 ];
 /// Verbs of a read-only kind.
-pub(crate) const READ_VERBS: &[&str] = &["get", "list", "watch"];
+pub const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
 /// A column in a kind's table output.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Column {
+pub struct Column {
     /// Heading.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// `string`, `integer`, `boolean` or `date`.
     pub(crate) column_type: &'static str,
     /// 0 for a column that is always shown, 1 for `-o wide` only.
     pub(crate) priority: i32,
     /// Description of the column.
-    pub(crate) description: &'static str,
+    pub description: &'static str,
 }
 
 /// Describes a column that is always shown.
-pub(crate) const fn column(name: &'static str, description: &'static str) -> Column {
+pub const fn column(name: &'static str, description: &'static str) -> Column {
     Column {
         name,
         column_type: "string",
@@ -81,7 +52,7 @@ pub(crate) const fn column(name: &'static str, description: &'static str) -> Col
 }
 
 /// Describes a column that is shown with `-o wide` only.
-pub(crate) const fn wide_column(name: &'static str, description: &'static str) -> Column {
+pub const fn wide_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name,
         column_type: "string",
@@ -92,40 +63,19 @@ pub(crate) const fn wide_column(name: &'static str, description: &'static str) -
 
 /// Discovery information for a subresource.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Subresource {
+pub struct Subresource {
     /// Last segment of its path.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// Kind of its requests and responses.
-    pub(crate) kind: &'static str,
+    pub kind: &'static str,
     /// Supported verbs.
-    pub(crate) verbs: &'static [&'static str],
+    pub verbs: &'static [&'static str],
     /// One-sentence description.
-    pub(crate) description: &'static str,
+    pub description: &'static str,
 }
 
-/// The caller, as seen by a kind's hooks.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller<'a> {
-    /// The verified identity.
-    pub(crate) principal: &'a Principal,
-    /// True if the client requested computed fields (`?extended=true`).
-    pub(crate) extended: bool,
-}
-
-/// Conditions and side effects of deleting an object.
-#[derive(Debug, Default)]
-pub(crate) struct DeletePlan {
-    /// Preconditions and writes that are committed with the deletion. If one fails, the plan is computed again.
-    pub(crate) guards: Vec<Op>,
-    /// Finalizer to add, for cleanup that must precede the deletion.
-    pub(crate) finalizer: Option<&'static str>,
-    /// Warning for the client.
-    pub(crate) warning: Option<String>,
-}
-
-/// Behaviour specific to one kind: names, schema, defaulting, validation and admission.
-#[async_trait]
-pub(crate) trait Kind: Send + Sync + 'static {
+/// The parts of a kind that need no I/O: names, schema, defaulting and validation. See [`crate::hooks`] for the rest.
+pub trait Kind: Send + Sync + 'static {
     /// Returns the group, version, kind and plural name.
     fn names(&self) -> &'static KindName;
 
@@ -240,14 +190,14 @@ pub(crate) trait Kind: Send + Sync + 'static {
         None
     }
 
-    /// Returns the field that is stored sealed ([`crate::apiserver::sealed`]). It is in `spec`, or at the top level for
-    /// built-in kinds.
+    /// Returns the field that is stored sealed ([`crate::backend::secret_fields`]). It is in `spec`, or at the top
+    /// level for built-in kinds.
     fn secret_field(&self) -> Option<&'static str> {
         None
     }
 
     /// Returns true if clients see objects exactly as stored: no hook below changes them and no field is sealed. Lists
-    /// and watches then copy the raw bytes. `extended` comes from the [`Caller`].
+    /// and watches then copy the raw bytes. `extended` is the query parameter of that name.
     fn is_served_as_stored(&self, _extended: bool) -> bool {
         false
     }
@@ -278,109 +228,10 @@ pub(crate) trait Kind: Send + Sync + 'static {
     fn validate_update(&self, _old: &Value, new: &Value) -> Vec<Cause> {
         self.validate(new)
     }
-
-    /// Rejects a create or update by which the caller would gain or grant permissions that the caller lacks. The write
-    /// itself is already authorized.
-    async fn admit_change(
-        &self,
-        _authz_context: AuthzContext<'_>,
-        _old: Option<&Value>,
-        _new: &Value,
-    ) -> Result<(), Box<Status>> {
-        Ok(())
-    }
-
-    /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
-    /// this is called again.
-    async fn admit_create(&self, _backend: &Backend, _object: &Value) -> Result<Vec<Op>, Box<Status>> {
-        Ok(Vec::new())
-    }
-
-    /// Decides whether and how the object may be deleted. The authorization context is `None` when the system itself
-    /// deletes.
-    async fn admit_delete(
-        &self,
-        _backend: &Backend,
-        _authz_context: Option<AuthzContext<'_>>,
-        _object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
-        Ok(DeletePlan::default())
-    }
-
-    /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
-    async fn custom_delete(&self, _backend: &Backend, _object: &Value) -> Result<bool, Box<Status>> {
-        Ok(false)
-    }
-
-    /// Adds computed fields to objects before they are returned.
-    async fn decorate(&self, _backend: &Backend, _caller: Caller<'_>, _objects: &mut [Value]) {}
-}
-
-/// All kinds, in discovery order.
-pub(crate) static KINDS: &[&dyn Kind] = &[
-    &namespace::Namespaces,
-    &native::secret::SECRETS,
-    &native::config_map::CONFIG_MAPS,
-    &native::event::CORE_EVENTS,
-    &native::event::EVENTS_API_EVENTS,
-    &native::service_account::SERVICE_ACCOUNTS,
-    &native::lease::LEASE,
-    &native::roles::CLUSTER_ROLES,
-    &native::roles::CLUSTER_ROLE_BINDINGS,
-    &native::roles::ROLES,
-    &native::roles::ROLE_BINDINGS,
-    &native::definitions::Definitions,
-    &project::Projects,
-    &cluster::Clusters,
-    &virtual_cluster_instance::VirtualClusterInstances,
-    &secret::PROJECT,
-    &secret::SHARED,
-    &user::Users,
-    &team::Teams,
-    &cluster_role_template::ClusterRoleTemplates,
-    &cluster_access::ClusterAccesses,
-    &access_key::AccessKeys::All,
-    &access_key::AccessKeys::Own,
-    &storage::CLUSTER_ACCESSES,
-    &storage::CLUSTER_ROLE_TEMPLATES,
-    &storage::CLUSTERS,
-    &storage::PROJECTS,
-    &storage::SHARED_SECRETS,
-    &storage::TEAMS,
-    &storage::USERS,
-    &storage::VIRTUAL_CLUSTER_INSTANCES,
-    &identity::Identities,
-    &identity_provider::IdentityProviders,
-    &oidc::Clients,
-    &oidc::GRANTS,
-    &oidc::KEYS,
-    &audit::EVENTS,
-    &audit::CHAINS,
-    &audit::SINKS,
-    &region::Regions,
-    &server::Servers,
-];
-
-/// Returns the kind for a group, version and resource name.
-pub(crate) fn find(group: &str, version: &str, plural: &str) -> Option<&'static dyn Kind> {
-    KINDS.iter().copied().find(|k| {
-        let names = k.names();
-        names.group == group && names.version == version && names.plural == plural
-    })
-}
-
-/// Rejects the deletion of an object that has the deletion protection annotation.
-pub(crate) fn check_deletion_protection(kind: &KindName, object: &Value) -> Result<(), Box<Status>> {
-    if object["metadata"]["annotations"][ANNOTATION_NON_DELETABLE] != "true" {
-        return Ok(());
-    }
-    let reason = format!("it is protected against deletion; remove the annotation {ANNOTATION_NON_DELETABLE} first");
-    let name = object::name(object);
-    Err(Box::new(Status::forbidden(kind.group, kind.plural, name, &reason)))
 }
 
 /// Returns `group/version`, or only the version for the core group.
-pub(crate) fn api_version(names: &KindName) -> String {
+pub fn api_version(names: &KindName) -> String {
     if names.group.is_empty() {
         names.version.to_owned()
     } else {
@@ -388,8 +239,12 @@ pub(crate) fn api_version(names: &KindName) -> String {
     }
 }
 
-/// Decodes an object as `T`, or returns a validation error.
-pub(crate) fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
+/// Decodes an object as `T`.
+///
+/// # Errors
+///
+/// Returns a validation error if the object does not match the type.
+pub fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
     T::deserialize(object).map_err(|e| Cause {
         reason: "FieldValueTypeInvalid".into(),
         message: format!("Invalid value: {e}"),
@@ -398,12 +253,12 @@ pub(crate) fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
 }
 
 /// Decodes an object as `T` and runs `check` on it.
-pub(crate) fn check<T: DeserializeOwned>(object: &Value, check: impl FnOnce(&T) -> Vec<Cause>) -> Vec<Cause> {
+pub fn check<T: DeserializeOwned>(object: &Value, check: impl FnOnce(&T) -> Vec<Cause>) -> Vec<Cause> {
     typed(object).map_or_else(|error| vec![error], |object| check(&object))
 }
 
 /// Returns the value at a JSON pointer as a table cell.
-pub(crate) fn cell(object: &Value, pointer: &str) -> Value {
+pub fn cell(object: &Value, pointer: &str) -> Value {
     match object.pointer(pointer) {
         Some(Value::String(text)) => text.as_str().into(),
         Some(Value::Null) | None => "".into(),
@@ -436,6 +291,31 @@ fn format_age(age: Duration) -> String {
     }
 }
 
+/// Properties in which a built-in kind differs from custom resources.
+#[derive(Debug)]
+pub struct BuiltinTraits {
+    /// Descriptor of the object's fields, which replace `spec` and `status`.
+    pub message: &'static Message,
+    /// True if an update may omit the `resourceVersion`.
+    pub allows_unconditional_update: bool,
+    /// True if an update creates a missing object.
+    pub allows_create_on_update: bool,
+    /// Fields that field selectors support, besides the name and namespace.
+    pub selectable_fields: &'static [&'static str],
+}
+
+/// Computes the objects of a virtual kind.
+#[async_trait]
+pub trait VirtualStorage: Send + Sync {
+    /// Returns the objects in `namespace`, or in all namespaces if it is empty, sorted by namespace and name.
+    async fn list(&self, objects: &Objects, namespace: &str) -> Result<Vec<Value>, Box<Status>>;
+
+    /// Returns a fixed revision if the objects are constant for this binary. Only such kinds can be watched.
+    fn revision(&self) -> Option<i64> {
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -459,20 +339,6 @@ mod tests {
         ];
         for (seconds, want) in table {
             assert_eq!(format_age(Duration::from_secs(seconds)), want, "{seconds}");
-        }
-    }
-
-    #[test]
-    fn names_are_unique_and_cells_match_columns() {
-        for (i, kind) in KINDS.iter().enumerate() {
-            let cells = kind.cells(&serde_json::json!({}));
-            assert_eq!(cells.len(), kind.columns().len(), "{}", kind.names().kind);
-            for other in &KINDS[..i] {
-                assert_ne!(
-                    (kind.names().group, kind.names().plural),
-                    (other.names().group, other.names().plural)
-                );
-            }
         }
     }
 }

@@ -12,7 +12,7 @@ const MAX_DEPTH: usize = 128;
 
 /// Representation of the objects in a response. All are JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ResponseFormat {
+pub enum ResponseFormat {
     /// The objects themselves.
     Objects,
     /// `meta.k8s.io/v1` Table (the version is echoed).
@@ -85,7 +85,7 @@ fn parse_range(range: &str, discovery: bool) -> Option<ResponseFormat> {
 }
 
 /// Returns the body's media type in lower case, without parameters. Defaults to JSON.
-pub(crate) fn content_type(headers: &HeaderMap) -> String {
+pub fn content_type(headers: &HeaderMap) -> String {
     let text = headers
         .get(CONTENT_TYPE)
         .and_then(|v| v.to_str().ok())
@@ -99,7 +99,11 @@ pub(crate) fn content_type(headers: &HeaderMap) -> String {
 }
 
 /// Decodes an object from a request body.
-pub(crate) fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Status>> {
+///
+/// # Errors
+///
+/// Returns an error if the media type is unsupported or the body is malformed.
+pub fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Status>> {
     match content_type(headers).as_str() {
         media @ ("application/json" | "application/yaml") => decode_as(media, body),
         other => Err(unsupported(other, "application/json, application/yaml")),
@@ -137,6 +141,25 @@ pub(crate) fn unsupported(media: &str, supported: &str) -> Box<Status> {
         "the body of the request was in an unknown format ({media}) - accepted media types include: {supported}"
     );
     Box::new(Status::new(Reason::UnsupportedMediaType, message))
+}
+
+/// Decodes a request body for the audit log, or returns the reason why it cannot be recorded.
+///
+/// # Errors
+///
+/// Returns the reason if the body is too large, or neither valid JSON nor valid YAML.
+pub fn decode_for_audit(headers: &HeaderMap, body: &[u8], max_bytes: usize) -> Result<Value, String> {
+    let media = content_type(headers);
+    if body.len() > max_bytes {
+        return Err(format!("more than {max_bytes} bytes"));
+    }
+    if media.contains("json") {
+        return serde_json::from_slice(body).map_err(|_| "invalid JSON".to_owned());
+    }
+    if media.contains("yaml") {
+        return decode_as("invalid YAML", body).map_err(|_| "it is no YAML".to_owned());
+    }
+    Err("neither JSON nor YAML".to_owned())
 }
 
 #[cfg(test)]

@@ -15,17 +15,17 @@ const MAX_ANNOTATION_BYTES: usize = 256 * 1024;
 const MAX_FINALIZERS: usize = 64;
 
 /// Returns `metadata`, replacing it with an empty map if it is absent or has the wrong type.
-pub(crate) fn meta_mut(object: &mut Value) -> &mut Map<String, Value> {
+pub fn meta_mut(object: &mut Value) -> &mut Map<String, Value> {
     member_mut(object, "metadata")
 }
 
 /// Returns the member `key`, replacing it with an empty map if it is absent or has the wrong type.
-pub(crate) fn member_mut<'a>(value: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
+pub fn member_mut<'a>(value: &'a mut Value, key: &str) -> &'a mut Map<String, Value> {
     as_map(as_map(value).entry(key).or_insert_with(|| json!({})))
 }
 
 /// Returns `value` as a map, replacing it with an empty one if it has another type.
-pub(crate) fn as_map(value: &mut Value) -> &mut Map<String, Value> {
+pub fn as_map(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -37,22 +37,22 @@ pub(crate) fn as_map(value: &mut Value) -> &mut Map<String, Value> {
 }
 
 /// Returns a string field of `metadata`, or an empty string if it is absent.
-pub(crate) fn meta_str<'a>(object: &'a Value, key: &str) -> &'a str {
+pub fn meta_str<'a>(object: &'a Value, key: &str) -> &'a str {
     object["metadata"][key].as_str().unwrap_or_default()
 }
 
 /// Returns `metadata.name`.
-pub(crate) fn name(object: &Value) -> &str {
+pub fn name(object: &Value) -> &str {
     meta_str(object, "name")
 }
 
 /// Returns true if the object is marked for deletion.
-pub(crate) fn is_terminating(object: &Value) -> bool {
+pub fn is_terminating(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
 /// Returns `metadata.finalizers`.
-pub(crate) fn finalizers(object: &Value) -> Vec<&str> {
+pub fn finalizers(object: &Value) -> Vec<&str> {
     object["metadata"]["finalizers"]
         .as_array()
         .map(|f| f.iter().filter_map(Value::as_str).collect())
@@ -60,7 +60,7 @@ pub(crate) fn finalizers(object: &Value) -> Vec<&str> {
 }
 
 /// Adds a finalizer unless it is already present.
-pub(crate) fn add_finalizer(object: &mut Value, finalizer: &str) {
+pub fn add_finalizer(object: &mut Value, finalizer: &str) {
     if !finalizers(object).contains(&finalizer) {
         let list = meta_mut(object).entry("finalizers").or_insert_with(|| json!([]));
         if !list.is_array() {
@@ -172,14 +172,14 @@ fn differs_in_spec(old: &Value, new: &Value) -> bool {
 }
 
 /// Increments `generation` if the object has one. Some built-in kinds do not.
-pub(crate) fn bump_generation(object: &mut Value) {
+pub fn bump_generation(object: &mut Value) {
     if let Some(generation) = object["metadata"]["generation"].as_i64() {
         meta_mut(object).insert("generation".into(), (generation + 1).into());
     }
 }
 
 /// Validates the parts of `metadata` that are common to all kinds.
-pub(crate) fn validate_metadata(object: &Value) -> Vec<Cause> {
+pub fn validate_metadata(object: &Value) -> Vec<Cause> {
     let meta = &object["metadata"];
     let invalid = |field: String, message: String| Cause {
         reason: "FieldValueInvalid".into(),
@@ -291,6 +291,18 @@ pub(crate) fn validate_finalizer_update(old: &Value, new: &Value) -> Vec<Cause> 
         }];
     }
     Vec::new()
+}
+
+/// Removes null members recursively. Kubernetes treats them as absent, and Go clients send many.
+pub(crate) fn drop_nulls(value: &mut Value) {
+    match value {
+        Value::Object(map) => {
+            map.retain(|_, v| !v.is_null());
+            map.values_mut().for_each(drop_nulls);
+        }
+        Value::Array(list) => list.iter_mut().for_each(drop_nulls),
+        _ => {}
+    }
 }
 
 #[cfg(test)]

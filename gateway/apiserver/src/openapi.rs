@@ -1,12 +1,11 @@
 //! OpenAPI documents, built once. They describe each kind's fields and patch types, and advertise server-side field
 //! validation.
 
-use super::discovery::groups;
-use super::schema::{self, OBJECT_META};
-use super::{negotiation, patch, protobuf};
-use crate::answer;
 use crate::body::{self, Response};
-use crate::kinds::{KINDS, Kind};
+use crate::kind::Kind;
+use crate::kind::schema::{self, OBJECT_META};
+use crate::registry::KindRegistry;
+use crate::{negotiation, patch, protobuf, response};
 use bytes::Bytes;
 use hanse_api::status::Status;
 use hanse_runtime::pki::sha256_hex;
@@ -14,7 +13,7 @@ use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 /// A serialized document and its content hash.
 #[derive(Debug)]
@@ -33,50 +32,88 @@ impl Document {
     }
 }
 
-/// All OpenAPI v3 documents. They are constant for the life of the process.
-static DOCUMENTS: LazyLock<BTreeMap<String, Document>> = LazyLock::new(|| {
-    let document = |key: String| {
-        let built = Document::new(&build(&key));
-        (key, built)
-    };
-    keys().into_iter().map(document).collect()
-});
+/// The OpenAPI documents of an API server. Each version is built on first use.
+#[derive(Debug)]
+pub struct OpenApi {
+    registry: &'static KindRegistry,
+    /// The v2 document, in JSON and in protobuf.
+    v2: OnceLock<[Bytes; 2]>,
+    /// The v3 documents, by group and version.
+    v3: OnceLock<BTreeMap<String, Document>>,
+}
 
-/// Returns the index at `/openapi/v3`.
-pub(crate) fn index() -> Bytes {
-    let url = |(key, document): (&String, &Document)| {
-        let url = format!("/openapi/v3/{key}?hash={}", document.hash);
-        (key.clone(), json!({ "serverRelativeURL": url }))
-    };
-    let paths: Map<String, Value> = DOCUMENTS.iter().map(url).collect();
-    json!({ "paths": paths }).to_string().into()
+impl OpenApi {
+    /// Creates the documents for the kinds in `registry`.
+    pub const fn new(registry: &'static KindRegistry) -> Self {
+        Self {
+            registry,
+            v2: OnceLock::new(),
+            v3: OnceLock::new(),
+        }
+    }
+
+    fn v3(&self) -> &BTreeMap<String, Document> {
+        self.v3.get_or_init(|| {
+            let groups = self
+                .registry
+                .groups()
+                .into_iter()
+                .map(|group| format!("apis/{group}/v1"));
+            let document = |key: String| {
+                let built = Document::new(&build_v3(self.registry, &key));
+                (key, built)
+            };
+            std::iter::once("api/v1".to_owned())
+                .chain(groups)
+                .map(document)
+                .collect()
+        })
+    }
+
+    /// Returns the index at `/openapi/v3`.
+    pub fn index(&self) -> Bytes {
+        let url = |(key, document): (&String, &Document)| {
+            let url = format!("/openapi/v3/{key}?hash={}", document.hash);
+            (key.clone(), json!({ "serverRelativeURL": url }))
+        };
+        let paths: Map<String, Value> = self.v3().iter().map(url).collect();
+        json!({ "paths": paths }).to_string().into()
+    }
+
+    /// Returns the OpenAPI v3 document for `api/v1` or `apis/<group>/v1`.
+    pub fn document(&self, key: &str) -> Option<Bytes> {
+        self.v3().get(key).map(|document| document.text.clone())
+    }
+
+    /// Returns the OpenAPI v2 document at `/openapi/v2`, in the format that `headers` accept.
+    pub(crate) fn serve_v2(&self, headers: &HeaderMap) -> Result<Response, Box<Status>> {
+        let [text, binary] = self.v2.get_or_init(|| build_v2(self.registry));
+        if protobuf::openapi::is_requested(headers) {
+            let mut response = document_response(binary.clone());
+            let media = HeaderValue::from_static(protobuf::openapi::MEDIA_TYPE);
+            response.headers_mut().insert(CONTENT_TYPE, media);
+            return Ok(response);
+        }
+        negotiation::response_format(headers, false)?;
+        Ok(document_response(text.clone()))
+    }
 }
 
 /// Builds the response for a document.
 pub(crate) fn document_response(text: Bytes) -> Response {
-    let mut response = answer::text_response(StatusCode::OK, "application/json", String::new());
+    let mut response = response::text_response(StatusCode::OK, "application/json", String::new());
     *response.body_mut() = body::full(text);
     response
 }
 
-fn keys() -> Vec<String> {
-    let groups = groups().into_iter().map(|g| format!("apis/{g}/v1"));
-    std::iter::once("api/v1".to_owned()).chain(groups).collect()
-}
-
-/// Returns the OpenAPI v3 document for `api/v1` or `apis/<group>/v1`.
-pub(crate) fn document(key: &str) -> Option<Bytes> {
-    DOCUMENTS.get(key).map(|d| d.text.clone())
-}
-
-fn build(key: &str) -> Value {
+fn build_v3(registry: &KindRegistry, key: &str) -> Value {
     let group = key
         .strip_prefix("apis/")
         .and_then(|k| k.split('/').next())
         .unwrap_or_default();
     let (mut paths, mut schemas) = (Map::new(), Map::new());
     schemas.insert(OBJECT_META.to_owned(), schema::object_meta());
-    for kind in KINDS.iter().copied().filter(|k| k.names().group == group) {
+    for kind in registry.kinds_of(group) {
         schemas.insert(schema_name(kind), kind_schema(kind, "#/components/schemas/"));
         let base = base(kind);
         paths.insert(format!("/{key}/{base}"), collection(kind));
@@ -93,34 +130,22 @@ fn build(key: &str) -> Value {
     })
 }
 
-/// Returns the OpenAPI v2 document at `/openapi/v2`, in the format that `headers` accept.
-pub(crate) fn serve_v2(headers: &HeaderMap) -> Result<Response, Box<Status>> {
-    static DOCUMENT: LazyLock<[Bytes; 2]> = LazyLock::new(|| {
-        let mut definitions = Map::new();
-        definitions.insert(OBJECT_META.to_owned(), schema::object_meta());
-        for kind in KINDS {
-            definitions.insert(schema_name(*kind), kind_schema(*kind, "#/definitions/"));
-        }
-        let document = json!({
-            "swagger": "2.0",
-            "info": { "title": "Hanse", "version": env!("CARGO_PKG_VERSION") },
-            "paths": {},
-            "definitions": definitions,
-        });
-        [
-            document.to_string().into(),
-            protobuf::openapi::document(&document).into(),
-        ]
-    });
-    let [text, binary] = &*DOCUMENT;
-    if protobuf::openapi::is_requested(headers) {
-        let mut response = document_response(binary.clone());
-        let media = HeaderValue::from_static(protobuf::openapi::MEDIA_TYPE);
-        response.headers_mut().insert(CONTENT_TYPE, media);
-        return Ok(response);
+fn build_v2(registry: &KindRegistry) -> [Bytes; 2] {
+    let mut definitions = Map::new();
+    definitions.insert(OBJECT_META.to_owned(), schema::object_meta());
+    for kind in &registry.kinds {
+        definitions.insert(schema_name(*kind), kind_schema(*kind, "#/definitions/"));
     }
-    negotiation::response_format(headers, false)?;
-    Ok(document_response(text.clone()))
+    let document = json!({
+        "swagger": "2.0",
+        "info": { "title": "Hanse", "version": env!("CARGO_PKG_VERSION") },
+        "paths": {},
+        "definitions": definitions,
+    });
+    [
+        document.to_string().into(),
+        protobuf::openapi::document(&document).into(),
+    ]
 }
 
 fn base(kind: &dyn Kind) -> String {
@@ -220,46 +245,4 @@ fn item(kind: &dyn Kind) -> Value {
         path["delete"] = operation(kind, "delete", OBJECT_MEDIA_TYPES);
     }
     path
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(text: Bytes) -> Value {
-        serde_json::from_slice(&text).unwrap()
-    }
-
-    #[test]
-    fn index_lists_existing_documents() {
-        let index = read(index());
-        let paths = index["paths"].as_object().unwrap();
-        assert!(paths.contains_key("apis/management.loft.sh/v1") && paths.contains_key("api/v1"));
-        for (key, entry) in paths {
-            let hash = sha256_hex(&document(key).unwrap()).to_ascii_uppercase();
-            assert!(entry["serverRelativeURL"].as_str().unwrap().ends_with(&hash), "{key}");
-        }
-        assert!(document("apis/other/v1").is_none());
-    }
-
-    #[test]
-    fn patch_advertises_field_validation_but_not_strategic_merge() {
-        let document = read(document("apis/management.loft.sh/v1").unwrap());
-        let patch = &document["paths"]["/apis/management.loft.sh/v1/projects/{name}"]["patch"];
-        assert!(patch["parameters"].to_string().contains("fieldValidation"));
-        assert!(!patch["requestBody"].to_string().contains("strategic"));
-        assert_eq!(patch["x-kubernetes-group-version-kind"]["kind"], "Project");
-    }
-
-    #[test]
-    fn every_reference_resolves_to_a_schema() {
-        for key in keys() {
-            let document = read(document(&key).unwrap());
-            let text = document.to_string();
-            for reference in text.split("\"$ref\":\"#/components/schemas/").skip(1) {
-                let name = reference.split('"').next().unwrap();
-                assert!(document["components"]["schemas"].get(name).is_some(), "{key}: {name}");
-            }
-        }
-    }
 }

@@ -1,8 +1,7 @@
 //! Query parameters of lists, watches and writes, and the `continue` token.
 
-use super::fields::FieldValidation;
-use super::selector::Selector;
 use crate::query::Query;
+use crate::selector::Selector;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::status::{Cause, Reason, Status};
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 /// Revision that a read requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadVersion {
+pub enum ReadVersion {
     /// The latest revision (a linearizable read).
     Latest,
     /// Any revision.
@@ -25,11 +24,11 @@ pub(crate) enum ReadVersion {
 
 /// Parameters of a list or watch.
 #[derive(Clone, Debug)]
-pub(crate) struct ListOptions {
+pub struct ListOptions {
     pub(crate) selector: Selector,
     pub(crate) version: ReadVersion,
     /// Maximum number of items in the response, or 0 for no limit.
-    pub(crate) limit: i64,
+    pub limit: i64,
     pub(crate) continue_token: Option<ContinueToken>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) bookmarks: bool,
@@ -88,9 +87,17 @@ impl ContinueToken {
 
 impl ListOptions {
     /// Parses the parameters of a list, or of a watch if `watch` is true.
-    pub(crate) fn read(query: &Query, watch: bool) -> Result<Self, Box<Status>> {
-        let selector =
-            Selector::parse(query.non_empty("labelSelector"), query.non_empty("fieldSelector")).map_err(bad_request)?;
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that names the invalid parameter.
+    pub fn read(query: &Query, watch: bool, selectable: &[&str]) -> Result<Self, Box<Status>> {
+        let selector = Selector::parse(
+            query.non_empty("labelSelector"),
+            query.non_empty("fieldSelector"),
+            selectable,
+        )
+        .map_err(bad_request)?;
         let continue_token = match query.non_empty("continue").filter(|_| !watch) {
             Some(text) => Some(ContinueToken::decode(text).ok_or_else(|| bad_request("continue key is not valid"))?),
             None => None,
@@ -113,9 +120,9 @@ impl ListOptions {
 
 /// Parameters of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WriteOptions {
+pub struct WriteOptions {
     /// Process the request without persisting the change.
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
     pub(crate) validation: FieldValidation,
 }
 
@@ -125,7 +132,11 @@ pub(crate) const MAX_MANAGER_LEN: usize = 128;
 impl WriteOptions {
     /// Parses and validates the write options for `verb`. As in Kubernetes, errors name the options kind and the field.
     /// Read verbs ignore these parameters.
-    pub(crate) fn read(query: &Query, verb: &str, is_apply: bool) -> Result<Self, Box<Status>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error that names the invalid parameter.
+    pub fn read(query: &Query, verb: &str, is_apply: bool) -> Result<Self, Box<Status>> {
         let validation = FieldValidation::parse(query.first("fieldValidation").unwrap_or_default());
         let dry_runs: Vec<&str> = query.all("dryRun").collect();
         let kind = match verb {
@@ -261,21 +272,7 @@ fn parse_read_version(
         ));
     }
     if watch {
-        match (initial, version_match) {
-            (Some(_), Some("NotOlderThan")) | (None, None) => {}
-            (Some(_), _) => {
-                return Err(invalid(
-                    "resourceVersionMatch",
-                    "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
-                ));
-            }
-            (None, _) => {
-                return Err(invalid(
-                    "resourceVersionMatch",
-                    "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
-                ));
-            }
-        }
+        check_watch_version_match(initial, version_match)?;
     } else {
         if initial.is_some() {
             return Err(invalid("sendInitialEvents", "sendInitialEvents is forbidden for list"));
@@ -316,16 +313,49 @@ fn parse_read_version(
     })
 }
 
+/// Treatment of unknown and duplicate fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FieldValidation {
+    /// Ignore them.
+    Ignore,
+    /// Report them in `Warning` headers.
+    Warn,
+    /// Reject the request.
+    Strict,
+}
+
+impl FieldValidation {
+    /// Parses the value of `fieldValidation`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        match text {
+            "" | "Warn" => Some(Self::Warn),
+            "Ignore" => Some(Self::Ignore),
+            "Strict" => Some(Self::Strict),
+            _ => None,
+        }
+    }
+}
+
+/// Checks that a watch sets `resourceVersionMatch` if and only if it sets `sendInitialEvents`.
+fn check_watch_version_match(initial: Option<bool>, version_match: Option<&str>) -> Result<(), Box<Status>> {
+    let reason = match (initial, version_match) {
+        (Some(_), Some("NotOlderThan")) | (None, None) => return Ok(()),
+        (Some(_), _) => "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
+        (None, _) => "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
+    };
+    Err(invalid("resourceVersionMatch", reason))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn list(text: &str) -> Result<ListOptions, Box<Status>> {
-        ListOptions::read(&Query::parse(text).unwrap(), false)
+        ListOptions::read(&Query::parse(text).unwrap(), false, &[])
     }
 
     fn watch(text: &str) -> Result<ListOptions, Box<Status>> {
-        ListOptions::read(&Query::parse(text).unwrap(), true)
+        ListOptions::read(&Query::parse(text).unwrap(), true, &[])
     }
 
     #[test]

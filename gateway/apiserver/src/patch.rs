@@ -2,8 +2,8 @@
 
 mod strategic;
 
-use super::negotiation::unsupported;
-use super::schema::SchemaNode;
+use crate::kind::schema::SchemaNode;
+use crate::negotiation::unsupported;
 use hanse_api::status::{Details, Reason, Status};
 use serde::Deserialize;
 use serde_json::{Map, Value};

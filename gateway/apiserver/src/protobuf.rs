@@ -1,15 +1,16 @@
 //! Kubernetes' protobuf encoding for built-in kinds. Typed clients send it regardless of what the server advertises.
 //!
 //! A body is the four bytes `k8s\0` followed by an envelope (`runtime.Unknown`) with the type and the message. Messages
-//! are described by tables of fields ([`super::messages`]) and converted to and from the JSON that the rest of the API
+//! are described by tables of fields ([`descriptors`]) and converted to and from the JSON that the rest of the API
 //! server uses.
 
-pub(crate) mod answer;
+pub mod descriptors;
 pub(crate) mod openapi;
+pub(crate) mod transcode;
 
-use super::messages::{FieldType, LIST_META, Message, decode_base64, parse_time};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use descriptors::{FieldType, LIST_META, Message, decode_base64, parse_time};
 use hanse_api::status::{Reason, Status};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -17,10 +18,14 @@ use serde_json::{Map, Value, json};
 /// Prefix of every protobuf body.
 const MAGIC: &[u8] = b"k8s\0";
 /// Media type of Kubernetes' protobuf encoding.
-pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
+pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
 /// Decodes a body into a JSON object, including `apiVersion` and `kind`.
-pub(crate) fn decode(message: &Message, body: &[u8]) -> Result<Value, Box<Status>> {
+///
+/// # Errors
+///
+/// Returns 400 if the body is malformed.
+pub fn decode(message: &Message, body: &[u8]) -> Result<Value, Box<Status>> {
     let bad_request = || {
         Box::new(Status::new(
             Reason::BadRequest,
@@ -155,7 +160,7 @@ fn decode_field(ty: FieldType, wire: WireValue<'_>, slot: &mut Value) -> Option<
 }
 
 /// Wraps an encoded message in the envelope, with the type of `object`.
-fn encode_envelope(object: &Value, message: Vec<u8>) -> Vec<u8> {
+pub fn encode_envelope(object: &Value, message: Vec<u8>) -> Vec<u8> {
     let mut kind = Vec::new();
     for (number, name) in [(1, "apiVersion"), (2, "kind")] {
         put_bytes(&mut kind, number, object[name].as_str().unwrap_or_default().as_bytes());
@@ -177,7 +182,7 @@ fn encode_list(message: &Message, value: &Value) -> Vec<u8> {
 }
 
 /// Encodes a value as a message. Types are not checked again, because the value was validated when it was stored.
-fn encode_message(message: &Message, value: &Value) -> Vec<u8> {
+pub fn encode_message(message: &Message, value: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     for field in message.fields {
         if let Some(value) = value.get(field.name) {
@@ -277,8 +282,6 @@ fn varint(rest: &mut &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::KINDS;
-    use hanse_api::access::Principal;
     use proptest::prelude::*;
 
     /// Encodes an object as a request body.
@@ -287,32 +290,8 @@ mod tests {
     }
 
     #[test]
-    fn every_example_round_trips() {
-        let mut seen = 0;
-        for kind in KINDS {
-            let (Some(native), mut object) = (kind.native(), kind.example()) else {
-                continue;
-            };
-            if object.is_null() {
-                continue;
-            }
-            kind.prepare(&mut object, &Principal::default());
-            object["apiVersion"] = "v1".into();
-            object["kind"] = kind.names().kind.into();
-            object["metadata"]["labels"] = json!({ "a": "", "b": "c" });
-            object["metadata"]["finalizers"] = json!(["x/y", "z"]);
-            object["metadata"]["creationTimestamp"] = "2026-01-02T03:04:05Z".into();
-            object["metadata"]["managedFields"] = json!([{ "manager": "m", "fieldsV1": { "f:data": {} } }]);
-            object["metadata"]["ownerReferences"] = json!([{ "kind": "K", "uid": "u", "controller": false }]);
-            assert_eq!(decode(native.message, &body(native.message, &object)).unwrap(), object);
-            seen += 1;
-        }
-        assert!(seen >= 5, "{seen}");
-    }
-
-    #[test]
     fn malformed_bodies_are_rejected() {
-        let message = &crate::apiserver::messages::ACCESS_REVIEW;
+        let message = &crate::protobuf::descriptors::ACCESS_REVIEW;
         assert_eq!(decode(message, b"").unwrap(), json!({}));
         let good = body(message, &json!({ "kind": "K", "spec": { "user": "ann" } }));
         assert_eq!(decode(message, &good).unwrap()["spec"]["user"], "ann");
@@ -333,18 +312,6 @@ mod tests {
     proptest! {
         #![proptest_config(crate::fuzzing::cases(300))]
 
-        #[test]
-        fn no_input_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            for kind in KINDS.iter().filter_map(|kind| kind.native()) {
-                let mut envelope = MAGIC.to_vec();
-                put_bytes(&mut envelope, 2, &bytes);
-                for body in [&bytes, &envelope] {
-                    if let Ok(object) = decode(kind.message, body) {
-                        prop_assert!(object.is_object());
-                    }
-                }
-            }
-        }
 
         #[test]
         fn last_field_value_wins_and_truncated_messages_are_rejected(

@@ -5,11 +5,15 @@ const MAX_PARAMETERS: usize = 256;
 
 /// The decoded query parameters of a request, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Query(Vec<(String, String)>);
+pub struct Query(Vec<(String, String)>);
 
 impl Query {
     /// Parses the part of a URL after `?`.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if an escape is malformed.
+    pub fn parse(text: &str) -> Result<Self, String> {
         let mut parameters = Vec::new();
         for pair in text.split('&').filter(|p| !p.is_empty()) {
             if parameters.len() == MAX_PARAMETERS {
@@ -22,22 +26,22 @@ impl Query {
     }
 
     /// Returns the first value of `key`.
-    pub(crate) fn first(&self, key: &str) -> Option<&str> {
+    pub fn first(&self, key: &str) -> Option<&str> {
         self.0.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
     /// Returns the first value of `key`, unless it is empty.
-    pub(crate) fn non_empty(&self, key: &str) -> Option<&str> {
+    pub fn non_empty(&self, key: &str) -> Option<&str> {
         self.first(key).filter(|v| !v.is_empty())
     }
 
     /// Returns all values of `key`.
-    pub(crate) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+    pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
     /// Returns true if `key` is present, unless its value is `0` or `false` (case-insensitive).
-    pub(crate) fn flag(&self, key: &str) -> bool {
+    pub fn flag(&self, key: &str) -> bool {
         self.optional_flag(key).unwrap_or(false)
     }
 
@@ -48,7 +52,11 @@ impl Query {
 }
 
 /// Percent-decodes `text` into UTF-8; `+` is a space in queries only.
-pub(crate) fn decode(text: &str, plus_is_space: bool) -> Result<String, String> {
+///
+/// # Errors
+///
+/// Returns the reason if an escape is malformed or the result is not UTF-8.
+pub fn decode(text: &str, plus_is_space: bool) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {

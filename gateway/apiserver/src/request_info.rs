@@ -13,36 +13,36 @@ const MAX_PATH_LEN: usize = 8 * 1024;
 
 /// Error for a rejected path. The message is shown to the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct InvalidPath(pub(crate) String);
+pub struct InvalidPath(pub String);
 
 /// Attributes of a request, as a Kubernetes authorizer sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RequestInfo {
+pub struct RequestInfo {
     /// The path to send upstream.
-    pub(crate) path: String,
+    pub path: String,
     /// True for a resource request, false for a path such as `/version`.
-    pub(crate) is_resource: bool,
+    pub is_resource: bool,
     /// Kubernetes verb.
-    pub(crate) verb: String,
+    pub verb: String,
     /// API group, empty for core.
-    pub(crate) group: String,
+    pub group: String,
     /// API version.
-    pub(crate) version: String,
+    pub version: String,
     /// Namespace, or empty.
-    pub(crate) namespace: String,
+    pub namespace: String,
     /// Plural resource, or empty.
-    pub(crate) resource: String,
+    pub resource: String,
     /// Subresource, or empty.
-    pub(crate) subresource: String,
+    pub subresource: String,
     /// Object name, or empty.
-    pub(crate) name: String,
+    pub name: String,
     /// True if more segments follow the subresource.
-    pub(crate) has_subpath: bool,
+    pub has_subpath: bool,
 }
 
 impl RequestInfo {
     /// Returns true if the response has no time limit.
-    pub(crate) fn long_running(&self) -> bool {
+    pub fn long_running(&self) -> bool {
         self.is_resource
             && (matches!(self.verb.as_str(), "watch" | "proxy")
                 || matches!(
@@ -52,7 +52,7 @@ impl RequestInfo {
     }
 
     /// Returns true if the API server proxies the request to an application.
-    pub(crate) fn is_app_proxy(&self) -> bool {
+    pub fn is_app_proxy(&self) -> bool {
         self.is_resource
             && self.group.is_empty()
             && self.subresource == "proxy"
@@ -60,7 +60,7 @@ impl RequestInfo {
     }
 
     /// Returns true if the endpoint supports protocol upgrades.
-    pub(crate) fn may_upgrade(&self) -> bool {
+    pub fn may_upgrade(&self) -> bool {
         let streams = self.group.is_empty()
             && self.resource == "pods"
             && matches!(self.subresource.as_str(), "exec" | "attach" | "portforward");
@@ -69,7 +69,7 @@ impl RequestInfo {
 
     /// Returns the verbs that the caller must be authorized for. A request that can execute something also requires
     /// `create`, regardless of its method.
-    pub(crate) fn verbs(&self) -> Vec<&str> {
+    pub fn verbs(&self) -> Vec<&str> {
         let executes =
             matches!(self.subresource.as_str(), "exec" | "attach" | "portforward" | "proxy") || self.verb == "proxy";
         if self.is_resource && executes && self.verb != "create" {
@@ -81,7 +81,11 @@ impl RequestInfo {
 }
 
 /// Parses the path of a Kubernetes API request, as it appears in the request line but without the query.
-pub(crate) fn parse(raw: &str, method: &Method, query: &Query) -> Result<RequestInfo, InvalidPath> {
+///
+/// # Errors
+///
+/// Returns an error if the path is malformed or ambiguous.
+pub fn parse(raw: &str, method: &Method, query: &Query) -> Result<RequestInfo, InvalidPath> {
     let (segments, path) = canonicalize(raw)?;
     let mut info = RequestInfo {
         path,

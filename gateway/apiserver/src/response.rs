@@ -7,17 +7,17 @@ use http::{HeaderName, StatusCode};
 use serde_json::Value;
 
 /// Builds a JSON response.
-pub(crate) fn json(code: StatusCode, value: &Value) -> Response {
+pub fn json(code: StatusCode, value: &Value) -> Response {
     text_response(code, "application/json", value.to_string())
 }
 
 /// Builds a text response with the given media type.
-pub(crate) fn text_response(code: StatusCode, media_type: &'static str, text: String) -> Response {
+pub fn text_response(code: StatusCode, media_type: &'static str, text: String) -> Response {
     with_body(code, media_type, body::full(text))
 }
 
 /// Builds a response from an existing body.
-pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Body) -> Response {
+pub fn with_body(code: StatusCode, media_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     *response.status_mut() = code;
     let headers = response.headers_mut();
@@ -31,7 +31,7 @@ pub(crate) fn with_body(code: StatusCode, media_type: &'static str, body: Body) 
 }
 
 /// Builds the error response for `status`.
-pub(crate) fn failure(status: &Status) -> Response {
+pub fn failure(status: &Status) -> Response {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let value = serde_json::to_value(status).unwrap_or(Value::Null);
     let mut response = json(code, &value);

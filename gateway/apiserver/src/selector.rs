@@ -1,7 +1,7 @@
 //! Label and field selectors, in Kubernetes' syntax.
 
-use super::stored;
-use crate::kinds::{KINDS, Kind};
+use crate::encoding::raw;
+use crate::kind::Kind;
 use hanse_api::name;
 use hanse_api::status::Status;
 use hanse_state::objects::StoredObject;
@@ -62,7 +62,7 @@ fn unsupported(kind: &dyn Kind, name: &str) -> String {
 
 /// Rejects a field selector with fields that `kind` does not support.
 pub(crate) fn check_fields(kind: &dyn Kind, text: &str) -> Result<(), String> {
-    let selectable = kind.native().map_or(&[][..], |native| native.selectable_fields);
+    let selectable = selectable_fields(kind);
     let names = text.split(',').filter_map(|term| term.split_once('='));
     let mut names = names.map(|(name, _)| name.trim_end_matches('!'));
     match names.find(|name| !COMMON_FIELDS.contains(name) && !selectable.contains(name)) {
@@ -72,11 +72,14 @@ pub(crate) fn check_fields(kind: &dyn Kind, text: &str) -> Result<(), String> {
 }
 
 impl Selector {
-    /// Parses `labelSelector` and `fieldSelector`.
-    pub(crate) fn parse(labels: Option<&str>, fields: Option<&str>) -> Result<Self, String> {
+    /// Parses `labelSelector` and `fieldSelector`. `selectable` lists the fields besides the name and namespace.
+    pub(crate) fn parse(labels: Option<&str>, fields: Option<&str>, selectable: &[&str]) -> Result<Self, String> {
         Ok(Self {
             labels: labels.map(parse_labels).transpose()?.unwrap_or_default(),
-            fields: fields.map(parse_fields).transpose()?.unwrap_or_default(),
+            fields: fields
+                .map(|text| parse_fields(text, selectable))
+                .transpose()?
+                .unwrap_or_default(),
         })
     }
 
@@ -108,7 +111,7 @@ impl Selector {
         if self.labels.is_empty() {
             return Ok(true);
         }
-        let labels = stored::labels(stored)?;
+        let labels = raw::labels(stored)?;
         Ok(self.matches_labels(|key| labels.get(key).map(String::as_str)))
     }
 
@@ -151,13 +154,13 @@ impl Requirement {
     }
 }
 
-fn parse_fields(text: &str) -> Result<Vec<FieldTerm>, String> {
+fn parse_fields(text: &str, selectable: &[&str]) -> Result<Vec<FieldTerm>, String> {
     let terms: Vec<&str> = text.split(',').filter(|t| !t.is_empty()).collect();
     check_count(terms.len())?;
-    terms.into_iter().map(parse_field).collect()
+    terms.into_iter().map(|term| parse_field(term, selectable)).collect()
 }
 
-fn parse_field(term: &str) -> Result<FieldTerm, String> {
+fn parse_field(term: &str, selectable: &[&str]) -> Result<FieldTerm, String> {
     let syntax_error = || format!("invalid field selector {term:?}; can't understand");
     // Split at the first operator and keep spaces, as Kubernetes and the authorizer's request parser do.
     let (left, value) = term.split_once('=').ok_or_else(syntax_error)?;
@@ -166,8 +169,7 @@ fn parse_field(term: &str) -> Result<FieldTerm, String> {
     if value.contains('=') {
         return Err(syntax_error());
     }
-    let mut natives = KINDS.iter().filter_map(|kind| kind.native());
-    if !COMMON_FIELDS.contains(&name) && !natives.any(|native| native.selectable_fields.contains(&name)) {
+    if !COMMON_FIELDS.contains(&name) && !selectable.contains(&name) {
         return Err(format!("field label not supported: {name}"));
     }
     let field = match name {
@@ -278,13 +280,18 @@ fn label_value(value: &str) -> Result<String, String> {
 #[cfg(test)]
 mod fuzz;
 
+/// Returns the fields that a kind can be selected by, besides the name and namespace.
+pub(crate) fn selectable_fields(kind: &dyn Kind) -> &'static [&'static str] {
+    kind.native().map_or(&[][..], |native| native.selectable_fields)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
 
     fn matches(labels: &str, actual: Value) -> bool {
-        Selector::parse(Some(labels), None)
+        Selector::parse(Some(labels), None, &[])
             .unwrap()
             .matches(&json!({ "metadata": { "labels": actual } }))
     }
@@ -332,20 +339,20 @@ mod tests {
             "app=a=b",
             "(a)",
         ] {
-            assert!(Selector::parse(Some(bad), None).is_err(), "{bad}");
+            assert!(Selector::parse(Some(bad), None, &[]).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn field_selectors() {
         let object = json!({ "metadata": { "name": "a", "namespace": "p-x" } });
-        let check = |text: &str| Selector::parse(None, Some(text)).unwrap().matches(&object);
+        let check = |text: &str| Selector::parse(None, Some(text), &[]).unwrap().matches(&object);
         assert!(
             check("metadata.name=a") && check("metadata.name==a,metadata.namespace=p-x") && check("metadata.name!=b")
         );
         assert!(!check("metadata.name=b") && !check("metadata.namespace!=p-x"));
         assert_eq!(
-            Selector::parse(None, Some("spec.x=1")).unwrap_err(),
+            Selector::parse(None, Some("spec.x=1"), &[]).unwrap_err(),
             "field label not supported: spec.x"
         );
         assert!(!check("metadata.name= a"));
@@ -356,12 +363,12 @@ mod tests {
             "metadata.name!==a",
             "metadata.name=a=b",
         ] {
-            assert!(Selector::parse(None, Some(bad)).is_err(), "{bad}");
+            assert!(Selector::parse(None, Some(bad), &[]).is_err(), "{bad}");
         }
     }
 
     #[test]
     fn selectors_are_bounded() {
-        assert!(Selector::parse(Some(&"a,".repeat(1000)), None).is_err());
+        assert!(Selector::parse(Some(&"a,".repeat(1000)), None, &[]).is_err());
     }
 }

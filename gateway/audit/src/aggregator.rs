@@ -3,34 +3,15 @@
 //! Identical denials within one flush interval become a single event with a count. A flood of denials is therefore
 //! neither lost nor able to push other events out of the log.
 
-use super::event;
+use crate::context::{Denial, DenialKey, event};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::time::Duration;
 
 /// Maximum number of distinct denials per flush. Further ones are counted together by status code.
 pub(crate) const MAX_DISTINCT_DENIALS: usize = 128;
 /// Minimum time between two flushes.
 pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Key by which identical denials are aggregated.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct DenialKey {
-    pub(crate) user: String,
-    pub(crate) source: IpAddr,
-    pub(crate) verb: String,
-    pub(crate) target: String,
-    pub(crate) code: u16,
-}
-
-/// A denied request.
-pub(crate) struct Denial {
-    pub(crate) key: DenialKey,
-    pub(crate) event: Value,
-    /// Number of denials that this represents.
-    pub(crate) count: u64,
-}
 
 struct CountedEvent {
     event: Value,

@@ -5,9 +5,9 @@
 //! object always has an event at `Metadata` level or higher, because it is committed together with its link in the
 //! chain. The bodies of secret resources are never recorded.
 
-use crate::kinds;
-use crate::proxy::path::RequestInfo;
 use hanse_api::kinds::{HANSE_GROUP, KindName, LOFT_GROUP, STORAGE_GROUP};
+use hanse_apiserver::registry::KindRegistry;
+use hanse_apiserver::request_info::RequestInfo;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ pub enum AuditLevel {
 
 impl AuditLevel {
     /// Returns the name used in events.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::None => "None",
             Self::Metadata => "Metadata",
@@ -72,7 +72,7 @@ pub enum AuditStage {
 
 impl AuditStage {
     /// Returns the name used in events.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::RequestReceived => "RequestReceived",
             Self::ResponseStarted => "ResponseStarted",
@@ -144,7 +144,7 @@ pub struct AuditRule {
 
 impl AuditRule {
     /// Validates the rule and returns the key and message of each error.
-    pub(crate) fn validate(&self) -> Vec<(&'static str, &'static str)> {
+    pub fn validate(&self) -> Vec<(&'static str, &'static str)> {
         let mut errors = Vec::new();
         let resources = !self.resources.is_empty() || !self.namespaces.is_empty();
         if resources && !self.non_resource_urls.is_empty() {
@@ -225,6 +225,8 @@ fn matches_path(pattern: &str, path: &str) -> bool {
 /// Attributes of a request that rules match on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestAttributes<'a> {
+    /// The kinds of the management API.
+    pub(crate) registry: &'a KindRegistry,
     pub(crate) user: &'a str,
     pub(crate) groups: &'a [String],
     pub(crate) verb: &'a str,
@@ -241,14 +243,14 @@ impl RequestAttributes<'_> {
     /// Returns true if bodies may be recorded. Proxied bodies are streamed, and auditing them is left to the upstream
     /// API server.
     fn may_record_bodies(&self) -> bool {
-        let secret = |info: &RequestInfo| is_secret(&info.group, &info.resource, &info.subresource);
+        let secret = |info: &RequestInfo| is_secret(self.registry, &info.group, &info.resource, &info.subresource);
         self.target == Some(AuditTarget::Management) && !self.info.is_some_and(secret)
     }
 }
 
 /// Returns true if the bodies of a management API resource are never recorded, regardless of the rules.
-fn is_secret(group: &str, resource: &str, subresource: &str) -> bool {
-    let kind = kinds::KINDS.iter().find(|kind| {
+fn is_secret(registry: &KindRegistry, group: &str, resource: &str, subresource: &str) -> bool {
+    let kind = registry.kinds.iter().find(|kind| {
         let names = kind.names();
         (names.group, names.plural) == (group, resource)
     });
@@ -259,9 +261,9 @@ fn is_secret(group: &str, resource: &str, subresource: &str) -> bool {
 
 /// Returns true if objects of a kind are never recorded, regardless of the rules, because they are secret or not
 /// served.
-pub(crate) fn is_hidden(kind: &KindName) -> bool {
-    let served = kinds::KINDS.iter().any(|served| served.stored_as() == kind);
-    !served || is_secret(kind.group, kind.plural, "")
+pub(crate) fn is_hidden(registry: &KindRegistry, kind: &KindName) -> bool {
+    let served = registry.kinds.iter().any(|served| served.stored_as() == kind);
+    !served || is_secret(registry, kind.group, kind.plural, "")
 }
 
 /// Level and omitted stages of the rule that matched a request.
@@ -295,7 +297,7 @@ impl AuditPolicy {
     }
 
     /// Returns true if there are no rules.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.rules.is_empty()
     }
 
@@ -317,8 +319,11 @@ impl AuditPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proxy::path;
-    use crate::query::Query;
+    use hanse_api::kinds::{PROJECT_SECRETS, SHARED_SECRETS};
+    use hanse_api::status::Cause;
+    use hanse_apiserver::kind::{Column, Kind};
+    use hanse_apiserver::query::Query;
+    use hanse_apiserver::request_info;
     use serde_json::{Value, json};
 
     fn policy(rules: Value) -> AuditPolicy {
@@ -326,9 +331,55 @@ mod tests {
     }
 
     /// Returns the level for a request by user `ann` in group `devs` to `target`, or `-` if no rule matches.
+    const SECRETS: KindName = KindName {
+        group: "",
+        version: "v1",
+        kind: "Secret",
+        plural: "secrets",
+        namespaced: true,
+    };
+
+    /// A kind with a secret field.
+    struct Secret(&'static KindName);
+
+    impl Kind for Secret {
+        fn names(&self) -> &'static KindName {
+            self.0
+        }
+
+        fn singular(&self) -> &'static str {
+            "secret"
+        }
+
+        fn description(&self) -> &'static str {
+            ""
+        }
+
+        fn secret_field(&self) -> Option<&'static str> {
+            Some("data")
+        }
+
+        fn columns(&self) -> &'static [Column] {
+            &[]
+        }
+
+        fn cells(&self, _object: &serde_json::Value) -> Vec<serde_json::Value> {
+            Vec::new()
+        }
+
+        fn validate(&self, _object: &serde_json::Value) -> Vec<Cause> {
+            Vec::new()
+        }
+    }
+
     fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> &'static str {
-        let info = path::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
+        let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
+        let registry = KindRegistry {
+            kinds: vec![&Secret(&PROJECT_SECRETS), &Secret(&SHARED_SECRETS), &Secret(&SECRETS)],
+            special: &[],
+        };
         let request = RequestAttributes {
+            registry: &registry,
             user: "ann",
             groups: &["devs".to_owned()],
             verb: &info.verb,

@@ -4,11 +4,12 @@
 //! does not confirm (no quorum), a request proceeds after [`CONFIRM_TIMEOUT`] with a logged warning, as long as fewer
 //! than [`MAX_QUEUED_EVENTS`] events are queued. Beyond that, requests are rejected.
 //!
-//! **Denials** are recorded after the response, and identical ones are aggregated ([`super::folded`]).
+//! **Denials** are recorded after the response, and identical ones are aggregated ([`crate::aggregator`]).
 //!
 //! Events that cannot be stored before shutdown are written to the process log.
 
-use super::folded::{Denial, DenialAggregator};
+use crate::aggregator::DenialAggregator;
+use crate::context::Denial;
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -73,7 +74,7 @@ impl RecorderMetrics {
 
 /// Handle for recording audit events. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Recorder {
+pub struct Recorder {
     shared: Arc<Shared>,
     queue: mpsc::Sender<QueuedEvent>,
 }
@@ -87,13 +88,14 @@ struct Shared {
 }
 
 /// Background task that writes the queued events.
-pub(crate) struct RecorderTask {
+pub struct RecorderTask {
     shared: Arc<Shared>,
     queue: mpsc::Receiver<QueuedEvent>,
 }
 
 impl Recorder {
-    pub(crate) fn new(objects: Objects, clock: SharedClock, metrics: &Registry) -> (Self, RecorderTask) {
+    /// Creates a recorder and the task that writes its events.
+    pub fn new(objects: Objects, clock: SharedClock, metrics: &Registry) -> (Self, RecorderTask) {
         let (sender, queue) = mpsc::channel(MAX_QUEUED_EVENTS);
         let counters = RecorderMetrics::new(metrics);
         let shared = Arc::new(Shared {
@@ -112,7 +114,11 @@ impl Recorder {
 
     /// Queues an event and waits until it is stored or [`CONFIRM_TIMEOUT`] passes. Fails with 503 if the queue stays
     /// full.
-    pub(crate) async fn record(&self, event: String) -> Result<(), Box<Status>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns 503 if the queue stays full.
+    pub async fn record(&self, event: String) -> Result<(), Box<Status>> {
         let Shared { clock, counters, .. } = self.shared.as_ref();
         let permit = timeout(clock.as_ref(), CONFIRM_TIMEOUT, self.queue.reserve()).await;
         let Ok(Ok(permit)) = permit else {
@@ -136,14 +142,14 @@ impl Recorder {
 
     /// Like [`Self::record`], for an action that has already happened. If the queue is full, the event goes to the
     /// process log.
-    pub(crate) async fn record_or_log(&self, event: String) {
+    pub async fn record_or_log(&self, event: String) {
         if let Err(status) = self.record(event.clone()).await {
             self.shared.log_unwritten(&[event], &status.message);
         }
     }
 
     /// Records a denial without waiting.
-    pub(crate) fn record_denial(&self, denial: Denial) {
+    pub fn record_denial(&self, denial: Denial) {
         if !self.shared.denials.lock().add(denial) {
             self.shared.counters.merged.inc();
         }
@@ -216,7 +222,11 @@ impl Shared {
 
 impl RecorderTask {
     /// Writes events until `stop` is cancelled, then flushes the rest.
-    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), BoxError> {
+    ///
+    /// # Errors
+    ///
+    /// Logs failures and continues. The result is for the supervisor.
+    pub async fn run(mut self, stop: CancellationToken) -> Result<(), BoxError> {
         loop {
             let first = tokio::select! {
                 biased;
@@ -262,7 +272,7 @@ impl RecorderTask {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::testing;
+    use crate::testing;
     use hanse_api::kinds::AUDIT_EVENTS;
     use hanse_runtime::clock::SystemClock;
     use hanse_state::objects::Page;

@@ -4,8 +4,8 @@
 //! verified. Only the group's leader trims, and a transaction that loses a race changes nothing. Events that a sink has
 //! not received are kept longer, up to [`SINK_BACKLOG_FACTOR`] times the configured count.
 
-use super::settings::AuditRetention;
-use super::sinks::Cursor;
+use crate::settings::AuditRetention;
+use crate::sinks::Cursor;
 use hanse_api::Timestamp;
 use hanse_api::audit::{ANCHOR, HEAD, Head, Link};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
@@ -40,7 +40,11 @@ fn trim_count(oldest: &[Link], total: u64, delivered: u64, retention: &AuditRete
 }
 
 /// Trims the log periodically until `stop` is cancelled.
-pub(crate) async fn run(
+///
+/// # Errors
+///
+/// Logs failures and continues. The result is for the supervisor.
+pub async fn run(
     objects: Objects,
     clock: SharedClock,
     retention: AuditRetention,
@@ -137,7 +141,7 @@ fn parse_link(stored: &StoredObject) -> Option<Link> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::testing;
+    use crate::testing;
     use hanse_api::audit::Verifier;
     use hanse_runtime::clock::{Clock as _, SystemClock};
     use hanse_runtime::pki::sha256_hex;

@@ -1,6 +1,6 @@
 //! Audit log configuration: retention, policy rules and sinks.
 
-use super::policy::{AuditPolicy, AuditRule};
+use crate::policy::{AuditPolicy, AuditRule};
 use hanse_api::name::check_label;
 use http::Uri;
 use serde::{Deserialize, Serialize};
@@ -141,7 +141,7 @@ impl Default for AuditRetention {
 
 /// Address of a syslog daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum SyslogAddress {
+pub(crate) enum SyslogAddress {
     Unix(PathBuf),
     /// `host:port`.
     Tcp(String),
@@ -150,7 +150,7 @@ pub(super) enum SyslogAddress {
 }
 
 impl SyslogAddress {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         if let Some(path) = text.strip_prefix("unix:") {
             return path.starts_with('/').then(|| Self::Unix(path.into()));
         }

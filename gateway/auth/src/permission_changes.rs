@@ -20,11 +20,11 @@ use tokio::sync::watch;
 /// Signals every change that may affect permissions: to a key, user, team or role, to a project's members, or to a
 /// tenant cluster's access settings.
 #[derive(Clone, Debug)]
-pub(crate) struct PermissionChanges(watch::Receiver<u64>);
+pub struct PermissionChanges(watch::Receiver<u64>);
 
 impl PermissionChanges {
     /// Completes after the next change.
-    pub(crate) async fn changed(&mut self) {
+    pub async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
             // The sender is dropped only at shutdown, so no more changes will be signalled.
             std::future::pending::<()>().await;
@@ -32,7 +32,7 @@ impl PermissionChanges {
     }
 }
 
-/// Kinds that [`crate::directory`] caches.
+/// Kinds that [`crate::rbac_cache`] caches.
 const CACHED_KINDS: [KindName; 3] = [TEAMS, CLUSTER_ROLE_TEMPLATES, CLUSTER_ACCESSES];
 const UNCACHED_KINDS: [KindName; 10] = [
     ACCESS_KEYS,
@@ -49,7 +49,7 @@ const UNCACHED_KINDS: [KindName; 10] = [
 
 /// Change counter for the cached teams and roles.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Generation {
+pub struct Generation {
     changes: Arc<AtomicU64>,
     active_watches: Arc<AtomicU64>,
 }
@@ -63,7 +63,7 @@ impl Generation {
 }
 
 /// Spawns the background watches.
-pub(crate) fn watch_permissions(
+pub fn watch_permissions(
     objects: &Objects,
     clock: &SharedClock,
     rng: &SharedRng,

@@ -1,8 +1,7 @@
 //! Cache of all teams, roles and ClusterAccess objects, which every request needs. It is reloaded when one of them
 //! changes.
 
-use crate::apiserver::backend::registry_error;
-use crate::authn::revocation::Generation;
+use crate::permission_changes::Generation;
 use hanse_api::access::{
     GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, GROUP_USER_PREFIX, Owner, PolicyRule, Principal, Role, Roles,
 };
@@ -13,6 +12,7 @@ use hanse_api::resources::{
     ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, RoleName, Team, TeamSpec, User,
 };
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::errors::registry_error;
 use hanse_runtime::cache::GenerationalCache;
 use hanse_state::objects::{ObjectKey, Objects};
 use parking_lot::{Mutex, RwLock};
@@ -29,7 +29,7 @@ const PROJECT_ROLE_LABEL: &str = "loft.sh/project-role";
 
 /// Teams, roles and ClusterAccess objects at one point in time.
 #[derive(Debug, Default)]
-pub(crate) struct RbacSnapshot {
+pub struct RbacSnapshot {
     teams: BTreeMap<String, TeamSpec>,
     roles: BTreeMap<String, Vec<PolicyRule>>,
     project_roles: Vec<String>,
@@ -38,7 +38,7 @@ pub(crate) struct RbacSnapshot {
 
 impl RbacSnapshot {
     /// Returns the names of the teams that a user with these groups belongs to.
-    pub(crate) fn teams_of(&self, user: &str, groups: &[String]) -> Vec<&str> {
+    pub fn teams_of(&self, user: &str, groups: &[String]) -> Vec<&str> {
         let is_member = |(_, team): &(&String, &TeamSpec)| team.has_member(user, groups);
         self.teams
             .iter()
@@ -48,12 +48,12 @@ impl RbacSnapshot {
     }
 
     /// Returns the names of all teams.
-    pub(crate) fn team_names(&self) -> impl Iterator<Item = &str> {
+    pub fn team_names(&self) -> impl Iterator<Item = &str> {
         self.teams.keys().map(String::as_str)
     }
 
     /// Returns the principal for `user`, including the groups derived from teams and roles.
-    pub(crate) fn user_principal(&self, user: User) -> Principal {
+    pub fn user_principal(&self, user: User) -> Principal {
         let name = user.metadata.name;
         let mut groups = user.spec.own_groups();
         let teams = self.teams_of(&name, &groups);
@@ -74,7 +74,7 @@ impl RbacSnapshot {
     }
 
     /// Returns the principal for a team's access key. It represents the team, not any member.
-    pub(crate) fn team_principal(&self, name: &str) -> Principal {
+    pub fn team_principal(&self, name: &str) -> Principal {
         let group = format!("{GROUP_TEAM_PREFIX}{name}");
         let mut groups = vec![group.clone(), GROUP_AUTHENTICATED.to_owned()];
         let roles = self
@@ -92,12 +92,12 @@ impl RbacSnapshot {
     }
 
     /// Returns the team called `name`.
-    pub(crate) fn team(&self, name: &str) -> Option<&TeamSpec> {
+    pub fn team(&self, name: &str) -> Option<&TeamSpec> {
         self.teams.get(name)
     }
 
     /// Returns the summary of a team that other objects embed.
-    pub(crate) fn entity(&self, name: &str) -> EntityInfo {
+    pub fn entity(&self, name: &str) -> EntityInfo {
         let team = self.teams.get(name);
         EntityInfo {
             name: name.to_owned(),
@@ -107,7 +107,7 @@ impl RbacSnapshot {
     }
 
     /// Returns the management role called `name`.
-    pub(crate) fn role(&self, name: &str) -> Option<Role> {
+    pub fn role(&self, name: &str) -> Option<Role> {
         self.roles.get(name).map(|rules| Role {
             name: name.to_owned(),
             rules: rules.clone(),
@@ -130,7 +130,7 @@ impl RbacSnapshot {
     }
 
     /// Returns the ClusterAccess objects that admit `principal` to any connected cluster, with their names.
-    pub(crate) fn cluster_accesses<'a>(
+    pub fn cluster_accesses<'a>(
         &'a self,
         principal: &'a Principal,
     ) -> impl Iterator<Item = (&'a String, &'a ClusterAccessSpec)> {
@@ -149,7 +149,7 @@ impl RbacSnapshot {
 
 /// Cache of the current teams and roles, and of role lookups.
 #[derive(Clone)]
-pub(crate) struct RbacCache {
+pub struct RbacCache {
     objects: Objects,
     generation: Generation,
     cached: Arc<RwLock<CachedSnapshot>>,
@@ -157,11 +157,11 @@ pub(crate) struct RbacCache {
 }
 
 /// Store revision and RBAC generation. A lookup returns the same result as long as both are unchanged.
-pub(crate) type CacheVersion = (i64, u64);
+pub type CacheVersion = (i64, u64);
 
 /// Cache of lookup results, each valid for one `CacheVersion`. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct LookupCache<T>(Arc<Mutex<GenerationalCache<(CacheVersion, T)>>>);
+pub struct LookupCache<T>(Arc<Mutex<GenerationalCache<(CacheVersion, T)>>>);
 
 impl<T: Clone> Default for LookupCache<T> {
     fn default() -> Self {
@@ -171,13 +171,13 @@ impl<T: Clone> Default for LookupCache<T> {
 
 impl<T: Clone> LookupCache<T> {
     /// Returns the value for `key` if it was cached at `version`.
-    pub(crate) fn get(&self, key: &[u8], version: Option<CacheVersion>) -> Option<T> {
+    pub fn get(&self, key: &[u8], version: Option<CacheVersion>) -> Option<T> {
         let (cached_version, value) = self.0.lock().get(key)?;
         (version == Some(cached_version)).then_some(value)
     }
 
     /// Caches `value`. Read `version` before the lookup, so that a concurrent change invalidates the entry.
-    pub(crate) fn put(&self, key: Vec<u8>, version: Option<CacheVersion>, value: T) {
+    pub fn put(&self, key: Vec<u8>, version: Option<CacheVersion>, value: T) {
         if let Some(version) = version {
             self.0.lock().put(key, (version, value));
         }
@@ -188,7 +188,8 @@ impl<T: Clone> LookupCache<T> {
 type CachedSnapshot = Option<(u64, Arc<RbacSnapshot>)>;
 
 impl RbacCache {
-    pub(crate) fn new(objects: Objects, generation: Generation) -> Self {
+    /// Creates an empty cache, which is reloaded whenever `generation` changes.
+    pub fn new(objects: Objects, generation: Generation) -> Self {
         Self {
             objects,
             generation,
@@ -198,13 +199,13 @@ impl RbacCache {
     }
 
     /// Returns the current cache version, or `None` while changes to teams and roles are not being watched.
-    pub(crate) fn version(&self) -> Option<CacheVersion> {
+    pub fn version(&self) -> Option<CacheVersion> {
         let generation = self.generation.current()?;
         Some((self.objects.store().revision(), generation))
     }
 
     /// Returns the roles cached under `key`, or awaits `load` if the store has changed since they were cached.
-    pub(crate) async fn roles(&self, key: Vec<u8>, load: impl Future<Output = Roles>) -> Arc<Roles> {
+    pub async fn roles(&self, key: Vec<u8>, load: impl Future<Output = Roles>) -> Arc<Roles> {
         let version = self.version();
         if let Some(roles) = self.roles.get(&key, version) {
             return roles;
@@ -214,8 +215,12 @@ impl RbacCache {
         roles
     }
 
-    /// Returns the principal for a user or team, even a disabled one. Fails with 404 if it does not exist.
-    pub(crate) async fn principal_of(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
+    /// Returns the principal for a user or team, even a disabled one.
+    ///
+    /// # Errors
+    ///
+    /// Returns 404 if the user or team does not exist, or an error from the store.
+    pub async fn principal_of(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
         let snapshot = self.snapshot().await?;
         let (kind, name) = match owner.team.as_str() {
             "" => (USERS, &owner.user),
@@ -247,7 +252,11 @@ impl RbacCache {
     }
 
     /// Returns a snapshot of the teams and roles in the local replica.
-    pub(crate) async fn snapshot(&self) -> Result<Arc<RbacSnapshot>, Box<Status>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store fails or holds too many objects of a kind.
+    pub async fn snapshot(&self) -> Result<Arc<RbacSnapshot>, Box<Status>> {
         // Read the generation before listing, so that a concurrent change makes the next caller reload.
         let generation = self.generation.current();
         if let (Some(generation), Some((cached_generation, cached))) = (generation, self.cached.read().as_ref())

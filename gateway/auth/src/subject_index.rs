@@ -230,7 +230,7 @@ impl KindIndex {
 
 /// Subject indexes for all kinds that callers may list in part.
 #[derive(Clone)]
-pub(crate) struct SubjectIndex {
+pub struct SubjectIndex {
     kinds: Arc<[KindIndex; 3]>,
     /// Index of users by email address.
     emails: Arc<KindIndex>,
@@ -240,7 +240,8 @@ pub(crate) struct SubjectIndex {
 }
 
 impl SubjectIndex {
-    pub(crate) fn new(metrics: &Registry) -> Self {
+    /// Creates empty indexes. Spawn [`SubjectIndex::run`] to fill them.
+    pub fn new(metrics: &Registry) -> Self {
         let kinds = Arc::new([
             KindIndex::new(PROJECTS, project_subjects),
             KindIndex::new(VIRTUAL_CLUSTER_INSTANCES, object_subjects),
@@ -277,12 +278,11 @@ impl SubjectIndex {
     }
 
     /// Maintains the indexes until `stop` is cancelled.
-    pub(crate) async fn run(
-        self,
-        objects: Objects,
-        clock: SharedClock,
-        stop: CancellationToken,
-    ) -> Result<(), BoxError> {
+    ///
+    /// # Errors
+    ///
+    /// Logs failures and continues. The result is for the supervisor.
+    pub async fn run(self, objects: Objects, clock: SharedClock, stop: CancellationToken) -> Result<(), BoxError> {
         loop {
             for kind_index in self.kinds.iter().chain([self.emails.as_ref()]) {
                 if let Err(error) = kind_index.refresh(&objects).await {

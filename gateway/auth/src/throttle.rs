@@ -85,16 +85,16 @@ impl Default for LoginLimits {
 
 /// A rate limit was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Throttled {
+pub struct Throttled {
     /// The limit: `address`, `account` or `steps`.
-    pub(crate) limit: &'static str,
+    pub limit: &'static str,
     /// Time until the next attempt is allowed.
     pub(crate) retry_after: Duration,
 }
 
 impl Throttled {
     /// Converts this into a 429 error with `Retry-After`.
-    pub(crate) fn into_status(self, message: &str) -> Box<Status> {
+    pub fn into_status(self, message: &str) -> Box<Status> {
         // Round up, so that a retry after this time succeeds.
         let seconds = u32::try_from(self.retry_after.as_secs())
             .unwrap_or(u32::MAX)
@@ -105,7 +105,7 @@ impl Throttled {
 
 /// Rate limiter for failed logins and login requests.
 #[derive(Debug)]
-pub(crate) struct LoginThrottle {
+pub struct LoginThrottle {
     limits: LoginLimits,
     addresses: Buckets<IpAddr>,
     accounts: Buckets<String>,
@@ -113,7 +113,8 @@ pub(crate) struct LoginThrottle {
 }
 
 impl LoginThrottle {
-    pub(crate) fn new(limits: LoginLimits) -> Self {
+    /// Creates a throttle that has counted nothing yet.
+    pub fn new(limits: LoginLimits) -> Self {
         Self {
             limits,
             addresses: Buckets::default(),
@@ -124,12 +125,11 @@ impl LoginThrottle {
 
     /// Counts a failure, and fails if the address or the account has exceeded its limit. Otherwise returns the number
     /// of failures to audit: this one plus the address's throttled failures since the last audited one.
-    pub(crate) fn record_failure(
-        &mut self,
-        address: IpAddr,
-        account: Option<&str>,
-        now: Duration,
-    ) -> Result<u64, Throttled> {
+    ///
+    /// # Errors
+    ///
+    /// Returns the limit that was exceeded.
+    pub fn record_failure(&mut self, address: IpAddr, account: Option<&str>, now: Duration) -> Result<u64, Throttled> {
         let by_address = self.addresses.take(network(address), self.limits.by_address, now);
         let by_account = match account {
             Some(account) => self.accounts.take(account.to_owned(), self.limits.by_account, now),
@@ -145,7 +145,11 @@ impl LoginThrottle {
     }
 
     /// Counts a request to a login endpoint, and fails if the address has exceeded its limit.
-    pub(crate) fn record_request(&mut self, address: IpAddr, now: Duration) -> Result<(), Throttled> {
+    ///
+    /// # Errors
+    ///
+    /// Returns the limit that was exceeded.
+    pub fn record_request(&mut self, address: IpAddr, now: Duration) -> Result<(), Throttled> {
         let taken = self.requests.take(network(address), self.limits.requests, now);
         taken.map_err(|retry_after| Throttled {
             limit: "requests",

@@ -1,9 +1,9 @@
 //! HTML pages of the login flow. They have no scripts or external resources, and all untrusted text is escaped.
 
-use crate::body::{self, Response};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hanse_apiserver::body::{self, Response};
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue, LOCATION, REFERRER_POLICY,
     X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
@@ -20,7 +20,7 @@ const LOGO: &str = "<svg viewBox=\"0 0 32 32\" fill=\"currentColor\" aria-hidden
                     6h-4zM5 8h2v9H5zM15 5h2v12h-2zM25 8h2v9h-2zM2 28h28v2H2z\"/></svg>";
 
 /// Escapes text for use in HTML content and quoted attributes.
-pub(super) fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -92,7 +92,7 @@ fn page(code: StatusCode, tone: Outcome, title: &str, content: &str) -> Response
 }
 
 /// Renders an error page.
-pub(super) fn error_page(code: StatusCode, reason: &str) -> Response {
+pub(crate) fn error_page(code: StatusCode, reason: &str) -> Response {
     let content = format!(
         "<p class=\"why\">{}</p><p class=\"soft\">If an application sent you here, start again from there. \
          Otherwise, <a href=\"/login\">log in again</a>.</p>",
@@ -102,7 +102,7 @@ pub(super) fn error_page(code: StatusCode, reason: &str) -> Response {
 }
 
 /// Redirects the browser with 303 See Other.
-pub(super) fn redirect(to: &str) -> Response {
+pub(crate) fn redirect(to: &str) -> Response {
     let Ok(location) = HeaderValue::from_str(to) else {
         return error_page(StatusCode::INTERNAL_SERVER_ERROR, "the redirect URL is invalid");
     };
@@ -115,7 +115,7 @@ pub(super) fn redirect(to: &str) -> Response {
 
 /// What the user is logging in for.
 #[derive(Clone, Copy)]
-pub(super) enum LoginPurpose<'a> {
+pub(crate) enum LoginPurpose<'a> {
     /// The user opened the login page directly.
     Direct,
     /// A command-line client is waiting.
@@ -128,7 +128,7 @@ pub(super) enum LoginPurpose<'a> {
 
 /// Renders the login page with one button (title and link) per provider. If `form` is set, adds a password form that
 /// posts to that URL.
-pub(super) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpose: LoginPurpose<'_>) -> Response {
+pub(crate) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpose: LoginPurpose<'_>) -> Response {
     let mut content = match purpose {
         LoginPurpose::Direct => String::new(),
         LoginPurpose::Terminal => "<p>After logging in, return to your terminal.</p>".to_owned(),
@@ -157,18 +157,18 @@ pub(super) fn login_page(buttons: &[(String, String)], form: Option<&str>, purpo
 }
 
 /// Renders the form for setting a password with a reset code.
-pub(super) fn reset_password_page() -> Response {
+pub(crate) fn reset_password_page() -> Response {
     let content = "<form action=\"/auth/password/reset\" method=\"post\"><p><label>Reset code <input type=\"password\" \
          name=\"code\" autocomplete=\"one-time-code\" autofocus required \
          maxlength=\"300\"></label></p><p><label>New password <input type=\"password\" name=\"password\" \
          autocomplete=\"new-password\" required minlength=\"12\" maxlength=\"1024\"></label></p><p><label>Confirm \
-         password <input type=\"password\" name=\"again\" autocomplete=\"new-password\" required minlength=\"12\" \
+         password <input type=\"password\" name=\"confirm\" autocomplete=\"new-password\" required minlength=\"12\" \
          maxlength=\"1024\"></label></p><button>Set password</button></form>";
     page(StatusCode::OK, Outcome::Neutral, "Set your password", content)
 }
 
 /// Confirms that the password was changed.
-pub(super) fn password_set_page(user: &str) -> Response {
+pub(crate) fn password_set_page(user: &str) -> Response {
     let content = format!(
         "<p>You are <b>{}</b>. Your new password is active, and all your sessions have been logged out.</p><p><a \
          class=\"button\" href=\"/login\">Log in</a></p>",
@@ -178,7 +178,7 @@ pub(super) fn password_set_page(user: &str) -> Response {
 }
 
 /// Renders a page that redirects with a meta refresh, for targets that `form-action` does not allow.
-pub(super) fn meta_refresh(to: &str) -> Response {
+pub(crate) fn meta_refresh(to: &str) -> Response {
     let to = escape(to);
     let content = format!(
         "<meta http-equiv=\"refresh\" content=\"0;url={to}\"><p><a class=\"button\" href=\"{to}\">Continue</a></p>"
@@ -187,7 +187,7 @@ pub(super) fn meta_refresh(to: &str) -> Response {
 }
 
 /// Renders the form for entering a device's user code.
-pub(super) fn device_code_page() -> Response {
+pub(crate) fn device_code_page() -> Response {
     let content = "<form action=\"/login\" method=\"get\"><label for=\"code\">Code that the device shows</label><input \
          class=\"code\" id=\"code\" name=\"device\" autocomplete=\"off\" autocapitalize=\"characters\" \
          spellcheck=\"false\" autofocus required maxlength=\"24\" aria-describedby=\"form\"><p class=\"soft\" \
@@ -196,20 +196,20 @@ pub(super) fn device_code_page() -> Response {
 }
 
 /// Asks a logged-in user to approve a device.
-pub(super) fn confirm_device_page(user: &str, code: &str, sealed: &str) -> Response {
+pub(crate) fn confirm_device_page(user: &str, code: &str, sealed: &str) -> Response {
     let (user, code, sealed) = (escape(user), escape(code), escape(sealed));
     let content = format!(
         "<p>You are <b>{user}</b>. A device wants to log in as you. It must show this code:</p><code \
          class=\"code\">{code}</code><p>If you did not start this login yourself, on a device in front of you, \
          close this page. Approving it would give another person access to your account.</p><form \
-         action=\"/auth/device/confirm\" method=\"post\"><input type=\"hidden\" name=\"question\" \
+         action=\"/auth/device/confirm\" method=\"post\"><input type=\"hidden\" name=\"confirmation\" \
          value=\"{sealed}\"><button>Authorize</button></form>"
     );
     page(StatusCode::OK, Outcome::Neutral, "Authorize this device?", &content)
 }
 
 /// Shows a code to paste into the CLI.
-pub(super) fn paste_code_page(user: &str, code: &str) -> Response {
+pub(crate) fn paste_code_page(user: &str, code: &str) -> Response {
     let (user, code) = (escape(user), escape(code));
     let content = format!(
         "<p>You are <b>{user}</b>. Paste this code into the program that is waiting for \
@@ -220,7 +220,7 @@ pub(super) fn paste_code_page(user: &str, code: &str) -> Response {
 }
 
 /// Confirms a completed login.
-pub(super) fn login_complete_page(user: Option<&str>) -> Response {
+pub(crate) fn login_complete_page(user: Option<&str>) -> Response {
     let greeting = user
         .map(|user| format!("<p>You are <b>{}</b>.</p>", escape(user)))
         .unwrap_or_default();
@@ -230,7 +230,7 @@ pub(super) fn login_complete_page(user: Option<&str>) -> Response {
 
 /// Renders the result of a test login: the user that it would log in as, or the reason for rejection, and the claims
 /// that were received.
-pub(super) fn test_result_page(provider: &str, user: &Result<String, String>, details: &[(&str, String)]) -> Response {
+pub(crate) fn test_result_page(provider: &str, user: &Result<String, String>, details: &[(&str, String)]) -> Response {
     let provider = escape(provider);
     let (tone, title, outcome) = match user {
         Ok(user) => {
@@ -248,7 +248,7 @@ pub(super) fn test_result_page(provider: &str, user: &Result<String, String>, de
 }
 
 /// Renders the front-channel logout page, which the provider at `origin` embeds in a frame.
-pub(super) fn logged_out_page(origin: &str) -> Response {
+pub(crate) fn logged_out_page(origin: &str) -> Response {
     let content = "<p>Your Hanse session has ended.</p>";
     render_embeddable(StatusCode::OK, Outcome::Success, "You are logged out", content, origin)
 }

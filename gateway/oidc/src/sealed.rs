@@ -3,55 +3,37 @@
 //! Each value is encrypted, authenticated and expires. Any server in any region can therefore continue a login that
 //! another one started, and starting a login stores nothing.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::Timestamp;
-use hanse_runtime::rng::Rng;
-use hanse_runtime::seal::Sealer;
-use serde::de::DeserializeOwned;
+use hanse_auth::sealed::Sealed;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Maximum length of a sealed value that is accepted.
-const MAX_SEALED_LEN: usize = 4096;
-
-/// A value that is handed out sealed. A value sealed as one type never opens as another.
-pub(crate) trait Sealed: Serialize + DeserializeOwned {
-    /// Associated data that binds the sealed value to its type.
-    const PURPOSE: &'static [u8];
-    /// Lifetime of a new value.
-    const TTL: Duration;
-
-    /// Returns the expiry time.
-    fn expires(&self) -> Timestamp;
-}
-
 /// A login in progress. The browser stores it in a cookie.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct LoginAttempt {
+pub(crate) struct LoginAttempt {
     /// Unique ID, used to prevent replay.
-    pub(super) id: String,
+    pub(crate) id: String,
     /// ID of the chosen provider. A callback from any other provider is rejected.
-    pub(super) provider: String,
+    pub(crate) provider: String,
     /// OAuth `state` of the authorization request.
-    pub(super) state: String,
+    pub(crate) state: String,
     /// OIDC `nonce` of the authorization request.
-    pub(super) nonce: String,
+    pub(crate) nonce: String,
     /// PKCE code verifier.
-    pub(super) verifier: String,
+    pub(crate) verifier: String,
     /// Action to perform after the login.
-    pub(super) then: PostLoginAction,
+    pub(crate) action: PostLoginAction,
     /// Store revision at the start of the login. A later logout invalidates the attempt.
-    pub(super) began: i64,
+    pub(crate) start_revision: i64,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 /// Action to perform after a browser login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum PostLoginAction {
+pub(crate) enum PostLoginAction {
     /// Show a confirmation page.
-    Nothing,
+    ShowConfirmation,
     /// Send an access key to the local port of the `vcluster` CLI.
     VclusterCli,
     /// Give a code to a CLI, through a loopback port or by copy and paste. Only that client can exchange it for an
@@ -72,20 +54,20 @@ pub(super) enum PostLoginAction {
     /// Redirect to an OIDC client with an authorization code.
     Client(Box<AuthorizationRequest>),
     /// Show the result of a test login, without logging in.
-    Trial,
+    TestLogin,
 }
 
 /// Permission to run a test login with a provider, even a disabled one.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct TestLoginTicket {
+pub(crate) struct TestLoginTicket {
     /// ID of the provider.
-    pub(super) provider: String,
+    pub(crate) provider: String,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for TestLoginTicket {
-    const PURPOSE: &'static [u8] = b"hanse oidc trial";
+    const PURPOSE: &'static [u8] = b"hanse oidc test login";
     const TTL: Duration = Duration::from_secs(3600);
 
     fn expires(&self) -> Timestamp {
@@ -95,33 +77,33 @@ impl Sealed for TestLoginTicket {
 
 /// A validated authorization request from an OIDC client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AuthorizationRequest {
+pub(crate) struct AuthorizationRequest {
     /// Client ID.
-    pub(super) client: String,
+    pub(crate) client: String,
     /// UID of the client, so that a later client with the same ID cannot complete the request.
     #[serde(default)]
-    pub(super) client_uid: String,
+    pub(crate) client_uid: String,
     /// Redirect URI.
-    pub(super) redirect: String,
+    pub(crate) redirect: String,
     /// Requested scopes.
-    pub(super) scopes: Vec<String>,
+    pub(crate) scopes: Vec<String>,
     /// OAuth `state`, returned to the client unchanged.
-    pub(super) state: String,
+    pub(crate) state: String,
     /// Nonce to include in the ID token.
-    pub(super) nonce: String,
+    pub(crate) nonce: String,
     /// PKCE challenge: SHA-256 of the client's verifier, in base64url.
-    pub(super) challenge: String,
+    pub(crate) challenge: String,
     /// True if the user must authenticate again, even with an active provider session (`prompt=login`).
-    pub(super) fresh: bool,
+    pub(crate) force_login: bool,
     /// Maximum time since the user last authenticated, in seconds.
     #[serde(default)]
-    pub(super) max_age: Option<u64>,
+    pub(crate) max_age: Option<u64>,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for AuthorizationRequest {
-    const PURPOSE: &'static [u8] = b"hanse oidc client ask";
+    const PURPOSE: &'static [u8] = b"hanse oidc authorization request";
     const TTL: Duration = Duration::from_secs(600);
 
     fn expires(&self) -> Timestamp {
@@ -131,25 +113,25 @@ impl Sealed for AuthorizationRequest {
 
 /// An authorization code, which an OIDC client exchanges for tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AuthorizationCode {
+pub(crate) struct AuthorizationCode {
     /// Unique ID, used to prevent replay.
-    pub(super) id: String,
+    pub(crate) id: String,
     /// The authorization request. Only its client may use the code.
-    pub(super) ask: AuthorizationRequest,
+    pub(crate) request: AuthorizationRequest,
     /// Name of the user.
-    pub(super) user: String,
+    pub(crate) user: String,
     /// UID of the user.
-    pub(super) uid: String,
+    pub(crate) uid: String,
     /// Name of the provider session.
     #[serde(default)]
-    pub(super) session: String,
+    pub(crate) session: String,
     /// Email address that the provider has verified.
     #[serde(default)]
-    pub(super) verified_email: String,
+    pub(crate) verified_email: String,
     /// Time at which the user authenticated at the provider, if reported.
-    pub(super) auth_time: Option<Timestamp>,
+    pub(crate) auth_time: Option<Timestamp>,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for AuthorizationCode {
@@ -163,13 +145,13 @@ impl Sealed for AuthorizationCode {
 
 /// A refresh token.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct RefreshToken {
+pub(crate) struct RefreshToken {
     /// Name of the OidcGrant that the token refreshes.
-    pub(super) grant: String,
+    pub(crate) grant: String,
     /// Refresh count of the grant when the token was issued. The next refresh supersedes the token.
-    pub(super) refresh_count: u64,
+    pub(crate) refresh_count: u64,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for RefreshToken {
@@ -184,11 +166,11 @@ impl Sealed for RefreshToken {
 
 /// An access token. It is valid only at the UserInfo endpoint, for one grant.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct AccessToken {
+pub(crate) struct AccessToken {
     /// Name of the OidcGrant.
-    pub(super) grant: String,
+    pub(crate) grant: String,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for AccessToken {
@@ -211,20 +193,20 @@ impl Sealed for LoginAttempt {
 
 /// A one-time code that the CLI with the matching PKCE verifier exchanges for an access key.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct CliLoginCode {
+pub(crate) struct CliLoginCode {
     /// Unique ID, used to prevent replay.
-    pub(super) id: String,
+    pub(crate) id: String,
     /// Name of the user.
-    pub(super) user: String,
+    pub(crate) user: String,
     /// UID of the user.
-    pub(super) uid: String,
+    pub(crate) uid: String,
     /// Name of the provider session.
     #[serde(default)]
-    pub(super) session: String,
+    pub(crate) session: String,
     /// PKCE challenge: SHA-256 of the client's verifier, in base64url.
-    pub(super) challenge: String,
+    pub(crate) challenge: String,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for CliLoginCode {
@@ -238,11 +220,11 @@ impl Sealed for CliLoginCode {
 
 /// Device code of a pending device login. Only the device has it, so only the device can collect the access key.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct DeviceCode {
+pub(crate) struct DeviceCode {
     /// User code that the device shows.
-    pub(super) code: String,
+    pub(crate) code: String,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for DeviceCode {
@@ -256,24 +238,24 @@ impl Sealed for DeviceCode {
 
 /// A pending prompt for a logged-in user to approve a device.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct DeviceConfirmation {
+pub(crate) struct DeviceConfirmation {
     /// Unique ID, used to prevent replay.
-    pub(super) id: String,
+    pub(crate) id: String,
     /// Name of the user.
-    pub(super) user: String,
+    pub(crate) user: String,
     /// UID of the user.
-    pub(super) uid: String,
+    pub(crate) uid: String,
     /// Name of the provider session.
     #[serde(default)]
-    pub(super) session: String,
+    pub(crate) session: String,
     /// User code that the device shows.
-    pub(super) code: String,
+    pub(crate) code: String,
     /// Expiry time.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl Sealed for DeviceConfirmation {
-    const PURPOSE: &'static [u8] = b"hanse login question";
+    const PURPOSE: &'static [u8] = b"hanse device confirmation";
     const TTL: Duration = Duration::from_secs(300);
 
     fn expires(&self) -> Timestamp {
@@ -281,28 +263,14 @@ impl Sealed for DeviceConfirmation {
     }
 }
 
-/// Opens a sealed value. Returns `None` if it is forged, of another type or expired.
-pub(crate) fn open<T: Sealed>(sealer: &Sealer, now: Timestamp, text: &str) -> Option<T> {
-    if text.len() > MAX_SEALED_LEN {
-        return None;
-    }
-    let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-    let plain = sealer.open(&bytes, T::PURPOSE).ok()?;
-    let value: T = serde_json::from_slice(&plain).ok()?;
-    (now < value.expires()).then_some(value)
-}
-
-/// Seals a value. Returns `None` if serialization or encryption fails.
-pub(crate) fn seal<T: Sealed>(sealer: &Sealer, rng: &dyn Rng, value: &T) -> Option<String> {
-    let plain = zeroize::Zeroizing::new(serde_json::to_vec(value).ok()?);
-    let sealed = sealer.seal(rng, &plain, T::PURPOSE).ok()?;
-    Some(URL_SAFE_NO_PAD.encode(sealed))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use hanse_auth::sealed::{MAX_SEALED_LEN, open, seal};
     use hanse_runtime::rng::SeededRng;
+    use hanse_runtime::seal::Sealer;
 
     #[derive(Serialize, Deserialize)]
     struct Other {
@@ -329,13 +297,13 @@ mod tests {
             state: "s".into(),
             nonce: "n".into(),
             verifier: "v".into(),
-            then: PostLoginAction::VclusterCli,
-            began: 1,
+            action: PostLoginAction::VclusterCli,
+            start_revision: 1,
             expires: end,
         };
         let text = seal(&sealer, &rng, &attempt).unwrap();
         let opened: LoginAttempt = open(&sealer, now, &text).unwrap();
-        assert_eq!((opened.id.as_str(), opened.then), ("1", PostLoginAction::VclusterCli));
+        assert_eq!((opened.id.as_str(), opened.action), ("1", PostLoginAction::VclusterCli));
         assert!(
             open::<LoginAttempt>(&sealer, end, &text).is_none(),
             "the value has expired"

@@ -1,12 +1,14 @@
 //! The API server's interface to the garbage collector, which runs outside the gateway: the table of kinds, and the
 //! admission of deletions.
 
-use crate::apiserver::backend::Backend;
-use crate::apiserver::delete::{self, DeleteOptions, ObjectRef};
-use crate::kinds::contents::is_ephemeral;
-use crate::kinds::{KINDS, Kind};
+use crate::context::Context;
+use crate::kinds::REGISTRY;
+use crate::kinds::dispatch::api_server;
+use crate::kinds::project::contents::is_ephemeral;
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::handlers::delete::{self, DeleteOptions, ObjectRef};
+use hanse_apiserver::kind::Kind;
 use hanse_state::objects::{ObjectKey, Op};
 
 /// Returns all kinds that the management API serves.
@@ -17,21 +19,25 @@ pub fn served_kinds() -> Vec<ServedKind> {
         is_deletable: is_deletable(*kind),
         is_ephemeral: is_ephemeral(*kind),
     };
-    KINDS.iter().map(describe).collect()
+    REGISTRY.kinds.iter().map(describe).collect()
 }
 
 fn is_deletable(kind: &dyn Kind) -> bool {
     kind.verbs().contains(&"delete") && !kind.is_alias()
 }
 
-/// Implements [`crate::Gateway::prepare_delete`].
-pub(crate) async fn prepare_delete(
-    backend: &Backend,
+/// Admits the deletion of a stored object by the system itself, and returns the operations for the caller to commit.
+///
+/// # Errors
+///
+/// Returns an error if the object does not exist, has another revision, or may not be deleted.
+pub async fn prepare_delete(
+    context: &Context,
     key: &ObjectKey,
     revision: Option<i64>,
     policy: Propagation,
 ) -> Result<Vec<Op>, Box<Status>> {
-    let mut kinds = KINDS.iter().copied();
+    let mut kinds = REGISTRY.kinds.iter().copied();
     let Some(kind) = kinds.find(|kind| is_deletable(*kind) && *kind.stored_as() == key.kind) else {
         let message = format!("{} cannot be deleted", key.kind.plural);
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
@@ -46,7 +52,7 @@ pub(crate) async fn prepare_delete(
         policy: Some(policy),
         ..DeleteOptions::default()
     };
-    let (_, ops) = delete::prepare(backend, object_ref, &options, None).await?;
+    let (_, ops) = delete::prepare(&api_server(context), object_ref, &options, None).await?;
     Ok(ops)
 }
 

@@ -1,9 +1,9 @@
-//! Flow control for requests: an async wrapper around the fair queue ([`crate::fair`]).
+//! Flow control between users: an async wrapper around the fair queue (docs/design/0020-flow-control.md).
 
-use crate::Inner;
-use crate::fair::{Admission, ConcurrencyLimit, FairQueue};
-use crate::proxy::path::RequestInfo;
-use hanse_api::status::Status;
+mod fair_queue;
+
+use fair_queue::{Admission, ConcurrencyLimit, FairQueue};
+use hanse_apiserver::request_info::RequestInfo;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum time that a request waits in the queue.
@@ -43,12 +43,6 @@ pub(crate) struct FlowPermit {
     cost: usize,
     /// True if the seats were already returned to the queue.
     released: bool,
-}
-
-/// The permits that a request holds while it is in flight.
-pub(crate) struct Seat {
-    _in_flight: OwnedSemaphorePermit,
-    _permit: FlowPermit,
 }
 
 /// Estimates the cost in seats of a management API request.
@@ -153,25 +147,5 @@ impl Drop for FlowPermit {
         let now = self.controller.clock.mono();
         let dispatched = self.controller.queue.lock().finish(&self.flow, self.cost, now);
         self.controller.grant_permits(dispatched);
-    }
-}
-
-impl Inner {
-    /// Acquires a seat for a request of `caller`, which already holds the global `in_flight` permit. Fails with 429 if
-    /// the caller has too many requests.
-    pub(crate) async fn acquire_seat(
-        &self,
-        controller: &FlowController,
-        caller: &str,
-        cost: usize,
-        in_flight: OwnedSemaphorePermit,
-    ) -> Result<Seat, Box<Status>> {
-        let permit = controller.acquire(caller, cost).await;
-        permit
-            .map(|permit| Seat {
-                _in_flight: in_flight,
-                _permit: permit,
-            })
-            .ok_or_else(|| self.too_many_requests())
     }
 }

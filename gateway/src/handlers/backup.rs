@@ -2,24 +2,24 @@
 //!
 //! Only administrators may take backups, because no other role may read everything that one contains.
 
-use crate::apiserver::backend::registry_error;
-use crate::apiserver::method_not_allowed;
-use crate::audit::AuditContext;
-use crate::authn::Identity;
-use crate::authz::{AuthzContext, forbidden};
-use crate::body::{Body, Response};
-use crate::parts::{BackupScope, BackupStream};
-use crate::query::Query;
-use crate::rights::{Grant, OwnedTarget, StreamPermit};
-use crate::{Inner, answer};
+use crate::deps::{BackupScope, BackupStream};
+use crate::middleware::{ApiError, Authenticated};
+use crate::state::{GatewayState, StreamPermit};
+use axum::extract::State;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
-use hanse_api::access::{Principal, Target};
+use hanse_api::access::Target;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::resources::TenantStore;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::{Body, Response};
+use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_auth::authz::long_running::{Grant, OwnedTarget};
+use hanse_auth::authz::{forbidden, is_admin};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::{ObjectError, ObjectKey};
@@ -34,17 +34,22 @@ const PATH: &str = "/backup";
 
 /// Handles a backup request.
 pub(crate) async fn serve(
-    inner: Arc<Inner>,
-    request: &Parts,
-    identity: Identity,
-    principal: Principal,
-    audit_context: &AuditContext,
-) -> Result<Response, Box<Status>> {
-    let authz_context = AuthzContext {
-        backend: &inner.backend,
-        principal: &principal,
-    };
-    if !authz_context.is_admin() {
+    State(state): State<Arc<GatewayState>>,
+    caller: Authenticated,
+    request: Parts,
+) -> Result<Response, ApiError> {
+    Ok(backup(state, caller, &request).await?)
+}
+
+async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts) -> Result<Response, Box<Status>> {
+    let Authenticated {
+        audit: audit_context,
+        identity,
+        principal,
+        in_flight: _in_flight,
+        ..
+    } = caller;
+    if !is_admin(&principal) {
         return Err(forbidden(&principal, "get", &Target::Path(PATH)));
     }
     if request.method != Method::GET {
@@ -52,11 +57,11 @@ pub(crate) async fn serve(
     }
     let query = Query::parse(request.uri.query().unwrap_or_default());
     let query = query.map_err(|error| Box::new(Status::new(Reason::BadRequest, error)))?;
-    let scope = requested_scope(&inner, &query).await?;
-    let permit = inner.acquire_stream_permit()?;
-    inner.audit_request_start(audit_context).await?;
-    let limit = inner.deps.limits.request;
-    let started = timeout(inner.deps.clock.as_ref(), limit, inner.deps.backups.take(scope.clone())).await;
+    let scope = requested_scope(&state, &query).await?;
+    let permit = state.acquire_stream_permit()?;
+    state.audit_request_start(&audit_context).await?;
+    let limit = state.deps.limits.request;
+    let started = timeout(state.deps.clock.as_ref(), limit, state.deps.backups.take(scope.clone())).await;
     let started = started.map_err(|_| {
         Box::new(Status::new(
             Reason::Timeout,
@@ -65,22 +70,15 @@ pub(crate) async fn serve(
     })?;
     let stream = started.map_err(|error| registry_error(&ObjectError::Store(error)))?;
     tracing::info!(user = principal.user, ?scope, "streaming backup");
-    let grant = Grant {
-        principal,
-        identity,
-        verbs: vec!["get".to_owned()],
-        target: OwnedTarget::Path(PATH),
-        filtered: false,
-        forwarded_groups: Vec::new(),
-    };
-    let mut response = answer::text_response(StatusCode::OK, "application/octet-stream", String::new());
-    *response.body_mut() = into_body(inner, AuthorizedStream { stream, grant, permit });
+    let grant = Grant::new(identity, principal, "get", OwnedTarget::Path(PATH));
+    let mut response = response::text_response(StatusCode::OK, "application/octet-stream", String::new());
+    *response.body_mut() = into_body(state, AuthorizedStream { stream, grant, permit });
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     Ok(response)
 }
 
-async fn requested_scope(inner: &Inner, query: &Query) -> Result<BackupScope, Box<Status>> {
+async fn requested_scope(state: &GatewayState, query: &Query) -> Result<BackupScope, Box<Status>> {
     let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
         (None, None) => return Ok(BackupScope::Everything),
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),
@@ -89,14 +87,18 @@ async fn requested_scope(inner: &Inner, query: &Query) -> Result<BackupScope, Bo
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
     };
-    tenant_key_space_id(inner, project, name).await.map(BackupScope::Tenant)
+    tenant_key_space_id(state, project, name).await.map(BackupScope::Tenant)
 }
 
 /// Returns the ID of a tenant cluster's key space.
-pub(crate) async fn tenant_key_space_id(inner: &Inner, project: &str, name: &str) -> Result<String, Box<Status>> {
+pub(crate) async fn tenant_key_space_id(
+    state: &GatewayState,
+    project: &str,
+    name: &str,
+) -> Result<String, Box<Status>> {
     let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), name);
-    let stored = inner
-        .backend
+    let stored = state
+        .deps
         .objects
         .get(&key)
         .await
@@ -125,12 +127,12 @@ struct BodyState {
 }
 
 /// Builds a response body that is aborted when the caller loses authorization or the server drains.
-pub(crate) fn into_body(inner: Arc<Inner>, authorized: AuthorizedStream) -> Body {
+pub(crate) fn into_body(state: Arc<GatewayState>, authorized: AuthorizedStream) -> Body {
     let AuthorizedStream { stream, grant, permit } = authorized;
     let aborted = Box::pin(async move {
         tokio::select! {
-            _ending = grant.revoked(Arc::clone(&inner)) => {}
-            () = inner.drain() => {}
+            _ending = state.context.authorizer.revoked(grant) => {}
+            () = state.drain() => {}
         }
     });
     let sending = BodyState {
@@ -138,8 +140,8 @@ pub(crate) fn into_body(inner: Arc<Inner>, authorized: AuthorizedStream) -> Body
         aborted,
         _permit: permit,
     };
-    let next = |state: Option<BodyState>| async move {
-        let mut sending = state?;
+    let next = |sending: Option<BodyState>| async move {
+        let mut sending = sending?;
         let item: Result<Bytes, BoxError> = tokio::select! {
             biased;
             () = &mut sending.aborted => Err("the response was aborted".into()),

@@ -1,18 +1,31 @@
 //! `/healthz`, `/livez`, `/readyz`, `/version` and `/metrics`.
 
-use crate::answer;
-use crate::apiserver::backend::Backend;
-use crate::body::Response;
-use crate::query::Query;
-use crate::router::Probe;
-use hanse_runtime::metrics::{self, Registry};
-use http::StatusCode;
+use crate::middleware::{ApiError, Authenticated};
+use crate::state::GatewayState;
+use axum::extract::State;
+use hanse_api::access::Target;
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::method_not_allowed;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_runtime::metrics;
+use http::{Method, StatusCode, Uri};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Kubernetes version whose API conventions the management API follows. Clients check the minor version.
 const KUBERNETES_VERSION: (&str, &str, &str) = ("1", "36", "v1.36.3");
 /// vCluster Platform version whose wire format the API follows. The `vcluster` CLI rejects older versions.
 const PLATFORM_VERSION: &str = "v4.12.0";
+
+/// Kind of a health probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// `/healthz` and `/livez`: the process is alive.
+    Live,
+    /// `/readyz`: the server can handle requests.
+    Ready,
+}
 
 /// A health check and its result.
 struct Check {
@@ -20,9 +33,29 @@ struct Check {
     failure: Option<&'static str>,
 }
 
+/// Handles `/healthz` and `/livez`.
+pub(crate) async fn live(State(state): State<Arc<GatewayState>>, uri: Uri) -> Response {
+    health(Probe::Live, &state, state.is_draining(), &lenient_query(&uri))
+}
+
+/// Handles `/readyz`.
+pub(crate) async fn ready(State(state): State<Arc<GatewayState>>, uri: Uri) -> Response {
+    health(Probe::Ready, &state, state.is_draining(), &lenient_query(&uri))
+}
+
+/// Handles `/version`.
+pub(crate) async fn version() -> Response {
+    response::json(StatusCode::OK, &version_info())
+}
+
+/// Parses the query, and ignores it if it is malformed.
+fn lenient_query(uri: &Uri) -> Query {
+    Query::parse(uri.query().unwrap_or_default()).unwrap_or_default()
+}
+
 /// Handles a health probe. As in kube-apiserver, `?verbose` lists the checks and `?exclude=NAME` skips one.
-pub(crate) fn health(probe: Probe, backend: &Backend, draining: bool, query: &Query) -> Response {
-    let store = backend.objects.store();
+pub(super) fn health(probe: Probe, state: &GatewayState, draining: bool, query: &Query) -> Response {
+    let store = state.deps.objects.store();
     let fail_if = |failed: bool, reason| if failed { Some(reason) } else { None };
     let checks = match probe {
         Probe::Live => vec![Check {
@@ -48,7 +81,7 @@ pub(crate) fn health(probe: Probe, backend: &Backend, draining: bool, query: &Qu
             Check {
                 name: "agents",
                 failure: fail_if(
-                    backend.cluster_status.is_awaiting_agents(),
+                    state.deps.cluster_status.is_awaiting_agents(),
                     "some agents that are connected to other servers have not connected to this one yet",
                 ),
             },
@@ -70,7 +103,7 @@ pub(crate) fn health(probe: Probe, backend: &Backend, draining: bool, query: &Qu
     } else {
         report(probe, &checks, is_included, healthy)
     };
-    answer::text_response(code, "text/plain; charset=utf-8", text)
+    response::text_response(code, "text/plain; charset=utf-8", text)
 }
 
 fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool, healthy: bool) -> String {
@@ -91,7 +124,7 @@ fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool,
 }
 
 /// Returns Kubernetes' `version.Info`, extended with the fields of vCluster Platform.
-pub(crate) fn version() -> Value {
+pub(super) fn version_info() -> Value {
     let (major, minor, git) = KUBERNETES_VERSION;
     let hanse_version = env!("CARGO_PKG_VERSION");
     json!({
@@ -111,10 +144,20 @@ pub(crate) fn version() -> Value {
 }
 
 /// Returns all metrics of the process in the Prometheus text format.
-pub(crate) fn metrics(registry: &Registry) -> Response {
-    answer::text_response(
-        StatusCode::OK,
-        metrics::CONTENT_TYPE,
-        metrics::encode(&registry.gather()),
-    )
+pub(crate) async fn metrics(
+    State(state): State<Arc<GatewayState>>,
+    caller: Authenticated,
+    method: Method,
+) -> Result<Response, ApiError> {
+    let path = Target::Path("/metrics");
+    state
+        .context
+        .authorizer
+        .authorize(&caller.principal, &["get"], &path)
+        .await?;
+    if method != Method::GET {
+        return Err(method_not_allowed().into());
+    }
+    let text = metrics::encode(&state.deps.metrics.gather());
+    Ok(response::text_response(StatusCode::OK, metrics::CONTENT_TYPE, text))
 }

@@ -6,23 +6,24 @@
 //! response. After that the response is a stream of JSON lines: progress updates, then the result. The restore
 //! continues if the client disconnects.
 
-use crate::apiserver::backend::registry_error;
-use crate::apiserver::method_not_allowed;
-use crate::audit::AuditContext;
-use crate::authn::Identity;
-use crate::authz::{AuthzContext, forbidden};
-use crate::backup::{AuthorizedStream, into_body, tenant_key_space_id};
-use crate::body::{Body, Response};
-use crate::parts::{PreparedRestore, ProgressFn};
-use crate::query::Query;
-use crate::rights::{Grant, OwnedTarget};
-use crate::{Inner, answer};
+use super::backup::{AuthorizedStream, into_body, tenant_key_space_id};
+use crate::deps::{PreparedRestore, ProgressFn};
+use crate::middleware::{ApiError, Authenticated, request_body};
+use crate::state::GatewayState;
+use axum::extract::State;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use hanse_api::access::{Principal, Target};
+use hanse_api::access::Target;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::{Body, Response};
+use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_audit::context::AuditContext;
+use hanse_auth::authz::long_running::{Grant, OwnedTarget};
+use hanse_auth::authz::{forbidden, is_admin};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::{TaskKind, error_chain};
@@ -43,17 +44,26 @@ const RESULT_SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Handles a restore request.
 pub(crate) async fn serve(
-    inner: Arc<Inner>,
+    State(state): State<Arc<GatewayState>>,
+    caller: Authenticated,
+    request: axum::extract::Request,
+) -> Result<Response, ApiError> {
+    Ok(restore(state, caller, request.map(request_body)).await?)
+}
+
+async fn restore(
+    state: Arc<GatewayState>,
+    caller: Authenticated,
     request: Request<Body>,
-    identity: Identity,
-    principal: Principal,
-    audit_context: Arc<AuditContext>,
 ) -> Result<Response, Box<Status>> {
-    let authz_context = AuthzContext {
-        backend: &inner.backend,
-        principal: &principal,
-    };
-    if !authz_context.is_admin() {
+    let Authenticated {
+        audit: audit_context,
+        identity,
+        principal,
+        in_flight: _in_flight,
+        ..
+    } = caller;
+    if !is_admin(&principal) {
         return Err(forbidden(&principal, "create", &Target::Path(PATH)));
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -65,17 +75,17 @@ pub(crate) async fn serve(
             return Err(Box::new(Status::new(Reason::BadRequest, message)));
         }
     };
-    let tenant = tenant_key_space_id(&inner, project, name).await?;
+    let tenant = tenant_key_space_id(&state, project, name).await?;
     match *request.method() {
-        Method::GET => return Ok(answer::json(StatusCode::OK, &json!({ "tenant": tenant }))),
+        Method::GET => return Ok(response::json(StatusCode::OK, &json!({ "tenant": tenant }))),
         Method::POST => {}
         _ => return Err(method_not_allowed()),
     }
-    let permit = inner.acquire_stream_permit()?;
+    let permit = state.acquire_stream_permit()?;
     let file = request.into_body().into_data_stream().boxed();
-    let prepared = inner.deps.backups.receive(&tenant, file).await.map_err(receive_error)?;
+    let prepared = state.deps.backups.receive(&tenant, file).await.map_err(receive_error)?;
     let restore = RestoreTask {
-        inner: Arc::clone(&inner),
+        state: Arc::clone(&state),
         audit_context,
         object: ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name),
         target: format!("tenant/{project}/{name}"),
@@ -93,18 +103,11 @@ pub(crate) async fn serve(
         restore.run(prepared, lines).await;
         Ok(())
     };
-    inner.deps.supervisor.spawn(TaskKind::Request, "tenant restore", task);
-    let grant = Grant {
-        principal,
-        identity,
-        verbs: vec!["create".to_owned()],
-        target: OwnedTarget::Path(PATH),
-        filtered: false,
-        forwarded_groups: Vec::new(),
-    };
-    let mut response = answer::text_response(StatusCode::OK, "application/x-ndjson", String::new());
+    state.deps.supervisor.spawn(TaskKind::Request, "tenant restore", task);
+    let grant = Grant::new(identity, principal, "create", OwnedTarget::Path(PATH));
+    let mut response = response::text_response(StatusCode::OK, "application/x-ndjson", String::new());
     let stream = futures::stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed();
-    *response.body_mut() = into_body(inner, AuthorizedStream { stream, grant, permit });
+    *response.body_mut() = into_body(state, AuthorizedStream { stream, grant, permit });
     Ok(response)
 }
 
@@ -128,7 +131,7 @@ type LineSender = mpsc::Sender<Result<Bytes, BoxError>>;
 
 /// A running restore. It continues whether or not the client is still connected.
 struct RestoreTask {
-    inner: Arc<Inner>,
+    state: Arc<GatewayState>,
     audit_context: Arc<AuditContext>,
     object: ObjectKey,
     target: String,
@@ -137,9 +140,9 @@ struct RestoreTask {
 impl RestoreTask {
     /// Records the start of the restore (`code` is `None`) or its result in the audit log.
     async fn record(&self, code: Option<u16>) -> Result<(), Box<Status>> {
-        let now = self.inner.deps.clock.wall();
+        let now = self.state.deps.clock.wall();
         let event = self.audit_context.restore_event(&self.target, &self.object, code, now);
-        self.inner.recorder.record(event).await
+        self.state.recorder.record(event).await
     }
 
     async fn run(self, prepared: Box<dyn PreparedRestore>, lines: LineSender) {
@@ -176,7 +179,7 @@ impl RestoreTask {
             );
         }
         // The client may have disconnected, so ignore errors.
-        let clock = self.inner.deps.clock.as_ref();
+        let clock = self.state.deps.clock.as_ref();
         timeout(clock, RESULT_SEND_TIMEOUT, lines.send(Ok(json_line(&result_line))))
             .await
             .ok();

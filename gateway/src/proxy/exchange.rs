@@ -1,16 +1,16 @@
 //! Proxies ordinary (non-upgrade) requests: sends them, retries where it is safe, and streams the response.
 
-use super::Route;
+use super::UpstreamRequest;
 use super::headers::response_headers;
-use super::path::RequestInfo;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
-use crate::Inner;
-use crate::body::{Body, Response};
-use crate::rights::{Grant, StreamPermit};
+use crate::state::{GatewayState, StreamPermit};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::{Body, Response};
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authz::long_running::Grant;
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::TunnelError;
 use http::header::{CONTENT_LENGTH, LOCATION};
@@ -22,36 +22,40 @@ use std::time::Duration;
 /// Maximum delay before a retry.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-pub(super) async fn serve(inner: Arc<Inner>, mut route: Route, body: Body) -> Result<Response, Box<Status>> {
-    let is_long_running = route.info.long_running();
+pub(super) async fn serve(
+    state: Arc<GatewayState>,
+    mut outgoing: UpstreamRequest,
+    body: Body,
+) -> Result<Response, Box<Status>> {
+    let is_long_running = outgoing.info.long_running();
     let stream_permit = if is_long_running {
-        Some(inner.acquire_stream_permit()?)
+        Some(state.acquire_stream_permit()?)
     } else {
         None
     };
     if is_long_running {
-        route.permit = None;
+        outgoing.permit = None;
     }
     // Use the length that the server enforces on the body, never the caller's header. Many applications do not accept
     // chunked bodies.
     let length = http_body::Body::size_hint(&body).exact();
-    if let Some(length) = length.filter(|_| !matches!(route.head.method, Method::GET | Method::HEAD)) {
-        route.head.headers.insert(CONTENT_LENGTH, length.into());
+    if let Some(length) = length.filter(|_| !matches!(outgoing.head.method, Method::GET | Method::HEAD)) {
+        outgoing.head.headers.insert(CONTENT_LENGTH, length.into());
     }
     let body = RetryableBody::new(body);
-    let sent = std::pin::pin!(send(&inner, &route, &body));
+    let sent = std::pin::pin!(send(&state, &outgoing, &body));
     let response = if is_long_running {
         sent.await?
     } else {
-        let limit = inner.deps.limits.proxy_head;
-        match timeout(inner.deps.clock.as_ref(), limit, sent).await {
+        let limit = state.deps.limits.proxy_head;
+        match timeout(state.deps.clock.as_ref(), limit, sent).await {
             Ok(sent) => sent?,
-            Err(_) => return Err(timed_out(&route, limit)),
+            Err(_) => return Err(timed_out(&outgoing, limit)),
         }
     };
     let (head, response_body) = response.into_parts();
-    check_response(&route, head.status, &head.headers)?;
-    let end = is_long_running.then(|| stream_end(&inner, &route.right, &route.info));
+    check_response(&outgoing, head.status, &head.headers)?;
+    let end = is_long_running.then(|| stream_end(&state, &outgoing.grant, &outgoing.info));
     Ok(build_response(
         head.status,
         head.headers,
@@ -63,36 +67,36 @@ pub(super) async fn serve(inner: Arc<Inner>, mut route: Route, body: Body) -> Re
 
 /// Sends the request, and retries until it is accepted or a retry is no longer allowed.
 async fn send(
-    inner: &Inner,
-    route: &Route,
+    state: &GatewayState,
+    outgoing: &UpstreamRequest,
     body: &RetryableBody,
 ) -> Result<http::Response<hanse_tunnel::Body>, Box<Status>> {
-    let started = inner.deps.clock.mono();
-    let safe = matches!(route.head.method, Method::GET | Method::HEAD);
+    let started = state.deps.clock.mono();
+    let safe = matches!(outgoing.head.method, Method::GET | Method::HEAD);
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let error = match inner
+        let error = match state
             .deps
             .hub
-            .request(&route.cluster, route.head.clone(), body.attempt())
+            .request(&outgoing.cluster, outgoing.head.clone(), body.attempt())
             .await
         {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        let elapsed = inner.deps.clock.mono().saturating_sub(started);
-        tracing::debug!(%error, audit_id = route.head.request_id, attempts, "a proxied request failed");
+        let elapsed = state.deps.clock.mono().saturating_sub(started);
+        tracing::debug!(%error, audit_id = outgoing.head.request_id, attempts, "a proxied request failed");
         match decide(classify(&error)?, safe, body.intact(), attempts, elapsed) {
             RetryDecision::Retry => {
-                inner
+                state
                     .deps
                     .clock
-                    .sleep(MAX_RETRY_DELAY.mul_f64(inner.deps.rng.unit()))
+                    .sleep(MAX_RETRY_DELAY.mul_f64(state.deps.rng.unit()))
                     .await
             }
-            RetryDecision::Unavailable => return Err(unavailable(route, &error)),
-            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(route)),
+            RetryDecision::Unavailable => return Err(unavailable(outgoing, &error)),
+            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(outgoing)),
         }
     }
 }
@@ -115,34 +119,42 @@ pub(super) fn classify(error: &TunnelError) -> Result<Failure, Box<Status>> {
 }
 
 /// Returns 503 with `Retry-After`, for a request that was certainly not delivered.
-pub(super) fn unavailable(route: &Route, error: &TunnelError) -> Box<Status> {
+pub(super) fn unavailable(outgoing: &UpstreamRequest, error: &TunnelError) -> Box<Status> {
     let message = format!(
         "{} cannot be reached through this server now: {error}",
-        route.upstream_name
+        outgoing.upstream_name
     );
     Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
 }
 
 /// Returns 504 without `Retry-After`, for a request whose outcome is unknown.
-pub(super) fn outcome_unknown(route: &Route) -> Box<Status> {
+pub(super) fn outcome_unknown(outgoing: &UpstreamRequest) -> Box<Status> {
     let message = format!(
         "the connection to {} was lost before the response arrived; the request may have been applied, so check \
          before retrying",
-        route.upstream_name
+        outgoing.upstream_name
     );
     Box::new(Status::new(Reason::Timeout, message))
 }
 
-pub(super) fn timed_out(route: &Route, limit: Duration) -> Box<Status> {
-    let message = format!("{} did not respond within {} s", route.upstream_name, limit.as_secs());
+pub(super) fn timed_out(outgoing: &UpstreamRequest, limit: Duration) -> Box<Status> {
+    let message = format!(
+        "{} did not respond within {} s",
+        outgoing.upstream_name,
+        limit.as_secs()
+    );
     Box::new(Status::new(Reason::Timeout, message))
 }
 
 /// Rejects upstream responses that must not reach the caller, with a 502.
-pub(super) fn check_response(route: &Route, status: StatusCode, headers: &HeaderMap) -> Result<(), Box<Status>> {
+pub(super) fn check_response(
+    outgoing: &UpstreamRequest,
+    status: StatusCode,
+    headers: &HeaderMap,
+) -> Result<(), Box<Status>> {
     let reject = |message: String| {
         tracing::warn!(
-            audit_id = route.head.request_id,
+            audit_id = outgoing.head.request_id,
             code = status.as_u16(),
             "rejected an upstream response"
         );
@@ -151,20 +163,20 @@ pub(super) fn check_response(route: &Route, status: StatusCode, headers: &Header
     if status.is_redirection() && headers.contains_key(LOCATION) {
         return reject(format!(
             "{} responded with a redirect, which is not followed",
-            route.upstream_name
+            outgoing.upstream_name
         ));
     }
     if status.is_informational() {
         return reject(format!(
             "{} responded with {status} to a request that is not an upgrade",
-            route.upstream_name
+            outgoing.upstream_name
         ));
     }
     // The caller's credentials were valid. This 401 is about the agent's, which the caller cannot renew.
-    if status == StatusCode::UNAUTHORIZED && !route.info.is_app_proxy() {
+    if status == StatusCode::UNAUTHORIZED && !outgoing.info.is_app_proxy() {
         return reject(format!(
             "{} does not accept its agent's credentials",
-            route.upstream_name
+            outgoing.upstream_name
         ));
     }
     Ok(())
@@ -174,17 +186,21 @@ pub(super) fn check_response(route: &Route, status: StatusCode, headers: &Header
 ///
 /// Loss of authorization aborts the stream. A drain ends watches cleanly at once, and aborts other streams after a
 /// grace period.
-pub(super) fn stream_end(inner: &Arc<Inner>, right: &Grant, info: &RequestInfo) -> BoxFuture<'static, StreamEnd> {
-    let (inner, right) = (Arc::clone(inner), right.clone());
+pub(super) fn stream_end(
+    state: &Arc<GatewayState>,
+    grant: &Grant,
+    info: &RequestInfo,
+) -> BoxFuture<'static, StreamEnd> {
+    let (state, grant) = (Arc::clone(state), grant.clone());
     let watch = info.verb == "watch";
     async move {
         tokio::select! {
-            _ending = right.revoked(Arc::clone(&inner)) => StreamEnd::Abort,
-            () = inner.drain() => {
+            _ending = state.context.authorizer.revoked(grant) => StreamEnd::Abort,
+            () = state.drain() => {
                 if watch {
                     return StreamEnd::Clean;
                 }
-                inner.deps.clock.sleep(inner.deps.limits.drain).await;
+                state.deps.clock.sleep(state.deps.limits.drain).await;
                 StreamEnd::Abort
             }
         }

@@ -4,6 +4,7 @@
 //! header that the gateway or the agent is supposed to set.
 
 use super::upgrade::Protocol;
+use hanse_audit::context::AUDIT_ID;
 use hanse_tunnel::retain_headers;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use std::net::IpAddr;
@@ -13,8 +14,6 @@ const MAX_USER_AGENT: usize = 256;
 /// Name prefix of the WebSocket subprotocol in which browsers carry a bearer token.
 const BEARER_SUBPROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Header that carries the audit ID. An API server adopts the ID and echoes it.
-pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Headers that an API server needs from a client.

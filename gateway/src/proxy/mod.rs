@@ -5,35 +5,35 @@
 //! inspected.
 
 mod exchange;
-pub(crate) mod headers;
-pub(crate) mod path;
+mod headers;
 mod retry;
 mod stream;
 mod switch;
-pub(crate) mod upgrade;
+mod upgrade;
 
-pub(crate) use headers::AUDIT_ID;
-
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::audit::{self, AuditContext};
-use crate::authn::Identity;
-use crate::body::{Body, Response};
-use crate::query::Query;
-use crate::rights::{Grant, OwnedTarget};
-use crate::seats::Seat;
-use crate::{Inner, insider};
+use crate::deps::GatewayDeps;
+use crate::middleware::{ApiError, Authenticated, request_body};
+use crate::route::Route;
+use crate::state::{GatewayState, Seat};
+use axum::extract::State;
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::body::{Body, Response};
+use hanse_apiserver::errors::{registry_error, unknown_path};
+use hanse_apiserver::query::Query;
+use hanse_apiserver::request_info::{self, RequestInfo};
+use hanse_audit::context::is_sensitive;
+use hanse_auth::authz::long_running::{Grant, OwnedTarget};
 use hanse_state::objects::{ObjectKey, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, Version};
-use path::RequestInfo;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,34 +57,20 @@ pub(crate) enum Upstream {
     },
 }
 
-/// Context of a proxied request.
-pub(crate) struct ProxyContext<'a> {
-    pub(crate) inner: Arc<Inner>,
-    pub(crate) audit: Arc<AuditContext>,
-    pub(crate) identity: Identity,
-    /// The effective identity, after impersonation.
-    pub(crate) principal: Principal,
-    pub(crate) upstream: Upstream,
-    /// Seat in the concurrency limit for short requests. It is released if the request is long-running.
-    pub(crate) permit: Seat,
-    /// The raw path, relative to the root of the upstream API server.
-    pub(crate) path: &'a str,
-}
-
 /// An authorized request and its destination.
-pub(super) struct Route {
+struct UpstreamRequest {
     /// Connected cluster whose agent receives the request.
-    pub(super) cluster: String,
-    pub(super) head: RequestHead,
-    pub(super) info: RequestInfo,
+    cluster: String,
+    head: RequestHead,
+    info: RequestInfo,
     /// Description of the upstream, for error messages.
-    pub(super) upstream_name: String,
-    pub(super) right: Grant,
+    upstream_name: String,
+    grant: Grant,
     /// Seat in the concurrency limit for short requests.
-    pub(super) permit: Option<Seat>,
+    permit: Option<Seat>,
 }
 
-pub(super) fn bad_request(message: impl Into<String>) -> Box<Status> {
+pub(crate) fn bad_request(message: impl Into<String>) -> Box<Status> {
     Box::new(Status::new(Reason::BadRequest, message))
 }
 
@@ -95,83 +81,107 @@ pub(crate) fn wants_upgrade(headers: &HeaderMap, version: Version) -> Result<boo
         .map_err(bad_request)
 }
 
-/// Serves one proxied request.
-pub(crate) async fn serve(call: ProxyContext<'_>, mut request: Request<Body>) -> Result<Response, Box<Status>> {
+/// Handles a request to a tenant cluster or a connected cluster.
+pub(crate) async fn serve(
+    State(state): State<Arc<GatewayState>>,
+    mut caller: Authenticated,
+    request: axum::extract::Request,
+) -> Result<Response, ApiError> {
+    let (upstream, path) = match std::mem::replace(&mut caller.route, Route::Unknown) {
+        Route::Tenant { project, name, rest } => (Upstream::Tenant { project, name }, rest),
+        Route::Cluster { name, rest } => (Upstream::Cluster { name }, rest),
+        _ => return Err(unknown_path().into()),
+    };
+    Ok(forward(state, caller, upstream, &path, request.map(request_body)).await?)
+}
+
+/// Authorizes a request and forwards it to `upstream`. `path` is the raw path below the root of its API server.
+pub(crate) async fn forward(
+    state: Arc<GatewayState>,
+    caller: Authenticated,
+    upstream: Upstream,
+    path: &str,
+    mut request: Request<Body>,
+) -> Result<Response, Box<Status>> {
+    let Authenticated {
+        audit,
+        identity,
+        in_flight,
+        ..
+    } = caller;
+    let seat = state
+        .acquire_seat(&state.proxy_flow, &identity.principal.user, 1, in_flight)
+        .await?;
     let protocol = upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?;
-    let info = request_info(&call, &request)?;
-    let target = authz_target(&call.upstream);
-    let verbs = info.verbs();
-    let principals = (&call.identity.principal, &call.principal);
-    let principal = insider::admit(&call.inner.backend, principals, &verbs, &target.as_target()).await?;
-    let verbs = verbs.into_iter().map(str::to_owned).collect();
-    let (cluster, agent_target) = locate(&call.inner.backend, &call.upstream).await?;
-    if audit::is_sensitive(&info) {
-        call.inner.audit_request_start(&call.audit).boxed().await?;
+    let info = parse_request(path, &request)?;
+    let authorizer = &state.context.authorizer;
+    let authorized = authorizer
+        .authorize_proxied(identity, &info.verbs(), authz_target(&upstream))
+        .await?;
+    let (cluster, agent_target) = locate(&state, &upstream).await?;
+    if is_sensitive(&info) {
+        state.audit_request_start(&audit).boxed().await?;
     }
     let forwarding = headers::ForwardingContext {
-        audit_id: &call.audit.id,
-        client: call.audit.source,
+        audit_id: &audit.id,
+        client: audit.source,
         upgrade: protocol,
         app_proxy: info.is_app_proxy(),
     };
-    let outgoing = headers::request_headers(request.headers(), &forwarding);
+    let headers = headers::request_headers(request.headers(), &forwarding);
     let path_and_query = path_and_query(&info, request.uri().query())?;
-    let asserted_groups = principal.groups.clone();
-    let assertion = sign_assertion(&call, principal, (&cluster, &agent_target))?;
+    let assertion = sign_assertion(
+        &state.deps,
+        &audit.id,
+        authorized.upstream_identity,
+        (&cluster, &agent_target),
+    )?;
     let head = RequestHead {
-        request_id: call.audit.id.clone(),
+        request_id: audit.id.clone(),
         target: agent_target,
         assertion,
         method: request.method().clone(),
         path_and_query,
-        headers: outgoing,
+        headers,
         upgrade: protocol.is_some(),
     };
-    let right = Grant {
-        identity: call.identity,
-        principal: call.principal,
-        verbs,
-        target,
-        filtered: false,
-        forwarded_groups: asserted_groups,
-    };
-    let route = Route {
+    let outgoing = UpstreamRequest {
         cluster,
         head,
-        upstream_name: describe(&call.upstream),
+        upstream_name: describe(&upstream),
         info,
-        right,
-        permit: Some(call.permit),
+        grant: authorized.grant,
+        permit: Some(seat),
     };
     match protocol {
-        Some(protocol) if route.info.may_upgrade() => {
+        Some(protocol) if outgoing.info.may_upgrade() => {
             let client = hyper::upgrade::on(&mut request);
-            switch::serve(call.inner, route, protocol, client).boxed().await
+            switch::serve(state, outgoing, protocol, client).boxed().await
         }
         Some(_) => Err(bad_request(format!(
             "protocol upgrades are not supported at {:?}",
-            route.info.path
+            outgoing.info.path
         ))),
-        None => exchange::serve(call.inner, route, request.into_body()).await,
+        None => exchange::serve(state, outgoing, request.into_body()).await,
     }
 }
 
 /// Signs the assertion that identifies the caller to the agent. No request is forwarded without one.
 fn sign_assertion(
-    call: &ProxyContext<'_>,
+    deps: &GatewayDeps,
+    request_id: &str,
     principal: Principal,
     destination: (&str, &Target),
 ) -> Result<Vec<u8>, Box<Status>> {
-    let parts = &call.inner.deps;
-    let now = parts.clock.wall();
-    let signed = if parts.hub.shares_assertions(destination.0) {
-        parts.signer.sign_shared(principal, destination, now)
+    let now = deps.clock.wall();
+    let signed = if deps.hub.shares_assertions(destination.0) {
+        deps.signer.sign_shared(principal, destination, now)
     } else {
-        parts.signer.sign(&Claims {
+        deps.signer.sign(&Claims {
             principal,
             cluster: destination.0.to_owned(),
             target: destination.1.clone(),
-            request_id: call.audit.id.clone(),
+            request_id: request_id.to_owned(),
             not_after: now.plus(ASSERTION_TTL),
         })
     };
@@ -182,8 +192,8 @@ fn sign_assertion(
     })
 }
 
-fn request_info(call: &ProxyContext<'_>, request: &Request<Body>) -> Result<RequestInfo, Box<Status>> {
-    let parse = |query: &Query| path::parse(call.path, request.method(), query).map_err(|e| bad_request(e.0));
+fn parse_request(path: &str, request: &Request<Body>) -> Result<RequestInfo, Box<Status>> {
+    let parse = |query: &Query| request_info::parse(path, request.method(), query).map_err(|e| bad_request(e.0));
     match Query::parse(request.uri().query().unwrap_or_default()) {
         Ok(query) => parse(&query),
         // An application behind the API server may use its own query syntax.
@@ -227,38 +237,39 @@ fn describe(upstream: &Upstream) -> String {
 }
 
 /// Returns the connected cluster whose agent reaches the upstream, and the target at that agent.
-async fn locate(backend: &Backend, upstream: &Upstream) -> Result<(String, Target), Box<Status>> {
+async fn locate(state: &GatewayState, upstream: &Upstream) -> Result<(String, Target), Box<Status>> {
     match upstream {
         Upstream::Cluster { name } => {
             let key = ObjectKey::new(&CLUSTERS, "", name);
-            get_local_first(backend, &key)
+            get_local_first(&state.context.backend, &key)
                 .await?
                 .map(|_| (name.clone(), Target::Cluster))
                 .ok_or_else(|| Box::new(Status::not_found(CLUSTERS.group, CLUSTERS.plural, name)))
         }
         Upstream::Tenant { project, name } => {
-            let (cluster, id) = find_host(backend, project, name).await?;
+            let (cluster, id) = find_host(state, project, name).await?;
             Ok((cluster, Target::Tenant { id }))
         }
         Upstream::Logs { project, name } => {
-            let (cluster, id) = find_host(backend, project, name).await?;
+            let (cluster, id) = find_host(state, project, name).await?;
             Ok((cluster, Target::Logs { id }))
         }
     }
 }
 
 /// Returns the connected cluster that hosts a tenant cluster, and the tenant's ID.
-async fn find_host(backend: &Backend, project: &str, name: &str) -> Result<(String, String), Box<Status>> {
+async fn find_host(state: &GatewayState, project: &str, name: &str) -> Result<(String, String), Box<Status>> {
     let cache_key = format!("{project}/{name}").into_bytes();
-    let (hosts, state) = (&backend.hosts, backend.rbac.version());
-    if let Some(host) = hosts.get(&cache_key, state) {
+    let (backend, hosts) = (&state.context.backend, &state.hosts);
+    let version = state.context.authorizer.rbac().version();
+    if let Some(host) = hosts.get(&cache_key, version) {
         return Ok(host);
     }
     let namespace = project_namespace(project);
     let key = ObjectKey::new(&TENANT_STORES, &namespace, name);
     let stored = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))?;
     if let Some(host) = stored.as_ref().map(decode_host).transpose()?.flatten() {
-        hosts.put(cache_key, state, host.clone());
+        hosts.put(cache_key, version, host.clone());
         return Ok(host);
     }
     find_host_linearizable(backend, &namespace, name).boxed().await

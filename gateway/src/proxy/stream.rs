@@ -1,10 +1,10 @@
 //! Body wrappers for the proxy: a request body that can be retried while it is unread, and a response body that can be
 //! ended early.
 
-use crate::body::Body;
-use crate::rights::StreamPermit;
+use crate::state::StreamPermit;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use hanse_apiserver::body::Body;
 use hanse_runtime::BoxError;
 use hanse_tunnel::TunnelError;
 use http_body::{Frame, SizeHint};
@@ -135,8 +135,8 @@ impl http_body::Body for GuardedBody {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::body;
     use futures::FutureExt;
+    use hanse_apiserver::body;
     use http_body_util::BodyExt;
 
     #[tokio::test]

@@ -3,22 +3,21 @@
 //! Each upgrade gets its own tunnel stream, which is never reused. It is spliced to the client only after a 101
 //! response for exactly the requested protocol.
 
-use super::Route;
+use super::UpstreamRequest;
 use super::exchange::{check_response, classify, outcome_unknown, stream_end, timed_out, unavailable};
 use super::headers::response_headers;
 use super::retry::{RetryDecision, decide};
 use super::stream::StreamEnd;
 use super::upgrade::{Protocol, is_granted};
-use crate::Inner;
-use crate::body::{self, Response};
-use crate::rights::StreamPermit;
+use crate::state::{GatewayState, StreamPermit};
 use futures::future::BoxFuture;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::{self, Response};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
 use hanse_tunnel::{TunnelIo, UpgradeOutcome, splice};
-use http::header::{CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
-use http::{StatusCode, header};
+use http::StatusCode;
+use http::header::{self, CONNECTION, HeaderMap, HeaderName, HeaderValue, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http_body_util::{BodyExt, Limited};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -39,46 +38,49 @@ const SWITCH_HEADERS: [HeaderName; 4] = [
 ];
 
 pub(super) async fn serve(
-    inner: Arc<Inner>,
-    mut route: Route,
+    state: Arc<GatewayState>,
+    mut outgoing: UpstreamRequest,
     protocol: Protocol,
     client: OnUpgrade,
 ) -> Result<Response, Box<Status>> {
-    let stream_permit = inner.acquire_stream_permit()?;
-    route.permit = None;
-    let limit = inner.deps.limits.proxy_head;
-    let result = timeout(inner.deps.clock.as_ref(), limit, request_upgrade(&inner, &route)).await;
-    match result.unwrap_or_else(|_| Err(timed_out(&route, limit)))? {
+    let stream_permit = state.acquire_stream_permit()?;
+    outgoing.permit = None;
+    let limit = state.deps.limits.proxy_head;
+    let result = timeout(state.deps.clock.as_ref(), limit, request_upgrade(&state, &outgoing)).await;
+    match result.unwrap_or_else(|_| Err(timed_out(&outgoing, limit)))? {
         UpgradeOutcome::Switched { response, io } => {
             if !is_granted(response.status(), response.headers(), protocol) {
                 // Dropping the stream closes it, so no bytes that follow such a response are forwarded.
-                let message = format!("{} switched to a protocol that was not requested", route.upstream_name);
+                let message = format!(
+                    "{} switched to a protocol that was not requested",
+                    outgoing.upstream_name
+                );
                 return Err(Box::new(Status::new(Reason::BadGateway, message)));
             }
-            let end = stream_end(&inner, &route.right, &route.info);
-            spawn_splice(&inner, client, io, end, stream_permit);
+            let end = stream_end(&state, &outgoing.grant, &outgoing.info);
+            spawn_splice(&state, client, io, end, stream_permit);
             Ok(switching_protocols(response.headers(), protocol))
         }
-        UpgradeOutcome::NotSwitched(upstream) => forward_rejection(&inner, &route, upstream).await,
+        UpgradeOutcome::NotSwitched(upstream) => forward_rejection(&state, &outgoing, upstream).await,
     }
 }
 
 /// Sends the upgrade request to the agent. Retries only if it was certainly not delivered.
-async fn request_upgrade(inner: &Inner, route: &Route) -> Result<UpgradeOutcome, Box<Status>> {
-    let started = inner.deps.clock.mono();
+async fn request_upgrade(state: &GatewayState, outgoing: &UpstreamRequest) -> Result<UpgradeOutcome, Box<Status>> {
+    let started = state.deps.clock.mono();
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let error = match inner.deps.hub.upgrade(&route.cluster, route.head.clone()).await {
+        let error = match state.deps.hub.upgrade(&outgoing.cluster, outgoing.head.clone()).await {
             Ok(upgraded) => return Ok(upgraded),
             Err(error) => error,
         };
-        let elapsed = inner.deps.clock.mono().saturating_sub(started);
+        let elapsed = state.deps.clock.mono().saturating_sub(started);
         // An upgrade may have started a shell, so it is never safe to repeat, whatever its method.
         match decide(classify(&error)?, false, true, attempts, elapsed) {
             RetryDecision::Retry => {}
-            RetryDecision::Unavailable => return Err(unavailable(route, &error)),
-            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(route)),
+            RetryDecision::Unavailable => return Err(unavailable(outgoing, &error)),
+            RetryDecision::OutcomeUnknown => return Err(outcome_unknown(outgoing)),
         }
     }
 }
@@ -99,19 +101,19 @@ fn switching_protocols(upstream: &HeaderMap, protocol: Protocol) -> Response {
 
 /// Forwards a non-101 response with its body buffered and bounded, and closes the client's connection afterwards.
 async fn forward_rejection(
-    inner: &Inner,
-    route: &Route,
+    state: &GatewayState,
+    outgoing: &UpstreamRequest,
     upstream: http::Response<hanse_tunnel::Body>,
 ) -> Result<Response, Box<Status>> {
     let (head, body) = upstream.into_parts();
-    check_response(route, head.status, &head.headers)?;
+    check_response(outgoing, head.status, &head.headers)?;
     let read = Limited::new(body, MAX_REJECTION_BYTES).collect();
-    let bytes = match timeout(inner.deps.clock.as_ref(), REJECTION_TIMEOUT, read).await {
+    let bytes = match timeout(state.deps.clock.as_ref(), REJECTION_TIMEOUT, read).await {
         Ok(Ok(collected)) => collected.to_bytes(),
         Ok(Err(_)) | Err(_) => {
             let message = format!(
                 "{} rejected the upgrade with {} and an unreadable response body",
-                route.upstream_name, head.status
+                outgoing.upstream_name, head.status
             );
             return Err(Box::new(Status::new(Reason::BadGateway, message)));
         }
@@ -127,14 +129,14 @@ async fn forward_rejection(
 }
 
 fn spawn_splice(
-    inner: &Arc<Inner>,
+    state: &Arc<GatewayState>,
     client: OnUpgrade,
     io: TunnelIo,
     end: BoxFuture<'static, StreamEnd>,
     stream_permit: StreamPermit,
 ) {
-    let task_inner = Arc::clone(inner);
-    inner
+    let task_state = Arc::clone(state);
+    state
         .deps
         .supervisor
         .spawn(TaskKind::Request, "upgraded connection", async move {
@@ -148,7 +150,7 @@ fn spawn_splice(
                 }
             };
             tokio::select! {
-                copied = splice(TunnelIo::new(TokioIo::new(client)), io, task_inner.deps.clock.as_ref()) => {
+                copied = splice(TunnelIo::new(TokioIo::new(client)), io, task_state.deps.clock.as_ref()) => {
                     if let Err(error) = copied {
                         tracing::debug!(%error, "an upgraded connection failed");
                     }

@@ -462,11 +462,11 @@ async fn device_flow_issues_a_key_after_approval() {
         "{page:?}"
     );
     assert_eq!(poll(device).await.code, 202, "logging in is not an approval");
-    let question = format!("question={}", page.between("name=\"question\" value=\"", "\""));
+    let form = format!("confirmation={}", page.between("name=\"confirmation\" value=\"", "\""));
     let confirm = format!("{url}/auth/device/confirm");
-    let page = browser.post(&confirm, &question).await;
+    let page = browser.post(&confirm, &form).await;
     assert!(page.code == 200 && page.text.contains("You are logged in"), "{page:?}");
-    assert_login_failed(&browser.post(&confirm, &question).await, 403, "already used");
+    assert_login_failed(&browser.post(&confirm, &form).await, 403, "already used");
     // The approval does not apply to another device with another code.
     let other = anonymous.post("/auth/device/start", &json!({})).await.ok();
     assert_eq!(poll(other["deviceCode"].as_str().unwrap()).await.code, 202);

@@ -117,7 +117,7 @@ for (const [name, options] of Object.entries(screens)) {
   await page.keyboard.press('Enter');
   await look('device-choice', 'Log in');
   await page.getByRole('link', { name: /^Log in with/ }).click();
-  await look('question', 'Authorize this device?');
+  await look('confirmation', 'Authorize this device?');
   if (name === 'desk-dark') {
     await page.keyboard.press('Tab');
     await page.keyboard.press('Enter');

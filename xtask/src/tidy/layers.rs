@@ -24,9 +24,9 @@ const LAYERS: &[(&str, &str)] = &[
     ("controller", "meta api runtime state"),
     ("apiserver", "meta api runtime state"),
     ("audit", "meta api runtime state apiserver"),
-    ("auth", "meta api runtime state apiserver audit"),
-    ("oidc", "meta api runtime state apiserver audit auth"),
-    ("resources", "meta api runtime state tunnel apiserver audit auth oidc"),
+    ("auth", "meta api runtime state apiserver"),
+    ("oidc", "meta api runtime state apiserver auth"),
+    ("resources", "meta api runtime state apiserver auth oidc"),
     (
         "gateway",
         "meta api runtime state tunnel apiserver audit auth oidc resources",

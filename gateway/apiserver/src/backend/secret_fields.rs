@@ -6,9 +6,9 @@
 //! The ciphertext is bound to the object's kind, namespace, name and UID, so an attacker with disk access cannot move
 //! it to another object.
 
-use super::backend::Backend;
-use super::object;
-use crate::kinds::Kind;
+use super::Backend;
+use crate::kind::Kind;
+use crate::object;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -54,7 +54,7 @@ fn seal_error(kind: &dyn Kind, object: &Value, error: &dyn std::fmt::Display) ->
 }
 
 /// Encodes an object for storage, with its secrets sealed.
-pub(super) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> Result<Bytes, Box<Status>> {
+pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> Result<Bytes, Box<Status>> {
     let Some(field) = kind.secret_field() else {
         return Ok(object.to_string().into());
     };
@@ -77,7 +77,7 @@ pub(super) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> Resu
 }
 
 /// Restores the secrets of a stored object.
-pub(super) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> Result<Value, Box<Status>> {
+pub(crate) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> Result<Value, Box<Status>> {
     let Some(field) = kind.secret_field() else {
         return Ok(object);
     };

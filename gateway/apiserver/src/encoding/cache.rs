@@ -2,9 +2,9 @@
 //!
 //! The store gives every watcher the same buffer, so entries are keyed by the buffer's address.
 
-use super::backend::Backend;
-use super::negotiation::ResponseFormat;
 use super::table::{IncludeObject, Renderer};
+use crate::backend::Backend;
+use crate::negotiation::ResponseFormat;
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::kinds::KindName;
@@ -155,11 +155,11 @@ impl<K: PartialEq, V: Clone> FifoCache<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::find;
+    use crate::testing;
 
     fn renderer(form: ResponseFormat) -> Renderer {
         Renderer {
-            kind: find("management.loft.sh", "v1", "projects").unwrap(),
+            kind: &testing::PROJECT,
             format: form,
             include: IncludeObject::Metadata,
         }

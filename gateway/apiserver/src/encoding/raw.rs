@@ -1,9 +1,9 @@
 //! Fast path for objects that are served as stored: copies their bytes into the response and inserts only the
 //! `resourceVersion`. Decoding and re-encoding an object costs twenty times as much.
 
-use super::backend::Backend;
-use super::object;
-use crate::kinds::{Kind, api_version};
+use crate::backend::Backend;
+use crate::kind::{Kind, api_version};
+use crate::object;
 use hanse_api::status::Status;
 use hanse_state::objects::StoredObject;
 use memchr::memmem;
@@ -17,7 +17,7 @@ const RESOURCE_VERSION_BYTES: usize = 48;
 
 /// An object in a list or watch response.
 #[derive(Debug)]
-pub(crate) enum Item {
+pub enum Item {
     /// The raw stored object.
     Stored(StoredObject),
     /// A decoded or computed object.
@@ -26,7 +26,11 @@ pub(crate) enum Item {
 
 impl Item {
     /// Returns the decoded object with its `resourceVersion`.
-    pub(crate) fn value(self) -> Result<Value, Box<Status>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns 500 if the stored bytes are not JSON.
+    pub fn value(self) -> Result<Value, Box<Status>> {
         match self {
             Self::Stored(stored) => Backend::parse(&stored),
             Self::Decoded(value) => Ok(value),
@@ -115,7 +119,7 @@ pub(crate) fn labels(stored: &StoredObject) -> Result<BTreeMap<String, String>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::KINDS;
+    use crate::testing;
     use proptest::prelude::*;
     use serde_json::json;
 
@@ -130,7 +134,7 @@ mod tests {
     }
 
     fn project() -> &'static dyn Kind {
-        crate::kinds::find("management.loft.sh", "v1", "projects").unwrap()
+        &testing::PROJECT
     }
 
     fn copied(value: &str) -> Option<Value> {
@@ -193,22 +197,6 @@ mod tests {
         ] {
             assert_eq!(copied(&other), None, "{other}");
         }
-    }
-
-    #[test]
-    fn kinds_served_as_stored_do_not_transform_objects() {
-        let object =
-            json!({ "metadata": { "name": "a", "namespace": "p-a" }, "spec": { "secretSha256": "h" }, "sealed": "s" });
-        let mut count = 0;
-        for kind in KINDS.iter().filter(|kind| kind.is_served_as_stored(false)) {
-            let name = kind.names().kind;
-            let mut shown = kind.present(object.clone());
-            kind.redact(&mut shown);
-            assert_eq!(shown, object, "{name}");
-            assert_eq!((kind.secret_field(), kind.stored_as()), (None, kind.names()), "{name}");
-            count += 1;
-        }
-        assert!(count >= 6, "{count}");
     }
 
     #[test]

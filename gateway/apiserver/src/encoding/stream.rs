@@ -1,12 +1,11 @@
 //! Encodes lists and watch events as JSON. A list is written in chunks, so it is never copied as a whole, and the task
 //! yields between chunks.
 
-use super::list::ListResult;
-use super::negotiation::ResponseFormat;
-use super::stored::{Item, ObjectPrefix};
-use super::table::Renderer;
-use crate::answer;
+use super::raw::{Item, ObjectPrefix};
+use super::table::{ListMeta, Renderer};
 use crate::body::{self, Response};
+use crate::negotiation::ResponseFormat;
+use crate::response;
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::status::{Reason, Status};
@@ -81,7 +80,7 @@ pub(crate) async fn list_response(
 ) -> Result<Response, Box<Status>> {
     let chunks = encode_chunks(&Encoder::new(renderer), list, now).await?;
     let body = body::chunks(chunks);
-    Ok(answer::with_body(StatusCode::OK, "application/json", body))
+    Ok(response::with_body(StatusCode::OK, "application/json", body))
 }
 
 async fn encode_chunks(encoder: &Encoder, list: ListResult, now: Timestamp) -> Result<Vec<Bytes>, Box<Status>> {
@@ -101,17 +100,24 @@ async fn encode_chunks(encoder: &Encoder, list: ListResult, now: Timestamp) -> R
     Ok(chunks)
 }
 
+/// Items and metadata of a list, before encoding.
+pub struct ListResult {
+    /// The objects.
+    pub items: Vec<Item>,
+    pub(crate) meta: ListMeta,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apiserver::table::{IncludeObject, ListMeta};
-    use crate::kinds::find;
+    use crate::encoding::table::{IncludeObject, ListMeta};
+    use crate::testing;
     use hanse_state::objects::StoredObject;
     use serde_json::json;
 
     fn encoder(form: ResponseFormat) -> Encoder {
         Encoder::new(Renderer {
-            kind: find("management.loft.sh", "v1", "projects").unwrap(),
+            kind: &testing::PROJECT,
             format: form,
             include: IncludeObject::Metadata,
         })

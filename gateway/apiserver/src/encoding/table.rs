@@ -1,9 +1,9 @@
 //! Renders objects in the requested format (full objects, tables or metadata only), for single objects, lists and
 //! watches.
 
-use super::negotiation::ResponseFormat;
-use super::object;
-use crate::kinds::{Kind, age, api_version};
+use crate::kind::{Kind, age, api_version};
+use crate::negotiation::ResponseFormat;
+use crate::object;
 use hanse_api::Timestamp;
 use serde_json::{Value, json};
 
@@ -205,11 +205,11 @@ fn partial_metadata(value: &Value, version: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::find;
+    use crate::testing;
 
     fn renderer(format: ResponseFormat) -> Renderer {
         Renderer {
-            kind: find("management.loft.sh", "v1", "projects").unwrap(),
+            kind: &testing::PROJECT,
             format,
             include: IncludeObject::Metadata,
         }

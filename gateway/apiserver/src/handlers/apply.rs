@@ -1,21 +1,17 @@
-//! Server-side apply and `metadata.managedFields`. This module connects the pure logic in `set`, `typed` and `managers`
-//! to requests.
+//! Server-side apply and `metadata.managedFields`. This module connects [`crate::managed_fields`] to requests.
 
-mod managers;
-mod set;
-mod typed;
-
-use super::negotiation::decode_as;
-use super::options::MAX_MANAGER_LEN;
-use super::{ResourceRequest, fields, object, schema};
-use crate::kinds::api_version;
+use super::{ResourceRequest, field_validation};
+use crate::kind::{api_version, schema};
+use crate::managed_fields::managers::{Conflict, ManagedFields, Manager, Operation, WriteContext};
+use crate::managed_fields::set::FieldSet;
+use crate::managed_fields::typed;
+use crate::negotiation::decode_as;
+use crate::object;
+use crate::options::MAX_MANAGER_LEN;
 use hanse_api::Timestamp;
 use hanse_api::status::{Cause, Details, Reason, Status};
 use http::header::USER_AGENT;
-pub(crate) use managers::ManagedFields;
-use managers::{Conflict, Manager, Operation, WriteContext};
 use serde_json::{Value, json};
-use set::FieldSet;
 use std::collections::BTreeMap;
 
 /// Media type of an apply patch.
@@ -33,13 +29,13 @@ pub(crate) struct ApplyRequest {
 
 /// Parses an apply request. Returns it with the warnings for the client.
 pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(ApplyRequest, Vec<String>), Box<Status>> {
-    let (mut config, warnings) = fields::check(call, decode_as(MEDIA_TYPE, body)?, Vec::new())?;
-    super::drop_nulls(&mut config);
+    let (mut config, warnings) = field_validation::check(call, decode_as(MEDIA_TYPE, body)?, Vec::new())?;
+    crate::object::drop_nulls(&mut config);
     let bad_request = |message: &str| Err(Box::new(Status::new(Reason::BadRequest, message)));
     if config["apiVersion"].as_str().is_none_or(str::is_empty) || config["kind"].as_str().is_none_or(str::is_empty) {
         return bad_request("apiVersion and kind must be set in an object to be applied");
     }
-    super::create::check_type(call, &config)?;
+    crate::handlers::create::check_type(call, &config)?;
     if config["metadata"].get("managedFields").is_some() {
         return bad_request("metadata.managedFields must be nil");
     }

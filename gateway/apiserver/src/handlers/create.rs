@@ -1,13 +1,17 @@
 //! The `create` verb.
 
-use super::apply::{self, ApplyRequest, ManagedFields};
-use super::backend::{Backend, registry_error};
+use super::apply::{self, ApplyRequest};
 use super::delete::ObjectRef;
-use super::options::cause;
-use super::{ResourceRequest, drop_nulls, fields, idle, object, owners};
-use crate::answer;
+use super::{ResourceRequest, field_validation, ignored_fields, owner_references};
+use crate::backend::Backend;
 use crate::body::Response;
-use crate::kinds::api_version;
+use crate::errors::registry_error;
+use crate::kind::api_version;
+use crate::managed_fields::managers::ManagedFields;
+use crate::object::{self, drop_nulls};
+use crate::options::cause;
+use crate::response;
+use crate::server::ApiServer;
 use hanse_api::status::{Reason, Status};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
@@ -24,29 +28,32 @@ const MAX_NAME_PREFIX_LEN: usize = 58;
 
 /// Handles `POST` on a collection.
 pub(crate) async fn create(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     body: &[u8],
 ) -> Result<Response, Box<Status>> {
     let renderer = call.renderer()?;
-    let (mut object, mut warnings) = fields::read(call, body)?;
+    let (mut object, mut warnings) = field_validation::read(call, body)?;
     drop_nulls(&mut object);
     warnings.extend(object::deduplicate_owners(&mut object));
     check_type(call, &object)?;
-    warnings.extend(idle::warnings(call, &Value::Null, &object));
-    let created = insert(backend, call, object, None).await?;
-    let response = answer::json(StatusCode::CREATED, &renderer.object(created, backend.clock.wall()));
-    Ok(fields::add_warnings(response, &warnings))
+    warnings.extend(ignored_fields::warnings(call, &Value::Null, &object));
+    let created = insert(server, call, object, None).await?;
+    let response = response::json(
+        StatusCode::CREATED,
+        &renderer.object(created, server.backend.clock.wall()),
+    );
+    Ok(field_validation::add_warnings(response, &warnings))
 }
 
 /// Creates the missing object that an apply or update names. Returns `None` if it was created concurrently.
 pub(crate) async fn create_named(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     object: Value,
     apply: Option<&ApplyRequest>,
 ) -> Result<Option<Value>, Box<Status>> {
-    match insert(backend, call, object, apply).await {
+    match insert(server, call, object, apply).await {
         Ok(created) => Ok(Some(created)),
         Err(status) if status.reason == Reason::AlreadyExists => Ok(None),
         Err(status) => Err(status),
@@ -54,7 +61,7 @@ pub(crate) async fn create_named(
 }
 
 async fn insert(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     mut object: Value,
     apply: Option<&ApplyRequest>,
@@ -66,12 +73,12 @@ async fn insert(
         attempts += 1;
         let mut attempt = object.clone();
         if generated {
-            generate_name(backend.rng.as_ref(), call, &mut attempt)?;
+            generate_name(server.backend.rng.as_ref(), call, &mut attempt)?;
         }
-        match commit(backend, call, attempt, apply).await? {
+        match commit(server, call, attempt, apply).await? {
             CommitOutcome::Created(created) => break created,
             CommitOutcome::NameTaken(name) if !generated || attempts >= MAX_ATTEMPTS => {
-                return Err(already_exists(backend, call, &name).await);
+                return Err(already_exists(&server.backend, call, &name).await);
             }
             CommitOutcome::PreconditionFailed if attempts >= MAX_ATTEMPTS => {
                 return Err(Box::new(Status::new(
@@ -83,7 +90,7 @@ async fn insert(
         }
     };
     let mut items = [created];
-    call.kind.decorate(backend, call.caller(), &mut items).await;
+    server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [created] = items;
     Ok(created)
 }
@@ -240,13 +247,13 @@ enum CommitOutcome {
 }
 
 async fn commit(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     mut object: Value,
     apply: Option<&ApplyRequest>,
 ) -> Result<CommitOutcome, Box<Status>> {
     let names = call.kind.names();
-    object::init_metadata(&mut object, backend.rng.uuid(), backend.clock.wall());
+    object::init_metadata(&mut object, server.backend.rng.uuid(), server.backend.clock.wall());
     if let Some(map) = object.as_object_mut() {
         map.insert("apiVersion".into(), api_version(names).into());
         map.insert("kind".into(), names.kind.into());
@@ -265,19 +272,21 @@ async fn commit(
     if !errors.is_empty() {
         return Err(Box::new(Status::invalid(names.group, names.kind, &name, errors)));
     }
-    let now = backend.clock.wall();
+    let now = server.backend.clock.wall();
     match apply {
         Some(apply) => apply::set_managed_fields(None, &mut object, &apply::initial_managed_fields(call, apply, now)),
         None => apply::track_update(call, ManagedFields::default(), None, &mut object, now)?,
     }
-    owners::admit(call.authz_context(backend), names, None, &object).await?;
-    call.kind
-        .admit_change(call.authz_context(backend), None, &object)
+    owner_references::admit(server, call.principal, names, None, &object).await?;
+    server
+        .hooks
+        .admit_change(call.kind, call.principal, None, &object)
         .await?;
-    let guards = call.kind.admit_create(backend, &object).await?;
+    let guards = server.hooks.admit_create(call.kind, &object).await?;
     let key = ObjectKey::new(call.kind.stored_as(), call.namespace(), &name);
     if call.dry_run {
-        let taken = backend
+        let taken = server
+            .backend
             .objects
             .get(&key)
             .await
@@ -291,10 +300,10 @@ async fn commit(
     }
     let mut ops = vec![Op::Create {
         key,
-        value: backend.encode(call.kind, &object)?,
+        value: server.backend.encode(call.kind, &object)?,
     }];
     ops.extend(guards);
-    match backend.objects.commit(ops).await {
+    match server.backend.objects.commit(ops).await {
         Ok(revision) => {
             object::meta_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
             Ok(CommitOutcome::Created(object))

@@ -1,17 +1,20 @@
 //! The `delete` and `deletecollection` verbs. An object with finalizers is only marked, and remains until they are
 //! removed. A finalizer also encodes the propagation policy for its dependents ([`hanse_api::ownership`]).
 
-use super::backend::{Backend, registry_error};
 use super::list::{ListScope, collect, read};
-use super::messages::DELETE_OPTIONS;
-use super::negotiation::{content_type, decode};
-use super::options::{ListOptions, cause, parse_resource_version, validate_dry_run};
-use super::{ResourceRequest, conflict, fields, not_found, object, protobuf, text};
-use crate::answer;
-use crate::authz::AuthzContext;
+use super::{ResourceRequest, field_validation};
+use crate::backend::Backend;
 use crate::body::Response;
-use crate::kinds::{Kind, api_version};
-use crate::proxy::path::RequestInfo;
+use crate::encoding::stream;
+use crate::errors::{conflict, not_found, registry_error};
+use crate::kind::{Kind, api_version};
+use crate::negotiation::{content_type, decode};
+use crate::options::{cause, parse_resource_version, validate_dry_run};
+use crate::protobuf::descriptors::DELETE_OPTIONS;
+use crate::request_info::RequestInfo;
+use crate::server::ApiServer;
+use crate::{object, protobuf, response};
+use hanse_api::access::Principal;
 use hanse_api::ownership::{Propagation, finalizers_for};
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
@@ -24,22 +27,26 @@ const MAX_ATTEMPTS: usize = 10;
 
 /// Options for deleting an object.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DeleteOptions {
+pub struct DeleteOptions {
     /// Precondition on the UID.
-    pub(crate) uid: Option<String>,
+    pub uid: Option<String>,
     /// Precondition on the `resourceVersion`, as the client sent it.
-    pub(crate) resource_version: Option<String>,
+    pub resource_version: Option<String>,
     /// Propagation policy. If `None`, the existing finalizers decide.
-    pub(crate) policy: Option<Propagation>,
-    pub(crate) dry_run: bool,
+    pub policy: Option<Propagation>,
+    /// True to admit the deletion without performing it.
+    pub dry_run: bool,
 }
 
 /// Reference to one object, by kind, namespace and name.
 #[derive(Clone, Copy)]
-pub(crate) struct ObjectRef<'a> {
-    pub(crate) kind: &'static dyn Kind,
-    pub(crate) namespace: &'a str,
-    pub(crate) name: &'a str,
+pub struct ObjectRef<'a> {
+    /// The kind.
+    pub kind: &'static dyn Kind,
+    /// The namespace. Empty for a cluster-scoped kind.
+    pub namespace: &'a str,
+    /// The name.
+    pub name: &'a str,
 }
 
 impl<'a> ObjectRef<'a> {
@@ -80,43 +87,37 @@ impl<'a> ObjectRef<'a> {
 
 /// Handles `DELETE` on one object.
 pub(crate) async fn delete(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     body: &[u8],
 ) -> Result<Response, Box<Status>> {
     let mut options = parse_options(call, body)?;
     if call.kind.owner_filter().is_some() {
         // Pin the UID, so that only the object that passed the owner filter is deleted.
-        let (_, owned) = read(backend, call).await?;
+        let (_, owned) = read(&server.backend, call).await?;
         options
             .uid
             .get_or_insert_with(|| object::meta_str(&owned, "uid").to_owned());
     }
-    let deletion = remove(
-        backend,
-        ObjectRef::from_request(call),
-        &options,
-        Some(call.authz_context(backend)),
-    )
-    .await?;
-    let response = delete_response(backend, call, &deletion.previous, deletion.marked)?;
-    Ok(fields::add_warnings(response, deletion.warning.as_slice()))
+    let deletion = remove(server, ObjectRef::from_request(call), &options, Some(call.principal)).await?;
+    let response = delete_response(&server.backend, call, &deletion.previous, deletion.marked)?;
+    Ok(field_validation::add_warnings(response, deletion.warning.as_slice()))
 }
 
 /// Handles `DELETE` on a collection. Deletes the selected objects one by one and stops at the first error.
 pub(crate) async fn delete_collection(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     body: &[u8],
 ) -> Result<Response, Box<Status>> {
     let options = parse_options(call, body)?;
     let renderer = call.renderer()?;
-    let list_options = ListOptions::read(call.query, false)?;
+    let list_options = call.list_options(false)?;
     let scope = ListScope {
         namespace: call.namespace_filter(),
         filtered: false,
     };
-    let listed = collect(backend, call.kind, scope, &list_options, call.caller()).await?;
+    let listed = collect(server, call.kind, scope, &list_options, call.caller()).await?;
     let mut warnings = Vec::new();
     for item in &listed.items {
         let (namespace, name) = item.namespaced_name();
@@ -127,10 +128,10 @@ pub(crate) async fn delete_collection(
         };
         let item_request = ResourceRequest { info: &info, ..*call };
         match remove(
-            backend,
+            server,
             ObjectRef::from_request(&item_request),
             &options,
-            Some(item_request.authz_context(backend)),
+            Some(call.principal),
         )
         .await
         {
@@ -139,12 +140,12 @@ pub(crate) async fn delete_collection(
             Err(status) => return Err(status),
         }
     }
-    let response = text::list_response(renderer, listed, backend.clock.wall()).await?;
-    Ok(fields::add_warnings(response, &warnings))
+    let response = stream::list_response(renderer, listed, server.backend.clock.wall()).await?;
+    Ok(field_validation::add_warnings(response, &warnings))
 }
 
 /// Result of a deletion.
-pub(crate) struct Deletion {
+pub struct Deletion {
     previous: Value,
     /// The marked object, if finalizers delay its deletion.
     pub(crate) marked: Option<Value>,
@@ -152,19 +153,19 @@ pub(crate) struct Deletion {
     warning: Option<String>,
 }
 
-/// Deletes an object, or marks it for deletion. `authz_context` is `None` when the system itself deletes.
+/// Deletes an object, or marks it for deletion. `principal` is `None` when the system itself deletes.
 pub(crate) async fn remove(
-    backend: &Backend,
+    server: &ApiServer,
     object_ref: ObjectRef<'_>,
     options: &DeleteOptions,
-    authz_context: Option<AuthzContext<'_>>,
+    principal: Option<&Principal>,
 ) -> Result<Deletion, Box<Status>> {
     for _ in 0..MAX_ATTEMPTS {
-        let (mut deletion, ops) = prepare(backend, object_ref, options, authz_context).await?;
+        let (mut deletion, ops) = prepare(server, object_ref, options, principal).await?;
         if ops.is_empty() {
             return Ok(deletion);
         }
-        match backend.objects.commit(ops).await {
+        match server.backend.objects.commit(ops).await {
             Ok(revision) => {
                 if let Some(marked) = &mut deletion.marked {
                     object::meta_mut(marked).insert("resourceVersion".into(), revision.to_string().into());
@@ -180,15 +181,19 @@ pub(crate) async fn remove(
 
 /// Admits a deletion, and returns its result and the operations that perform it. The first operation deletes or marks
 /// the object. There are none if nothing is left to commit.
-pub(crate) async fn prepare(
-    backend: &Backend,
+///
+/// # Errors
+///
+/// Returns an error if the object does not exist, fails a precondition or may not be deleted.
+pub async fn prepare(
+    server: &ApiServer,
     object_ref: ObjectRef<'_>,
     options: &DeleteOptions,
-    authz_context: Option<AuthzContext<'_>>,
+    principal: Option<&Principal>,
 ) -> Result<(Deletion, Vec<Op>), Box<Status>> {
-    let (stored, current) = object_ref.read(backend).await?;
+    let (stored, current) = object_ref.read(&server.backend).await?;
     check_preconditions(object_ref, options, &stored, &current)?;
-    if mark_for_deletion(backend, &current, options.policy, None).as_ref() == Some(&current) {
+    if mark_for_deletion(&server.backend, &current, options.policy, None).as_ref() == Some(&current) {
         // Deletion was already requested, and completes when the finalizers are removed.
         let deletion = Deletion {
             marked: Some(current.clone()),
@@ -197,21 +202,21 @@ pub(crate) async fn prepare(
         };
         return Ok((deletion, Vec::new()));
     }
-    let plan = object_ref.kind.admit_delete(backend, authz_context, &current).await?;
+    let plan = server.hooks.admit_delete(object_ref.kind, principal, &current).await?;
     let mut deletion = Deletion {
-        marked: mark_for_deletion(backend, &current, options.policy, plan.finalizer),
+        marked: mark_for_deletion(&server.backend, &current, options.policy, plan.finalizer),
         previous: current,
         warning: plan.warning,
     };
     if options.dry_run {
         return Ok((deletion, Vec::new()));
     }
-    if object_ref.kind.custom_delete(backend, &deletion.previous).await? {
+    if server.hooks.custom_delete(object_ref.kind, &deletion.previous).await? {
         deletion.marked = None;
         return Ok((deletion, Vec::new()));
     }
     let op = match &deletion.marked {
-        Some(marked) => object_ref.write_op(backend, &stored, marked)?,
+        Some(marked) => object_ref.write_op(&server.backend, &stored, marked)?,
         None => Op::Delete {
             key: ObjectKey::new(object_ref.kind.stored_as(), &stored.namespace, &stored.name),
             expected: stored.revision,
@@ -370,11 +375,11 @@ fn delete_response(
     }
     let status =
         json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details });
-    Ok(answer::json(StatusCode::OK, &status))
+    Ok(response::json(StatusCode::OK, &status))
 }
 
 fn object_response(backend: &Backend, call: &ResourceRequest<'_>, object: Value) -> Result<Response, Box<Status>> {
-    Ok(answer::json(
+    Ok(response::json(
         StatusCode::OK,
         &call.renderer()?.object(object, backend.clock.wall()),
     ))

@@ -1,8 +1,11 @@
 //! Kubernetes' `fieldValidation`: reports unknown and duplicate fields, with Kubernetes' wording.
 
-use super::negotiation::{content_type, decode};
-use super::{ResourceRequest, protobuf, schema};
+use super::ResourceRequest;
 use crate::body::Response;
+use crate::kind::schema;
+use crate::negotiation::{content_type, decode};
+use crate::options::FieldValidation;
+use crate::protobuf;
 use hanse_api::status::{Cause, Reason, Status};
 use http::HeaderName;
 use http::header::HeaderValue;
@@ -17,29 +20,6 @@ const MAX_ERRORS: usize = 100;
 const MAX_WARNING_BYTES: usize = 256;
 /// Maximum total length of all warnings in bytes (as in Kubernetes).
 const MAX_TOTAL_WARNING_BYTES: usize = 4096;
-
-/// Treatment of unknown and duplicate fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FieldValidation {
-    /// Ignore them.
-    Ignore,
-    /// Report them in `Warning` headers.
-    Warn,
-    /// Reject the request.
-    Strict,
-}
-
-impl FieldValidation {
-    /// Parses the value of `fieldValidation`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        match text {
-            "" | "Warn" => Some(Self::Warn),
-            "Ignore" => Some(Self::Ignore),
-            "Strict" => Some(Self::Strict),
-            _ => None,
-        }
-    }
-}
 
 /// Decodes an object from a request body. Returns it with the warnings for the client.
 pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(Value, Vec<String>), Box<Status>> {

@@ -1,6 +1,7 @@
 //! Warnings for fields that are stored but ignored. A user who sets a quota must not assume that it is enforced.
 
-use super::{ResourceRequest, schema};
+use super::ResourceRequest;
+use crate::kind::schema;
 use serde_json::Value;
 
 /// Returns a warning for each ignored field that `new` sets or changes compared with `old`.

@@ -1,17 +1,21 @@
 //! The `get` and `list` verbs.
 
-use super::backend::{Backend, registry_error};
-use super::known::ListPlan;
-use super::options::{ContinueToken, ListOptions, ReadVersion};
-use super::selector::Selector;
-use super::stored::Item;
-use super::table::ListMeta;
-use super::{ResourceRequest, not_found, object, text};
-use crate::answer;
-use crate::authz::RoleCache;
+use super::ResourceRequest;
+use crate::authorization::ObjectFilter;
+use crate::backend::Backend;
 use crate::body::Response;
-use crate::kinds::{Caller, Kind};
-use hanse_api::access::{Action, Principal, Target, decide};
+use crate::encoding::raw::Item;
+use crate::encoding::stream::{self, ListResult};
+use crate::encoding::table::ListMeta;
+use crate::errors::{not_found, registry_error};
+use crate::hooks::Caller;
+use crate::kind::Kind;
+use crate::list_plan::ListPlan;
+use crate::options::{ContinueToken, ListOptions, ReadVersion};
+use crate::response;
+use crate::selector::Selector;
+use crate::server::ApiServer;
+use hanse_api::access::Principal;
 use hanse_api::status::{Reason, Status};
 use hanse_state::objects::{List, Page, StoredObject};
 use http::StatusCode;
@@ -22,21 +26,15 @@ const SCAN_PAGE: i64 = 1000;
 /// Maximum number of objects in a list without `limit`.
 const MAX_UNPAGED: usize = 50_000;
 
-/// Items and metadata of a list, before encoding.
-pub(crate) struct ListResult {
-    pub(crate) items: Vec<Item>,
-    pub(crate) meta: ListMeta,
-}
-
 /// Handles `GET` on one object.
-pub(crate) async fn get(backend: &Backend, call: &ResourceRequest<'_>) -> Result<Response, Box<Status>> {
-    let value = read(backend, call).await?.1;
+pub(crate) async fn get(server: &ApiServer, call: &ResourceRequest<'_>) -> Result<Response, Box<Status>> {
+    let value = read(&server.backend, call).await?.1;
     let mut items = [value];
-    call.kind.decorate(backend, call.caller(), &mut items).await;
+    server.hooks.decorate(call.kind, call.caller(), &mut items).await;
     let [value] = items;
-    Ok(answer::json(
+    Ok(response::json(
         StatusCode::OK,
-        &call.renderer()?.object(value, backend.clock.wall()),
+        &call.renderer()?.object(value, server.backend.clock.wall()),
     ))
 }
 
@@ -63,48 +61,24 @@ pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> Resul
 }
 
 /// Handles `GET` on a collection.
-pub(crate) async fn list(backend: &Backend, call: &ResourceRequest<'_>) -> Result<Response, Box<Status>> {
+pub(crate) async fn list(server: &ApiServer, call: &ResourceRequest<'_>) -> Result<Response, Box<Status>> {
     let renderer = call.renderer()?;
-    let options = ListOptions::read(call.query, false)?;
+    let options = call.list_options(false)?;
     let scope = ListScope {
         namespace: call.namespace_filter(),
         filtered: call.filtered,
     };
-    let list = collect(backend, call.kind, scope, &options, call.caller()).await?;
-    text::list_response(renderer, list, backend.clock.wall()).await
+    let list = collect(server, call.kind, scope, &options, call.caller()).await?;
+    stream::list_response(renderer, list, server.backend.clock.wall()).await
 }
 
 /// The part of a collection to list.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ListScope<'a> {
+pub struct ListScope<'a> {
     /// One namespace, or `None` for all.
-    pub(crate) namespace: Option<&'a str>,
+    pub namespace: Option<&'a str>,
     /// True to omit objects that the caller may not get.
-    pub(crate) filtered: bool,
-}
-
-/// Returns true if the caller may get `object`, by the same decision as for a `get` request.
-pub(crate) async fn may_get(kind: &dyn Kind, principal: &Principal, roles: &mut RoleCache<'_>, object: &Value) -> bool {
-    let (namespace, name) = (object::meta_str(object, "namespace"), object::name(object));
-    let Some(project) = kind.project(namespace, name) else {
-        return false;
-    };
-    let names = kind.names();
-    let target = Target::Resource {
-        group: names.group,
-        resource: names.plural,
-        subresource: None,
-        namespace: Some(namespace).filter(|n| !n.is_empty()),
-        name: Some(name),
-    };
-    let spec = Some(&object["spec"]).filter(|_| names.namespaced);
-    decide(
-        principal,
-        &Action { verb: "get" },
-        &target,
-        &roles.for_object(Some(project), spec).await,
-    )
-    .allowed
+    pub filtered: bool,
 }
 
 /// Selects the objects that the caller sees, by selector, owner and permission.
@@ -114,7 +88,7 @@ struct ListFilter<'a> {
     selector: &'a Selector,
     caller: Caller<'a>,
     /// Set if the list is filtered by permission.
-    roles: Option<RoleCache<'a>>,
+    permissions: Option<Box<dyn ObjectFilter + 'a>>,
 }
 
 impl ListFilter<'_> {
@@ -123,11 +97,11 @@ impl ListFilter<'_> {
             if !self.selector.matches_stored(&stored)? {
                 return Ok(None);
             }
-            let Some(roles) = &mut self.roles else {
+            let Some(permissions) = &mut self.permissions else {
                 return Ok(Some(Item::Stored(stored)));
             };
             let value = Backend::parse(&stored)?;
-            let visible = may_get(self.kind, self.caller.principal, roles, &value).await;
+            let visible = permissions.may_get(self.kind, &value).await;
             return Ok(visible.then_some(Item::Stored(stored)));
         }
         let value = self.backend.present(self.kind, Backend::parse(&stored)?)?;
@@ -135,8 +109,8 @@ impl ListFilter<'_> {
         if !self.selector.matches(&value) || !self.kind.owner_filter().is_none_or(is_owned) {
             return Ok(None);
         }
-        let visible = match &mut self.roles {
-            Some(roles) => may_get(self.kind, self.caller.principal, roles, &value).await,
+        let visible = match &mut self.permissions {
+            Some(permissions) => permissions.may_get(self.kind, &value).await,
             None => true,
         };
         Ok(visible.then_some(Item::Decoded(value)))
@@ -147,33 +121,12 @@ impl ListFilter<'_> {
 enum ListSource {
     /// A full scan, starting at this page.
     Scan(Page),
-    /// Only the ranges that the subject index selected.
+    /// Only the ranges that may contain visible objects.
     Indexed(ListPlan),
     Exhausted,
 }
 
 impl ListSource {
-    /// Replaces a full scan with a plan from the subject index, if possible.
-    async fn use_index(
-        &mut self,
-        backend: &Backend,
-        kind: &'static dyn Kind,
-        scope: ListScope<'_>,
-        roles: &mut RoleCache<'_>,
-    ) -> Result<(), Box<Status>> {
-        let Self::Scan(page) = self else { return Ok(()) };
-        match ListPlan::build(backend, kind, scope.namespace, roles, page).await? {
-            Some(plan) => {
-                backend.subject_index.indexed_lists.inc();
-                *self = Self::Indexed(plan);
-            }
-            None => {
-                backend.subject_index.scanned_lists.inc();
-            }
-        }
-        Ok(())
-    }
-
     async fn read(
         &mut self,
         backend: &Backend,
@@ -203,35 +156,40 @@ impl ListSource {
 }
 
 /// Reads a collection according to `resourceVersion`, `limit` and `continue`.
-pub(crate) async fn collect(
-    backend: &Backend,
+///
+/// # Errors
+///
+/// Returns 410 if the revision is compacted, 413 if the list is too long, or an error from the store.
+pub async fn collect(
+    server: &ApiServer,
     kind: &'static dyn Kind,
     scope: ListScope<'_>,
     options: &ListOptions,
     caller: Caller<'_>,
 ) -> Result<ListResult, Box<Status>> {
-    let mut page = first_page(backend, options).await?;
+    let mut page = first_page(&server.backend, options).await?;
     let limit = usize::try_from(options.limit).unwrap_or(usize::MAX);
     let unfiltered = options.selector.is_everything() && !scope.filtered && kind.owner_filter().is_none();
     let mut filter = ListFilter {
-        backend,
+        backend: &server.backend,
         kind,
         selector: &options.selector,
         caller,
-        roles: scope.filtered.then(|| RoleCache::new(backend, caller.principal)),
+        permissions: scope.filtered.then(|| server.access.object_filter(caller.principal)),
     };
     page.limit = if options.limit > 0 && unfiltered {
         options.limit
     } else {
         SCAN_PAGE
     };
-    let mut source = ListSource::Scan(page);
-    if let Some(roles) = &mut filter.roles {
-        source.use_index(backend, kind, scope, roles).await?;
-    }
+    let plan = match &mut filter.permissions {
+        Some(permissions) => permissions.plan_list(kind, scope.namespace, &page).await?,
+        None => None,
+    };
+    let mut source = plan.map_or(ListSource::Scan(page), ListSource::Indexed);
     let (mut items, mut meta) = (Vec::new(), ListMeta::default());
     'pages: while let Some(list) = source
-        .read(backend, kind, scope)
+        .read(&server.backend, kind, scope)
         .await
         .map_err(|status| explain_expired_token(options, status))?
     {
@@ -256,13 +214,13 @@ pub(crate) async fn collect(
             }
         }
     }
-    decorate(backend, kind, caller, &mut items).await?;
+    decorate(server, kind, caller, &mut items).await?;
     Ok(ListResult { items, meta })
 }
 
 /// Adds computed fields, for kinds that have them.
 async fn decorate(
-    backend: &Backend,
+    server: &ApiServer,
     kind: &dyn Kind,
     caller: Caller<'_>,
     items: &mut Vec<Item>,
@@ -272,7 +230,7 @@ async fn decorate(
     }
     let values = std::mem::take(items).into_iter().map(Item::value);
     let mut values = values.collect::<Result<Vec<Value>, _>>()?;
-    kind.decorate(backend, caller, &mut values).await;
+    server.hooks.decorate(kind, caller, &mut values).await;
     items.extend(values.into_iter().map(Item::Decoded));
     Ok(())
 }

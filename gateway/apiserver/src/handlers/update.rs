@@ -1,15 +1,21 @@
 //! The `update` and `patch` verbs, for objects and their status.
 
-use super::apply::{self, ApplyRequest, ManagedFields};
-use super::backend::{Backend, registry_error};
+use super::apply::{self, ApplyRequest};
 use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
 use super::list::read;
-use super::negotiation::content_type;
-use super::options::{cause, parse_resource_version};
-use super::patch::Patch;
-use super::{ResourceRequest, conflict, drop_nulls, fields, idle, not_found, object, owners, schema, target};
+use super::{ResourceRequest, field_validation, ignored_fields, owner_references};
+use crate::authorization::target;
+use crate::backend::Backend;
 use crate::body::Response;
-use crate::{answer, authz};
+use crate::errors::{conflict, not_found, registry_error};
+use crate::kind::schema;
+use crate::managed_fields::managers::ManagedFields;
+use crate::negotiation::content_type;
+use crate::object::{self, drop_nulls};
+use crate::options::{cause, parse_resource_version};
+use crate::patch::Patch;
+use crate::response;
+use crate::server::ApiServer;
 use hanse_api::Timestamp;
 use hanse_api::status::{Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
@@ -21,34 +27,38 @@ const MAX_ATTEMPTS: usize = 10;
 
 /// Handles `PUT` on an object or its status.
 pub(crate) async fn update(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     body: &[u8],
 ) -> Result<Response, Box<Status>> {
-    let (mut object, warnings) = fields::read(call, body)?;
+    let (mut object, warnings) = field_validation::read(call, body)?;
     drop_nulls(&mut object);
     check_version(call, &object)?;
     check_values(call, &object)?;
     check_name(call, &object)?;
-    read_modify_write(backend, call, Change::Replace(object), warnings).await
+    read_modify_write(server, call, Change::Replace(object), warnings).await
 }
 
 /// Handles `PATCH` on an object or its status.
-pub(crate) async fn patch(backend: &Backend, call: &ResourceRequest<'_>, body: &[u8]) -> Result<Response, Box<Status>> {
+pub(crate) async fn patch(
+    server: &ApiServer,
+    call: &ResourceRequest<'_>,
+    body: &[u8],
+) -> Result<Response, Box<Status>> {
     let media = content_type(call.headers);
     if media == apply::MEDIA_TYPE {
         let (applied, warnings) = apply::read(call, body)?;
-        return read_modify_write(backend, call, Change::Apply(applied), warnings).await;
+        return read_modify_write(server, call, Change::Apply(applied), warnings).await;
     }
     let patch = match call.kind.native() {
         Some(_) => Patch::read_native(&media, body, &schema::for_kind(call.kind).root)?,
         None => Patch::read(&media, body)?,
     };
     let errors = match &patch {
-        Patch::Merge(_) | Patch::Strategic(..) => fields::duplicates(body),
+        Patch::Merge(_) | Patch::Strategic(..) => field_validation::duplicates(body),
         Patch::Json(_) => Vec::new(),
     };
-    read_modify_write(backend, call, Change::Patch(patch), errors).await
+    read_modify_write(server, call, Change::Patch(patch), errors).await
 }
 
 /// A requested change to an object.
@@ -111,22 +121,22 @@ impl Change {
 
 /// Performs a read-modify-write. Retries on conflict, unless the change requires a specific `resourceVersion`.
 async fn read_modify_write(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     change: Change,
     mut warnings: Vec<String>,
 ) -> Result<Response, Box<Status>> {
     let renderer = call.renderer()?;
     for _ in 0..MAX_ATTEMPTS {
-        let now = backend.clock.wall();
-        let (stored, current) = match read(backend, call).await {
+        let now = server.backend.clock.wall();
+        let (stored, current) = match read(&server.backend, call).await {
             Ok(found) => found,
             Err(status) if status.reason == Reason::NotFound && change.creates_if_missing(call) => {
-                let created = create_missing(backend, call, &change).await?;
+                let created = create_missing(server, call, &change).await?;
                 let Some(created) = created else { continue };
-                warnings.extend(idle::warnings(call, &Value::Null, &created));
-                let response = answer::json(StatusCode::CREATED, &renderer.object(created, now));
-                return Ok(fields::add_warnings(response, &warnings));
+                warnings.extend(ignored_fields::warnings(call, &Value::Null, &created));
+                let response = response::json(StatusCode::CREATED, &renderer.object(created, now));
+                return Ok(field_validation::add_warnings(response, &warnings));
             }
             Err(status) => return Err(status),
         };
@@ -137,7 +147,7 @@ async fn read_modify_write(
         let (mut new, managed) = change.apply_to(call, &typed, now)?;
         let duplicate_warning = object::deduplicate_owners(&mut new);
         if matches!(change, Change::Patch(_)) {
-            warnings = fields::check_patched(call, &typed, &new, warnings)?;
+            warnings = field_validation::check_patched(call, &typed, &new, warnings)?;
         }
         check_preconditions(call, &change, &stored, &current, &new)?;
         check_kind(call, &new)?;
@@ -145,35 +155,36 @@ async fn read_modify_write(
         let mut merged = merge_and_validate(call, &current, new)?;
         let old = stored_form(call, &current)?;
         if !call.is_status() {
-            owners::admit(call.authz_context(backend), call.kind.names(), Some(&old), &merged).await?;
-            call.kind
-                .admit_change(call.authz_context(backend), Some(&old), &merged)
+            owner_references::admit(server, call.principal, call.kind.names(), Some(&old), &merged).await?;
+            server
+                .hooks
+                .admit_change(call.kind, call.principal, Some(&old), &merged)
                 .await?;
         }
         match managed {
             Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),
             None => apply::track_update(call, base, Some(&old), &mut merged, now)?,
         }
-        let Some(written) = write(backend, call, &stored, &current, merged).await? else {
+        let Some(written) = write(&server.backend, call, &stored, &current, merged).await? else {
             if change.is_conditional(call) {
                 return Err(conflict(call.kind, call.name()));
             }
             continue;
         };
-        warnings.extend(idle::warnings(call, &current, &written));
+        warnings.extend(ignored_fields::warnings(call, &current, &written));
         let mut items = [written];
-        call.kind.decorate(backend, call.caller(), &mut items).await;
+        server.hooks.decorate(call.kind, call.caller(), &mut items).await;
         let [written] = items;
-        let response = answer::json(StatusCode::OK, &renderer.object(written, backend.clock.wall()));
+        let response = response::json(StatusCode::OK, &renderer.object(written, server.backend.clock.wall()));
         warnings.extend(duplicate_warning);
-        return Ok(fields::add_warnings(response, &warnings));
+        return Ok(field_validation::add_warnings(response, &warnings));
     }
     Err(conflict(call.kind, call.name()))
 }
 
 /// Creates the object that an apply or update names. Returns `None` if it was created concurrently.
 async fn create_missing(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     change: &Change,
 ) -> Result<Option<Value>, Box<Status>> {
@@ -189,7 +200,10 @@ async fn create_missing(
         // The version belongs to a deleted object of the same name.
         object::meta_mut(&mut object).remove("resourceVersion");
     }
-    authz::authorize(backend, call.principal, &["create"], &target(call.info)).await?;
+    server
+        .access
+        .authorize(call.principal, &["create"], &target(call.info))
+        .await?;
     if !call.kind.verbs().contains(&"create") {
         return Err(not_found(call.kind, call.name()));
     }
@@ -203,7 +217,7 @@ async fn create_missing(
     }
     check_kind(call, &object)?;
     check_name(call, &object)?;
-    create_named(backend, call, object, apply).await
+    create_named(server, call, object, apply).await
 }
 
 /// Returns true if an update may replace the object regardless of its `resourceVersion`.

@@ -1,17 +1,18 @@
 //! Virtual resources: kinds whose objects are computed for each request instead of being stored.
 
-use super::backend::{Backend, expired};
-use super::list::ListResult;
-use super::options::{ListOptions, ReadVersion};
-use super::stored::Item;
-use super::table::ListMeta;
-use super::{ResourceRequest, WatchTerminator, not_found, object, text};
-use crate::answer;
+use super::{ResourceRequest, WatchTerminator};
+use crate::backend::Backend;
 use crate::body::{Body, Response};
-use async_trait::async_trait;
+use crate::encoding::raw::Item;
+use crate::encoding::stream::{self, ListResult};
+use crate::encoding::table::ListMeta;
+use crate::errors::{expired, not_found};
+use crate::kind::VirtualStorage;
+use crate::options::{ListOptions, ReadVersion};
+use crate::{object, response};
 use bytes::Bytes;
 use futures::future::FutureExt;
-use futures::stream::{self, StreamExt};
+use futures::stream::StreamExt;
 use hanse_api::status::Status;
 use hanse_runtime::BoxError;
 use hanse_runtime::pki::sha256_hex;
@@ -25,20 +26,8 @@ use std::time::Duration;
 /// Maximum duration of a watch.
 const MAX_WATCH_DURATION: Duration = Duration::from_secs(1800);
 
-/// Computes the objects of a virtual kind.
-#[async_trait]
-pub(crate) trait VirtualStorage: Send + Sync {
-    /// Returns the objects in `namespace`, or in all namespaces if it is empty, sorted by namespace and name.
-    async fn list(&self, backend: &Backend, namespace: &str) -> Result<Vec<Value>, Box<Status>>;
-
-    /// Returns a fixed revision if the objects are constant for this binary. Only such kinds can be watched.
-    fn revision(&self) -> Option<i64> {
-        None
-    }
-}
-
 /// Handles get, list and watch for a virtual kind.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     backend: &Backend,
     call: &ResourceRequest<'_>,
     storage: &dyn VirtualStorage,
@@ -46,9 +35,9 @@ pub(super) async fn serve(
 ) -> Result<Response, Box<Status>> {
     let renderer = call.renderer()?;
     let verb = call.info.verb.as_str();
-    let options = ListOptions::read(call.query, verb == "watch")?;
+    let options = call.list_options(verb == "watch")?;
     let revision = storage.revision().unwrap_or_else(|| backend.objects.store().revision());
-    let mut objects = storage.list(backend, call.namespace()).await?;
+    let mut objects = storage.list(&backend.objects, call.namespace()).await?;
     for object in &mut objects {
         let identity = format!(
             "{} {}/{}",
@@ -64,7 +53,7 @@ pub(super) async fn serve(
     if verb == "get" {
         let found = objects.into_iter().find(|o| object::name(o) == call.name());
         let found = found.ok_or_else(|| not_found(call.kind, call.name()))?;
-        return Ok(answer::json(StatusCode::OK, &renderer.object(found, now)));
+        return Ok(response::json(StatusCode::OK, &renderer.object(found, now)));
     }
     objects.retain(|object| options.selector.matches(object));
     if verb == "list" {
@@ -73,7 +62,7 @@ pub(super) async fn serve(
             ..ListMeta::default()
         };
         let items = objects.into_iter().map(Item::Decoded).collect();
-        return text::list_response(renderer, ListResult { items, meta }, now).await;
+        return stream::list_response(renderer, ListResult { items, meta }, now).await;
     }
     let line =
         |event_type: &str, object: Value| Bytes::from(format!("{}\n", json!({ "type": event_type, "object": object })));
@@ -106,7 +95,7 @@ fn static_watch(backend: &Backend, options: &ListOptions, lines: Vec<Bytes>, ter
             _reason = terminator => {}
         }
     };
-    let lines = stream::iter(lines.into_iter().map(|line| Ok::<_, BoxError>(Frame::data(line))));
+    let lines = futures::stream::iter(lines.into_iter().map(|line| Ok::<_, BoxError>(Frame::data(line))));
     let idle = idle.into_stream().filter_map(|()| std::future::ready(None));
     let body: Body = BodyExt::boxed_unsync(StreamBody::new(lines.chain(idle)));
     let mut response = Response::new(body);

@@ -1,26 +1,26 @@
 //! The `watch` verb: streams one JSON event per line in revision order, until the timeout expires, the caller loses
 //! access or the server drains.
 
-use super::backend::{Backend, expired, registry_error};
-use super::burst::LineKey;
-use super::list::{ListScope, collect, may_get};
-use super::options::{ListOptions, ReadVersion};
-use super::selector::Selector;
-use super::stored::Item;
-use super::table::Renderer;
-use super::text::Encoder;
+use super::list::{ListScope, collect};
 use super::{ResourceRequest, WatchTerminator};
-use crate::authz::{RoleCache, membership};
+use crate::authorization::{EndReason, ObjectFilter};
+use crate::backend::Backend;
 use crate::body::{Body, Response};
-use crate::kinds::{Caller, Kind};
-use crate::rights::EndReason;
+use crate::encoding::cache::LineKey;
+use crate::encoding::raw::Item;
+use crate::encoding::stream::Encoder;
+use crate::encoding::table::Renderer;
+use crate::errors::{expired, registry_error};
+use crate::hooks::Caller;
+use crate::kind::Kind;
+use crate::options::{ListOptions, ReadVersion};
+use crate::selector::Selector;
+use crate::server::ApiServer;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt, poll, stream};
-use hanse_api::access::{Action, Membership, Principal, Roles, Target, decide};
-use hanse_api::kinds::PROJECTS;
-use hanse_api::resources::Project;
+use futures::stream::{self, FuturesUnordered};
+use futures::{FutureExt, StreamExt, poll};
+use hanse_api::access::Principal;
 use hanse_api::status::Status;
 use hanse_runtime::BoxError;
 use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, StoredObject};
@@ -44,14 +44,14 @@ const MAX_FRAME_BYTES: usize = 16 * 1024;
 
 /// Starts a watch. `terminator` builds the future that ends it early.
 pub(crate) async fn watch(
-    backend: &Backend,
+    server: &ApiServer,
     call: &ResourceRequest<'_>,
     terminator: WatchTerminator,
 ) -> Result<Response, Box<Status>> {
     let renderer = call.renderer()?;
-    let options = ListOptions::read(call.query, true)?;
+    let options = call.list_options(true)?;
     let filter = WatchFilter {
-        backend: backend.clone(),
+        server: server.clone(),
         kind: call.kind,
         as_stored: call.kind.is_served_as_stored(call.caller().extended),
         selector: options.selector.clone(),
@@ -65,7 +65,7 @@ pub(crate) async fn watch(
         extended: call.caller().extended,
         namespace: call.namespace_filter().map(str::to_owned),
         source: None,
-        memberships: None,
+        grants: None,
         buffer: LineBuffer::default(),
         revision: 0,
         first: true,
@@ -73,7 +73,7 @@ pub(crate) async fn watch(
         signals: FuturesUnordered::new(),
         ended: false,
     };
-    let deadline = backend.clock.sleep(watch_timeout(backend, &options));
+    let deadline = server.backend.clock.sleep(watch_timeout(&server.backend, &options));
     watcher
         .signals
         .push(deadline.map(|()| Signal::Ended(EndReason::Terminated)).boxed());
@@ -109,8 +109,8 @@ struct Watcher {
     extended: bool,
     namespace: Option<String>,
     source: Option<ObjectWatch>,
-    /// Watch on projects, for a filtered watch on another kind. Membership changes affect what the caller may see.
-    memberships: Option<ObjectWatch>,
+    /// For a filtered watch, the watch on the objects that grant access to the watched ones.
+    grants: Option<ObjectWatch>,
     buffer: LineBuffer,
     /// Revision up to which all events were processed.
     revision: i64,
@@ -162,9 +162,12 @@ impl LineBuffer {
     }
 }
 
+/// The permission filter of a watch, if it is filtered.
+type Permissions<'a> = Option<Box<dyn ObjectFilter + 'a>>;
+
 /// Decides which objects a watch shows, by selector and permission.
 struct WatchFilter {
-    backend: Backend,
+    server: ApiServer,
     kind: &'static dyn Kind,
     /// True if objects are served as stored.
     as_stored: bool,
@@ -175,11 +178,6 @@ struct WatchFilter {
 }
 
 impl WatchFilter {
-    async fn membership_in(&self, project: &StoredObject) -> Option<Membership> {
-        let object: Project = serde_json::from_slice(&project.value).ok()?;
-        Some(membership(&self.backend, &self.principal, &project.name, &object.spec).await)
-    }
-
     /// Returns the visible object before and after a change. Each state is authorized separately, so a change of owner
     /// is a deletion for one user and an addition for the other.
     async fn visible_change(
@@ -187,64 +185,49 @@ impl WatchFilter {
         old: Option<StoredObject>,
         new: Option<StoredObject>,
     ) -> (Option<Item>, Option<Item>) {
-        let mut roles = RoleCache::new(&self.backend, &self.principal);
-        let old = self.select(old, &mut roles).await;
-        (old, self.select(new, &mut roles).await)
+        let access = &self.server.access;
+        let mut permissions = self.filtered.then(|| access.object_filter(&self.principal));
+        let old = self.select(old, &mut permissions).await;
+        (old, self.select(new, &mut permissions).await)
     }
 
     /// Returns the object if it matches the selector and the caller may see it.
-    async fn select(&self, stored: Option<StoredObject>, roles: &mut RoleCache<'_>) -> Option<Item> {
-        self.try_select(stored?, roles).await.unwrap_or_else(|error| {
+    async fn select(&self, stored: Option<StoredObject>, permissions: &mut Permissions<'_>) -> Option<Item> {
+        self.try_select(stored?, permissions).await.unwrap_or_else(|error| {
             tracing::error!(%error, "skipping a watched object that cannot be decoded");
             None
         })
     }
 
-    async fn try_select(&self, stored: StoredObject, roles: &mut RoleCache<'_>) -> Result<Option<Item>, Box<Status>> {
+    async fn try_select(
+        &self,
+        stored: StoredObject,
+        permissions: &mut Permissions<'_>,
+    ) -> Result<Option<Item>, Box<Status>> {
         if self.as_stored {
             if !self.filtered && !self.selector.has_labels() {
                 return Ok(self.selector.matches_stored(&stored)?.then_some(Item::Stored(stored)));
             }
-            let value = self.backend.encode_cache.object(&stored)?;
-            let visible = self.selector.matches(&value) && self.may_see(&stored, &value, roles).await;
+            let value = self.server.caches.events.object(&stored)?;
+            let visible = self.selector.matches(&value) && self.may_see(&stored, &value, permissions).await;
             return Ok(visible.then_some(Item::Stored(stored)));
         }
-        let value = self.backend.present(self.kind, Backend::parse(&stored)?)?;
-        let visible = self.selector.matches(&value) && self.may_see(&stored, &value, roles).await;
+        let value = self.server.backend.present(self.kind, Backend::parse(&stored)?)?;
+        let visible = self.selector.matches(&value) && self.may_see(&stored, &value, permissions).await;
         Ok(visible.then_some(Item::Decoded(value)))
     }
 
-    async fn may_see(&self, stored: &StoredObject, value: &Value, roles: &mut RoleCache<'_>) -> bool {
-        if !self.filtered {
-            return true;
+    async fn may_see(&self, stored: &StoredObject, value: &Value, permissions: &mut Permissions<'_>) -> bool {
+        match permissions {
+            Some(permissions) => permissions.may_see_version(self.kind, stored, value).await,
+            None => true,
         }
-        match self.kind.stored_as() == &PROJECTS {
-            true => self.may_see_project(stored).await,
-            false => may_get(self.kind, &self.principal, roles, value).await,
-        }
-    }
-
-    /// Authorizes a project by the members in this version of it.
-    async fn may_see_project(&self, project: &StoredObject) -> bool {
-        let roles = Roles {
-            management: RoleCache::new(&self.backend, &self.principal).management().await,
-            project: self.membership_in(project).await.unwrap_or_default(),
-            ..Roles::default()
-        };
-        let target = Target::Resource {
-            group: PROJECTS.group,
-            resource: PROJECTS.plural,
-            subresource: None,
-            namespace: None,
-            name: Some(&project.name),
-        };
-        decide(&self.principal, &Action { verb: "get" }, &target, &roles).allowed
     }
 }
 
 enum Input {
     Source(Option<Result<ObjectEvent, ObjectError>>),
-    Membership(Option<Result<ObjectEvent, ObjectError>>),
+    Grant(Option<Result<ObjectEvent, ObjectError>>),
     Signal(Signal),
 }
 
@@ -257,29 +240,27 @@ impl Watcher {
             (None, ReadVersion::AtLeast(_) | ReadVersion::Exactly(_)) => false,
         };
         if let ReadVersion::AtLeast(revision) | ReadVersion::Exactly(revision) = options.version {
-            self.filter.backend.wait_for_revision(revision).await?;
+            self.filter.server.backend.wait_for_revision(revision).await?;
             self.revision = revision;
         }
         if !initial && self.revision == 0 {
-            self.revision = self.filter.backend.objects.store().revision();
+            self.revision = self.filter.server.backend.objects.store().revision();
         }
         // Roles are read at this revision or later, so watching from here misses no change to them.
         let roles_revision = if initial {
-            self.filter.backend.objects.store().revision()
+            self.filter.server.backend.objects.store().revision()
         } else {
             self.revision
         };
         if initial {
             self.send_initial_events(options).await?;
         }
-        if self.filter.filtered && self.filter.kind.stored_as() != &PROJECTS {
-            let projects = self
-                .filter
-                .backend
-                .objects
-                .watch(&PROJECTS, None, roles_revision.max(1))
-                .await;
-            self.memberships = Some(projects.map_err(|e| registry_error(&e))?);
+        if self.filter.filtered
+            && let Some(granting_kind) = self.filter.server.access.granting_kind(self.filter.kind)
+        {
+            let objects = &self.filter.server.backend.objects;
+            let grants = objects.watch(granting_kind, None, roles_revision.max(1)).await;
+            self.grants = Some(grants.map_err(|e| registry_error(&e))?);
         }
         self.connect().await.map_err(|e| registry_error(&e))
     }
@@ -295,7 +276,7 @@ impl Watcher {
             extended: self.extended,
         };
         let list = collect(
-            &self.filter.backend,
+            &self.filter.server,
             self.filter.kind,
             ListScope {
                 namespace: self.namespace.as_deref(),
@@ -305,7 +286,7 @@ impl Watcher {
             caller,
         )
         .await?;
-        let now = self.filter.backend.clock.wall();
+        let now = self.filter.server.backend.clock.wall();
         for item in list.items {
             self.push(self.encoder.event("ADDED", item, self.first, now));
         }
@@ -322,6 +303,7 @@ impl Watcher {
         let after = self.revision.max(1);
         self.source = Some(
             self.filter
+                .server
                 .backend
                 .objects
                 .watch(kind, self.namespace.as_deref(), after)
@@ -343,7 +325,7 @@ impl Watcher {
                     self.on_store_event(event).await;
                     self.batch_events().await;
                 }
-                Input::Membership(event) => self.on_project_event(event).await,
+                Input::Grant(event) => self.on_grant_event(event).await,
                 Input::Signal(Signal::Bookmark) => {
                     self.schedule_bookmark();
                     self.bookmark();
@@ -371,9 +353,9 @@ impl Watcher {
         let Some(source) = &mut self.source else {
             return Input::Signal(Signal::Ended(EndReason::Terminated));
         };
-        let memberships = &mut self.memberships;
+        let grants = &mut self.grants;
         let changes = async {
-            match memberships {
+            match grants {
                 Some(changes) => changes.next().await,
                 None => std::future::pending().await,
             }
@@ -382,18 +364,19 @@ impl Watcher {
             // Check for termination first, so that no event is sent after it.
             biased;
             Some(signal) = self.signals.next() => Input::Signal(signal),
-            event = changes => Input::Membership(event),
+            event = changes => Input::Grant(event),
             event = source.next() => Input::Source(event),
         }
     }
 
-    /// Ends the watch if a change to a project alters the caller's roles in it.
-    async fn on_project_event(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
+    /// Ends the watch if a change to a granting object alters the caller's permissions.
+    async fn on_grant_event(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
         let unchanged = match event {
             Some(Ok(ObjectEvent::Put { new, old: Some(old) })) => {
-                self.filter.membership_in(&old).await == self.filter.membership_in(&new).await
+                let WatchFilter { server, principal, .. } = &self.filter;
+                server.access.grants_same(principal, &old, &new).await
             }
-            // A new project has no objects yet, and the objects of a deleted project get their own events.
+            // A new granting object covers nothing yet, and what a deleted one covered gets its own events.
             Some(Ok(
                 ObjectEvent::Put { old: None, .. } | ObjectEvent::Deleted { .. } | ObjectEvent::Progress { .. },
             )) => true,
@@ -455,8 +438,9 @@ impl Watcher {
                 };
                 let mut items = [value];
                 self.filter
-                    .kind
-                    .decorate(&self.filter.backend, caller, &mut items)
+                    .server
+                    .hooks
+                    .decorate(self.filter.kind, caller, &mut items)
                     .await;
                 let [value] = items;
                 Item::Decoded(value)
@@ -468,7 +452,7 @@ impl Watcher {
 
     /// Encodes an event, using the cache shared with other watches.
     fn encode_event(&self, event_type: &'static str, item: Item) -> Result<Bytes, Box<Status>> {
-        let (first, now) = (self.first, self.filter.backend.clock.wall());
+        let (first, now) = (self.first, self.filter.server.backend.clock.wall());
         let Item::Stored(StoredObject { value, revision, .. }) = &item else {
             return self.encoder.event(event_type, item, first, now);
         };
@@ -477,7 +461,7 @@ impl Watcher {
             LineKey::new(event_type, *revision, &self.renderer, first, now),
         );
         let encode = || self.encoder.event(event_type, item, first, now);
-        self.filter.backend.encode_cache.line(line, &value, encode)
+        self.filter.server.caches.events.line(line, &value, encode)
     }
 
     fn push(&mut self, line: Result<Bytes, Box<Status>>) {
@@ -497,7 +481,7 @@ impl Watcher {
 
     fn schedule_bookmark(&mut self) {
         if self.bookmarks {
-            let timer = self.filter.backend.clock.sleep(BOOKMARK_INTERVAL);
+            let timer = self.filter.server.backend.clock.sleep(BOOKMARK_INTERVAL);
             self.signals.push(timer.map(|()| Signal::Bookmark).boxed());
         }
     }

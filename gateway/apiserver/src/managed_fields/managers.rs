@@ -6,7 +6,7 @@
 
 use super::set::{FieldSet, PathElement};
 use super::typed::{compare, fields_of, merge, remove, with_containers};
-use crate::apiserver::schema::SchemaNode;
+use crate::kind::schema::SchemaNode;
 use hanse_api::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -340,8 +340,8 @@ mod model;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apiserver::schema::{self, compile};
-    use crate::kinds::find;
+    use crate::kind::schema::{self, compile};
+    use crate::testing;
 
     fn context(node: &SchemaNode, second: i64) -> WriteContext<'_> {
         WriteContext {
@@ -361,7 +361,7 @@ mod tests {
     }
 
     fn project() -> &'static SchemaNode {
-        &schema::for_kind(find("management.loft.sh", "v1", "projects").unwrap()).root
+        &schema::for_kind(&testing::PROJECT).root
     }
 
     fn object(spec: Value, labels: Value) -> Value {

@@ -2,7 +2,7 @@
 //! granular and lists are atomic.
 
 use super::set::{FieldSet, PathElement};
-use crate::apiserver::schema::{ListType, SchemaNode};
+use crate::kind::schema::{ListType, SchemaNode};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ fn items<'a, 'v>(node: &'a SchemaNode, list: &'v [Value]) -> Option<(&'a SchemaN
 }
 
 /// Returns the path of the first duplicate item in an associative list.
-pub(super) fn duplicate_item(node: &SchemaNode, value: &Value) -> Option<String> {
+pub(crate) fn duplicate_item(node: &SchemaNode, value: &Value) -> Option<String> {
     match value {
         Value::Object(map) => map
             .iter()
@@ -61,7 +61,7 @@ pub(super) fn duplicate_item(node: &SchemaNode, value: &Value) -> Option<String>
 }
 
 /// Returns the fields that `value` sets.
-pub(super) fn fields_of(node: &SchemaNode, value: &Value) -> FieldSet {
+pub(crate) fn fields_of(node: &SchemaNode, value: &Value) -> FieldSet {
     let mut set = FieldSet::default();
     match value {
         _ if is_leaf(node, value) => {}
@@ -105,19 +105,19 @@ fn is_leaf(node: &SchemaNode, value: &Value) -> bool {
 
 /// Differences between two values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Comparison {
-    pub(super) added: FieldSet,
-    pub(super) modified: FieldSet,
-    pub(super) removed: FieldSet,
+pub(crate) struct Comparison {
+    pub(crate) added: FieldSet,
+    pub(crate) modified: FieldSet,
+    pub(crate) removed: FieldSet,
 }
 
 impl Comparison {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
     /// Returns the fields that were added or modified.
-    pub(super) fn written(&self) -> FieldSet {
+    pub(crate) fn written(&self) -> FieldSet {
         self.modified.clone().union(&self.added)
     }
 
@@ -129,7 +129,7 @@ impl Comparison {
 }
 
 /// Compares `old` with `new`.
-pub(super) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison {
+pub(crate) fn compare(node: &SchemaNode, old: &Value, new: &Value) -> Comparison {
     let empty = Map::new();
     let map = |value: &Value| value.as_object().map(Map::len);
     let mut comparison = Comparison::default();
@@ -208,7 +208,7 @@ fn compare_element(
 }
 
 /// Merges `overlay` into `live`. Its values win, and fields that it omits are kept.
-pub(super) fn merge(node: &SchemaNode, live: &Value, overlay: &Value) -> Value {
+pub(crate) fn merge(node: &SchemaNode, live: &Value, overlay: &Value) -> Value {
     match (live, overlay) {
         _ if matches!(node, SchemaNode::Atomic(_)) => overlay.clone(),
         (Value::Object(live), Value::Object(overlay)) => {
@@ -267,7 +267,7 @@ fn merge_items(node: &SchemaNode, old: &[(PathElement, &Value)], new: &[(PathEle
 }
 
 /// Returns `value` without the fields in `to_remove`, or `None` if a container becomes empty.
-pub(super) fn remove(node: &SchemaNode, value: &Value, to_remove: &FieldSet) -> Option<Value> {
+pub(crate) fn remove(node: &SchemaNode, value: &Value, to_remove: &FieldSet) -> Option<Value> {
     match value {
         Value::Object(map) => {
             let mut remaining = Map::new();
@@ -305,7 +305,7 @@ pub(super) fn remove(node: &SchemaNode, value: &Value, to_remove: &FieldSet) -> 
 }
 
 /// Returns `set` plus every declared field that contains one of its paths.
-pub(super) fn with_containers(node: &SchemaNode, set: &FieldSet) -> FieldSet {
+pub(crate) fn with_containers(node: &SchemaNode, set: &FieldSet) -> FieldSet {
     let mut out = FieldSet {
         members: set.members.clone(),
         children: BTreeMap::new(),
@@ -330,7 +330,7 @@ pub(super) fn with_containers(node: &SchemaNode, set: &FieldSet) -> FieldSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apiserver::schema::compile;
+    use crate::kind::schema::compile;
     use serde_json::json;
 
     fn node() -> SchemaNode {

@@ -2,7 +2,7 @@
 //! It uses the same list keys as server-side apply.
 
 use super::MAX_DEPTH;
-use crate::apiserver::schema::{ListType, SchemaNode};
+use crate::kind::schema::{ListType, SchemaNode};
 use serde_json::{Map, Value};
 
 /// Directive for a value: `replace`, `delete` or `merge`.
@@ -172,12 +172,12 @@ fn reorder(items: &mut [Value], order: &[Value], key: Option<&str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apiserver::schema;
-    use crate::kinds::find;
+    use crate::kind::schema;
+    use crate::testing;
     use serde_json::json;
 
     fn patched(mut object: Value, patch: Value) -> Value {
-        let kind = find("", "v1", "serviceaccounts").unwrap();
+        let kind = &testing::SERVICE_ACCOUNT;
         merge(&mut object, &patch, &schema::for_kind(kind).root, 0).unwrap();
         object
     }
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn invalid_patches_are_rejected() {
-        let kind = find("", "v1", "serviceaccounts").unwrap();
+        let kind = &testing::SERVICE_ACCOUNT;
         let many: Vec<String> = (0..=MAX_ITEMS).map(|n| n.to_string()).collect();
         for bad in [
             json!({ "$patch": "explode" }),

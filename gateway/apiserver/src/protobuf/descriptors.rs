@@ -1,5 +1,5 @@
 //! Message descriptors for Kubernetes' built-in kinds. One table of fields drives their schemas, pruning, type checking
-//! and protobuf encoding ([`super::protobuf`]).
+//! and protobuf encoding ([`super`]).
 //!
 //! Field numbers come from `generated.proto` in `k8s.io/api` and `k8s.io/apimachinery` v0.36.3. No crate provides them
 //! in a usable form: `k8s-pb` has structs for all of Kubernetes, but no JSON conversion, and describes itself as not
@@ -13,29 +13,30 @@ use serde_json::{Map, Value, json};
 
 /// Descriptor of a protobuf message, or of an object without `apiVersion` and `kind`.
 #[derive(Debug)]
-pub(crate) struct Message {
-    pub(crate) fields: &'static [Field],
+pub struct Message {
+    /// The fields.
+    pub fields: &'static [Field],
     /// True if server-side apply treats the message as one atomic value.
     atomic: bool,
 }
 
 /// Describes a message whose fields are managed individually.
-pub(crate) const fn message(fields: &'static [Field]) -> Message {
+pub const fn message(fields: &'static [Field]) -> Message {
     Message { fields, atomic: false }
 }
 
 /// Describes a message that is managed as one atomic value.
-pub(crate) const fn atomic(fields: &'static [Field]) -> Message {
+pub const fn atomic(fields: &'static [Field]) -> Message {
     Message { fields, atomic: true }
 }
 
 /// Descriptor of a message field.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Field {
+pub struct Field {
     /// Protobuf field number.
-    pub(crate) number: u64,
+    pub number: u64,
     /// JSON field name.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     pub(crate) ty: FieldType,
     presence: Presence,
     description: &'static str,
@@ -54,8 +55,10 @@ enum Presence {
 
 /// Type of a field.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum FieldType {
+pub enum FieldType {
+    /// Text.
     String,
+    /// Boolean.
     Bool,
     /// 32-bit integer.
     Int32,
@@ -63,20 +66,24 @@ pub(crate) enum FieldType {
     Int64,
     /// Timestamp with a precision of seconds.
     Time,
+    /// Timestamp with a precision of microseconds.
     MicroTime,
+    /// List of strings.
     StringList,
+    /// Map of strings.
     StringMap,
     /// Map of byte strings, which are base64 in JSON.
     ByteMap,
     /// Arbitrary JSON.
     Json,
+    /// Nested message.
     Message(&'static Message),
     /// List of messages, with the field that identifies its items. Without such a key, the list is atomic.
     MessageList(&'static Message, Option<&'static str>),
 }
 
 /// Describes a field whose zero value is equivalent to its absence.
-pub(crate) const fn field(number: u64, name: &'static str, ty: FieldType, description: &'static str) -> Field {
+pub const fn field(number: u64, name: &'static str, ty: FieldType, description: &'static str) -> Field {
     Field {
         number,
         name,
@@ -87,7 +94,7 @@ pub(crate) const fn field(number: u64, name: &'static str, ty: FieldType, descri
 }
 
 /// Describes an optional field whose absence differs from its zero value.
-pub(crate) const fn explicit(number: u64, name: &'static str, ty: FieldType, description: &'static str) -> Field {
+pub const fn explicit(number: u64, name: &'static str, ty: FieldType, description: &'static str) -> Field {
     Field {
         presence: Presence::Explicit,
         ..field(number, name, ty, description)
@@ -95,12 +102,7 @@ pub(crate) const fn explicit(number: u64, name: &'static str, ty: FieldType, des
 }
 
 /// Describes a nested message that is always present, even if empty.
-pub(crate) const fn embedded(
-    number: u64,
-    name: &'static str,
-    ty: &'static Message,
-    description: &'static str,
-) -> Field {
+pub const fn embedded(number: u64, name: &'static str, ty: &'static Message, description: &'static str) -> Field {
     Field {
         presence: Presence::Always,
         ..field(number, name, FieldType::Message(ty), description)
@@ -108,7 +110,7 @@ pub(crate) const fn embedded(
 }
 
 /// `metadata`, the first field of every object.
-pub(crate) const METADATA: Field = field(
+pub const METADATA: Field = field(
     1,
     "metadata",
     FieldType::Message(&OBJECT_META),
@@ -205,7 +207,7 @@ static PRECONDITIONS: Message = message(&[
 ]);
 
 /// Access reviews of `authorization.k8s.io` and `authentication.k8s.io`. Fields that they share have the same numbers.
-pub(crate) static ACCESS_REVIEW: Message = message(&[METADATA, field(2, "spec", FieldType::Message(&REVIEW_SPEC), "")]);
+pub static ACCESS_REVIEW: Message = message(&[METADATA, field(2, "spec", FieldType::Message(&REVIEW_SPEC), "")]);
 
 static REVIEW_SPEC: Message = message(&[
     field(1, "resourceAttributes", FieldType::Message(&RESOURCE_ATTRIBUTES), ""),
@@ -231,21 +233,20 @@ static PATH_ATTRIBUTES: Message = message(&[
 ]);
 
 /// SelfSubjectRulesReview, whose `spec` names a namespace.
-pub(crate) static RULES_REVIEW: Message =
-    message(&[METADATA, field(2, "spec", FieldType::Message(&RULES_REVIEW_SPEC), "")]);
+pub static RULES_REVIEW: Message = message(&[METADATA, field(2, "spec", FieldType::Message(&RULES_REVIEW_SPEC), "")]);
 
 static RULES_REVIEW_SPEC: Message = message(&[field(1, "namespace", FieldType::String, "")]);
 
 impl Message {
     /// Returns the schemas of all fields except `metadata`, by name.
-    pub(crate) fn schemas(&self) -> Map<String, Value> {
+    pub fn schemas(&self) -> Map<String, Value> {
         let fields = self.fields.iter().filter(|f| f.name != METADATA.name);
         fields.map(|f| (f.name.to_owned(), f.schema())).collect()
     }
 
     /// Normalizes a value as Kubernetes stores it: drops unknown fields and zero values, and canonicalizes timestamps
     /// and base64. Values of the wrong type are left for [`Message::type_errors`].
-    pub(crate) fn normalize(&self, value: &mut Value) {
+    pub fn normalize(&self, value: &mut Value) {
         let Some(map) = value.as_object_mut() else { return };
         map.retain(|name, value| {
             let Some(field) = self.fields.iter().find(|f| f.name == name) else {
@@ -269,7 +270,7 @@ impl Message {
     }
 
     /// Returns an error for each value under `path` that has the wrong type, except in `metadata`.
-    pub(crate) fn type_errors(&self, value: &Value, path: &str) -> Vec<Cause> {
+    pub fn type_errors(&self, value: &Value, path: &str) -> Vec<Cause> {
         let Some(map) = value.as_object() else {
             return vec![type_error(path, "must be an object")];
         };
@@ -431,7 +432,7 @@ fn is_zero_value(value: &Value) -> bool {
 }
 
 /// Decodes base64. Like Kubernetes, it ignores line breaks.
-pub(crate) fn decode_base64(value: &Value) -> Option<Vec<u8>> {
+pub fn decode_base64(value: &Value) -> Option<Vec<u8>> {
     let text = value.as_str()?;
     if text.contains(['\r', '\n']) {
         return STANDARD.decode(text.replace(['\r', '\n'], "")).ok();

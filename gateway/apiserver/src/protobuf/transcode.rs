@@ -1,8 +1,8 @@
 //! Protobuf responses for clients that accept nothing else, transcoded from the JSON that the handlers produce. Clients
 //! that also accept JSON get JSON.
 
+use super::descriptors::{Message, STATUS};
 use super::{MEDIA_TYPE, encode_envelope, encode_list, encode_message, put_bytes};
-use crate::apiserver::messages::{Message, STATUS};
 use crate::body::{self, Response};
 use bytes::{Bytes, BytesMut};
 use futures::stream;
@@ -142,8 +142,8 @@ fn encode_event(message: &Message, value: &Value) -> Result<Bytes, BoxError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apiserver::messages::ACCESS_REVIEW;
-    use crate::apiserver::protobuf::{RawMessage, decode};
+    use crate::protobuf::descriptors::ACCESS_REVIEW;
+    use crate::protobuf::{RawMessage, decode};
 
     fn accept(text: &'static str) -> HeaderMap {
         let mut headers = HeaderMap::new();

@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::fuzzing::cases;
-use crate::proxy::path;
 use crate::query::Query;
+use crate::request_info;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -121,7 +121,7 @@ proptest! {
         objects in prop::collection::vec(object(), 1..6),
     ) {
         let text: Vec<String> = terms.iter().map(|(key, term)| term.print(key, &space)).collect();
-        let selector = Selector::parse(Some(&text.join(",")), None).unwrap();
+        let selector = Selector::parse(Some(&text.join(",")), None, &[]).unwrap();
         for object in objects {
             let naive = terms.iter().all(|(key, term)| term.matches(object["metadata"]["labels"][key].as_str()));
             prop_assert_eq!(selector.matches(&object), naive, "{:?} of {}", text, object);
@@ -130,11 +130,11 @@ proptest! {
 
     #[test]
     fn selectors_round_trip_through_printing(labels in "([!a-z]|in| |=|,|\\(|\\)|-){0,12}", fields in field_text()) {
-        let labels = Selector::parse(Some(&labels), None).unwrap_or_default();
-        let fields = Selector::parse(None, Some(&fields)).unwrap_or_default();
+        let labels = Selector::parse(Some(&labels), None, &[]).unwrap_or_default();
+        let fields = Selector::parse(None, Some(&fields), &[]).unwrap_or_default();
         let both = Selector { labels: labels.labels, fields: fields.fields };
         let (labels, fields) = printed(&both);
-        prop_assert_eq!(Selector::parse(Some(&labels), Some(&fields)), Ok(both));
+        prop_assert_eq!(Selector::parse(Some(&labels), Some(&fields), &[]), Ok(both));
     }
 
     /// A selector that names one object is authorized for that object only, so it must not match any other.
@@ -142,8 +142,8 @@ proptest! {
     fn selector_authorized_by_name_matches_only_that_name(text in field_text(), object in object()) {
         let escaped: String = text.bytes().map(|b| format!("%{b:02X}")).collect();
         let query = Query::parse(&format!("fieldSelector={escaped}")).unwrap();
-        let info = path::parse("/api/v1/namespaces/p/secrets", &http::Method::GET, &query).unwrap();
-        if let (false, Ok(selector)) = (info.name.is_empty(), Selector::parse(None, Some(&text))) {
+        let info = request_info::parse("/api/v1/namespaces/p/secrets", &http::Method::GET, &query).unwrap();
+        if let (false, Ok(selector)) = (info.name.is_empty(), Selector::parse(None, Some(&text), &[])) {
             let same = object["metadata"]["name"] == info.name.as_str();
             prop_assert!(same || !selector.matches(&object), "{text:?} names {:?}", info.name);
         }
@@ -151,6 +151,6 @@ proptest! {
 
     #[test]
     fn no_text_panics(text in "(?s).{0,60}") {
-        drop((Selector::parse(Some(&text), None), Selector::parse(None, Some(&text))));
+        drop((Selector::parse(Some(&text), None, &[]), Selector::parse(None, Some(&text), &[])));
     }
 }

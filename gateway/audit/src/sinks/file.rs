@@ -5,7 +5,7 @@
 //! file, it is recreated. A partial last line left by a crash is truncated, and its event is delivered again.
 
 use super::Sink;
-use crate::audit::settings::FileSink;
+use crate::settings::FileSink;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::SharedClock;

@@ -8,10 +8,9 @@ mod file;
 mod syslog;
 mod webhook;
 
-pub(super) use feed::Cursor;
+pub(crate) use feed::Cursor;
 
-use super::settings::AuditSink;
-use crate::error::GatewayError;
+use crate::settings::AuditSink;
 use async_trait::async_trait;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::Registry;
@@ -56,7 +55,7 @@ impl fmt::Debug for AuditSinks {
 
 impl AuditSinks {
     /// Creates the sinks that `server` feeds while it is the leader. The settings must have passed
-    /// [`super::settings::AuditSettings::validate`].
+    /// [`crate::settings::AuditSettings::validate`].
     ///
     /// # Errors
     ///
@@ -65,18 +64,17 @@ impl AuditSinks {
         server: &str,
         sinks: Vec<(AuditSink, AuditSinkFiles)>,
         clock: &SharedClock,
-    ) -> Result<Self, GatewayError> {
+    ) -> Result<Self, SinkConfigError> {
         let make = |(settings, files): (AuditSink, AuditSinkFiles)| {
             let name = settings.name.clone();
-            ConfiguredSink::new(server, settings, files, clock)
-                .map_err(|error| GatewayError::AuditSink { name, reason: error })
+            ConfiguredSink::new(server, settings, files, clock).map_err(|error| SinkConfigError { name, reason: error })
         };
         let sinks = sinks.into_iter().map(make).collect::<Result<_, _>>()?;
         Ok(Self { sinks })
     }
 
     /// Returns the names of the sinks.
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.sinks.iter().map(|sink| sink.name.clone()).collect()
     }
 }
@@ -129,7 +127,7 @@ trait Sink: Send {
 }
 
 /// Spawns a feed for each sink. The feeds run until the controllers phase of the shutdown.
-pub(crate) fn start(
+pub fn start(
     sinks: &AuditSinks,
     objects: &Objects,
     (clock, rng): (&SharedClock, &SharedRng),
@@ -153,4 +151,12 @@ pub(crate) fn start(
         let run = feed.run(move || sink.open(), stop.phase(Phase::Controllers));
         supervisor.spawn(TaskKind::Controller, name, run);
     }
+}
+
+/// An error in the configuration of an audit sink.
+#[derive(Debug, thiserror::Error)]
+#[error("the audit sink {name:?} (section [[audit.sink]]): {reason}")]
+pub struct SinkConfigError {
+    name: String,
+    reason: String,
 }

@@ -5,7 +5,7 @@
 //! flight are lost when a TCP connection breaks, and UDP may lose any event.
 
 use super::Sink;
-use crate::audit::settings::{SyslogAddress, SyslogSink};
+use crate::settings::{SyslogAddress, SyslogSink};
 use async_trait::async_trait;
 use serde_json::Value;
 use std::io;

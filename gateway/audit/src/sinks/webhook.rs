@@ -2,7 +2,7 @@
 //! does.
 
 use super::{AuditSinkFiles, DELIVERY_TIMEOUT, Sink};
-use crate::audit::settings::WebhookSink;
+use crate::settings::WebhookSink;
 use async_trait::async_trait;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::{Client, Limits, Trust};

@@ -21,7 +21,7 @@ pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
 /// Granularity of stored times. For a key in use, the stored time lags by at most this plus one [`FLUSH_INTERVAL`].
 const GRANULARITY: Duration = Duration::from_secs(300);
 /// Minimum idle timeout of a key. A shorter one could expire a key that is in use on another server.
-pub(crate) const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+pub const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum number of keys tracked between flushes. Uses of further keys are dropped until the next flush.
 const MAX_PENDING_KEYS: usize = 100_000;
 /// Maximum number of keys per transaction.
@@ -33,7 +33,7 @@ const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tracker of the last use of access keys. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct ActivityTracker {
+pub struct ActivityTracker {
     objects: Objects,
     pending: Arc<Mutex<HashMap<String, Timestamp>>>,
 }
@@ -73,7 +73,8 @@ fn is_due(last_use: Timestamp, stored: Option<Timestamp>, now: Timestamp) -> boo
 }
 
 impl ActivityTracker {
-    pub(crate) fn new(objects: Objects) -> Self {
+    /// Creates a tracker. Spawn [`ActivityTracker::run`] to store what it records.
+    pub fn new(objects: Objects) -> Self {
         Self {
             objects,
             pending: Arc::default(),
@@ -91,7 +92,11 @@ impl ActivityTracker {
     }
 
     /// Returns the last use of a key that this server knows of.
-    pub(crate) async fn last_use(&self, key: &str) -> Result<Option<Timestamp>, ObjectError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store fails.
+    pub async fn last_use(&self, key: &str) -> Result<Option<Timestamp>, ObjectError> {
         let local = self.pending.lock().get(key).copied();
         let stored = self.objects.get_local(&activity_key(key)).await?;
         Ok(local.max(stored.as_ref().map(decode)))
@@ -107,7 +112,11 @@ impl ActivityTracker {
     }
 
     /// Flushes periodically until `stop` is cancelled, then flushes everything that is left.
-    pub(crate) async fn run(self, clock: SharedClock, stop: CancellationToken) -> Result<(), BoxError> {
+    ///
+    /// # Errors
+    ///
+    /// Logs failures and continues. The result is for the supervisor.
+    pub async fn run(self, clock: SharedClock, stop: CancellationToken) -> Result<(), BoxError> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -196,7 +205,7 @@ impl ActivityTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::testing::objects;
+    use crate::testing::objects;
 
     #[tokio::test]
     async fn concurrent_servers_write_rarely_and_keep_the_last_use() {

@@ -11,7 +11,7 @@ pub const ACCESS_KEY_PREFIX: &str = "hak1";
 /// Prefix of every enrolment token.
 pub const ENROLMENT_TOKEN_PREFIX: &str = "het1";
 /// Prefix of every scoped token.
-pub(crate) const SCOPED_TOKEN_PREFIX: &str = "hst1";
+pub const SCOPED_TOKEN_PREFIX: &str = "hst1";
 /// Maximum length of a key's secret.
 const MAX_SECRET_LEN: usize = 128;
 /// Maximum length of an ID token.

@@ -2,34 +2,37 @@
 //!
 //! Every request looks up its access key in this server's applied state. A cached result is used only if nothing was
 //! applied since. A revoked or disabled key therefore stops working as soon as this server applies the change.
-//! Long-running requests are notified of changes ([`revocation`]).
+//! Long-running requests are notified of changes ([`crate::permission_changes`]).
 
-pub(crate) mod activity;
+pub mod activity;
 mod bearer;
-pub(crate) mod impersonate;
-pub(crate) mod revocation;
+pub mod id_token;
+pub mod impersonation_headers;
+pub mod keys;
 mod scoped;
-pub(crate) mod sessions;
+pub mod sessions;
 
-pub use bearer::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, access_key, enrolment_token};
-pub(crate) use bearer::{PresentedKey, SCOPED_TOKEN_PREFIX, parse_access_key};
-pub(crate) use scoped::ScopedToken;
+pub use bearer::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX, access_key, enrolment_token};
+pub(crate) use bearer::{PresentedKey, parse_access_key};
+pub use scoped::ScopedToken;
 
-use crate::apiserver::backend::registry_error;
-use crate::directory::{LookupCache, RbacCache};
-use crate::oidc::{ExternalUser, Oidc, ProviderError, ended_at, identity_name, open};
+use crate::rbac_cache::{LookupCache, RbacCache};
+use crate::sealed::open;
 use activity::ActivityTracker;
 use hanse_api::Timestamp;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, KindName, USERS};
 use hanse_api::resources::{AccessKey, AccessKeySpec, User};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectKey, Objects, StoredObject};
 use http::HeaderMap;
-use impersonate::ImpersonationRequest;
+use id_token::{ExternalUser, IdTokenVerifier, ProviderError, ended_at, identity_name};
+use impersonation_headers::ImpersonationRequest;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +49,7 @@ const REQUEST_KEY_TYPES: [&str; 3] = ["", "User", LOGIN_KEY_TYPE];
 /// Type of a key created by a login.
 pub(crate) const LOGIN_KEY_TYPE: &str = "Login";
 /// Type of a one-time key that sets a password.
-pub(crate) const RESET_KEY_TYPE: &str = "Reset";
+pub const RESET_KEY_TYPE: &str = "Reset";
 
 /// The credential that a caller presented, kept for later revalidation.
 #[derive(Clone, Debug)]
@@ -61,52 +64,53 @@ enum Credential {
 
 /// An authenticated caller and the credential that was used.
 #[derive(Clone, Debug)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// The authenticated principal.
-    pub(crate) principal: Principal,
+    pub principal: Principal,
     /// Name of the AccessKey object; empty for an ID token.
-    pub(crate) key: String,
+    pub key: String,
     /// Type of the key, such as `Login`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The presented credential.
     credential: Credential,
     /// When the key or token expires.
-    pub(crate) expires: Option<Timestamp>,
+    pub expires: Option<Timestamp>,
     /// True if the key has an idle timeout. A long-running request then counts as continued use.
-    pub(crate) has_idle_timeout: bool,
+    pub has_idle_timeout: bool,
     /// Impersonation that this request asks for, if any.
-    pub(crate) impersonation: Option<ImpersonationRequest>,
+    pub impersonation: Option<ImpersonationRequest>,
 }
 
 /// Authenticates requests.
 #[derive(Clone)]
-pub(crate) struct Authenticator {
+pub struct Authenticator {
     objects: Objects,
     clock: SharedClock,
     /// Opens scoped tokens.
     sealer: Sealer,
     leader_lookups: Arc<Semaphore>,
-    directory: RbacCache,
+    rbac: RbacCache,
     activity: ActivityTracker,
-    oidc: Option<Arc<Oidc>>,
+    id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     /// Cache of identities, by key ID and secret hash.
     cache: LookupCache<Identity>,
 }
 
 impl Authenticator {
-    pub(crate) fn new(
-        objects: Objects,
-        (clock, sealer): (SharedClock, Sealer),
-        (directory, activity): (RbacCache, ActivityTracker),
-        oidc: Option<Arc<Oidc>>,
+    /// Creates an authenticator. Without `id_tokens`, it accepts only access keys and scoped tokens.
+    pub fn new(
+        backend: &Backend,
+        rbac: RbacCache,
+        activity: ActivityTracker,
+        id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     ) -> Self {
         Self {
-            objects,
-            clock,
-            sealer,
-            directory,
+            objects: backend.objects.clone(),
+            clock: backend.clock.clone(),
+            sealer: backend.sealer.clone(),
+            rbac,
             activity,
-            oidc,
+            id_tokens,
             leader_lookups: Arc::new(Semaphore::new(MAX_LEADER_LOOKUPS)),
             cache: LookupCache::default(),
         }
@@ -114,7 +118,7 @@ impl Authenticator {
 
     /// Returns the key under which a failed attempt is throttled: `Some(Some(id))` for an access key, `Some(None)` for
     /// another token, and `None` without well-formed credentials.
-    pub(crate) fn throttle_key(headers: &HeaderMap) -> Option<Option<String>> {
+    pub fn throttle_key(headers: &HeaderMap) -> Option<Option<String>> {
         match bearer::presented_key(headers) {
             Some(presented) => Some(Some(presented.id)),
             None => bearer::id_token(headers)
@@ -124,7 +128,11 @@ impl Authenticator {
     }
 
     /// Authenticates a request, or fails with 401. The reason is only logged.
-    pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 for missing or invalid credentials, or an error if the store or the identity provider fails.
+    pub async fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
         if let Some(presented) = bearer::presented_key(headers) {
             return self.authenticate_key(&presented).await;
         }
@@ -144,7 +152,11 @@ impl Authenticator {
     }
 
     /// Authenticates an access key that is passed as data, separately from the caller's own credentials.
-    pub(crate) async fn authenticate_key_text(&self, key: &str) -> Result<Identity, Box<Status>> {
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 if the key is invalid, or an error from the store.
+    pub async fn authenticate_key_text(&self, key: &str) -> Result<Identity, Box<Status>> {
         let presented = parse_access_key(key).ok_or_else(|| unauthorized("malformed access key"))?;
         self.authenticate_key(&presented).await
     }
@@ -158,7 +170,7 @@ impl Authenticator {
     async fn authenticate_key_hash(&self, id: &str, hash: String) -> Result<Identity, Box<Status>> {
         let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
         let now = self.clock.wall();
-        let state = self.directory.version();
+        let state = self.rbac.version();
         let is_unexpired = |identity: &Identity| identity.expires.is_none_or(|end| end > now);
         let identity = match self.cache.get(&cache_key, state).filter(is_unexpired) {
             Some(identity) => identity,
@@ -202,10 +214,10 @@ impl Authenticator {
 
     /// Authenticates an ID token from a provider whose tokens the API accepts.
     async fn authenticate_id_token(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
-        let (Some(token), Some(oidc)) = (bearer::id_token(headers), &self.oidc) else {
+        let (Some(token), Some(verifier)) = (bearer::id_token(headers), &self.id_tokens) else {
             return Err(unauthorized("no usable credentials"));
         };
-        match oidc.verify_bearer(token).await {
+        match verifier.verify_bearer(token).await {
             Ok((external_user, expires)) => self.identity_from_claims(&external_user, Some(expires)).await,
             Err(ProviderError::Refused(reason)) => Err(unauthorized(&reason)),
             // The token may be valid, so report unavailability and not an authentication failure.
@@ -242,7 +254,7 @@ impl Authenticator {
         }
         user.spec.sso_groups = external_user.sso_groups(&user.spec.sso_groups);
         Ok(Identity {
-            principal: self.directory.snapshot().await?.user_principal(user),
+            principal: self.rbac.snapshot().await?.user_principal(user),
             key: String::new(),
             kind: String::new(),
             credential: Credential::IdToken(Box::new(external_user.clone())),
@@ -292,8 +304,12 @@ impl Authenticator {
         })
     }
 
-    /// Returns the principal of an object's owner. Fails if the owner is missing or disabled.
-    pub(crate) async fn owner_principal(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
+    /// Returns the principal of an object's owner.
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 if the owner is missing or disabled, or an error from the store.
+    pub async fn owner_principal(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
         if owner.team.is_empty() {
             return self.user_principal(owner.user.clone()).await;
         }
@@ -302,7 +318,7 @@ impl Authenticator {
 
     async fn user_principal(&self, name: String) -> Result<Principal, Box<Status>> {
         let user = self.enabled_user(&name).await?;
-        Ok(self.directory.snapshot().await?.user_principal(user))
+        Ok(self.rbac.snapshot().await?.user_principal(user))
     }
 
     /// Returns the principal of a user to impersonate, or `None` if the user does not exist.
@@ -339,9 +355,9 @@ impl Authenticator {
 
     /// Returns the principal of a team's key. It is the team itself, not one of its members.
     async fn team_principal(&self, name: &str) -> Result<Principal, Box<Status>> {
-        let directory = self.directory.snapshot().await?;
-        directory.team(name).ok_or_else(|| unauthorized("unknown team"))?;
-        Ok(directory.team_principal(name))
+        let rbac = self.rbac.snapshot().await?;
+        rbac.team(name).ok_or_else(|| unauthorized("unknown team"))?;
+        Ok(rbac.team_principal(name))
     }
 
     async fn get_object<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> Result<Option<T>, Box<Status>> {

@@ -4,7 +4,7 @@
 //! with its owner's permissions.
 
 use super::{Credential, Identity, unauthorized};
-use crate::oidc::Sealed;
+use crate::sealed::Sealed;
 use hanse_api::Timestamp;
 use hanse_api::access::Scope;
 use hanse_api::status::Status;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Payload of a scoped token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ScopedToken {
+pub struct ScopedToken {
     /// Name of the parent AccessKey.
     pub(super) key: String,
     /// Hash of the secret that created the token, so that rotating the key invalidates its tokens.
@@ -36,7 +36,7 @@ impl Sealed for ScopedToken {
 impl ScopedToken {
     /// Derives a token from the caller's access key. Returns `None` unless the caller used an unscoped access key and
     /// `scope` is restricted.
-    pub(crate) fn derive(caller: &Identity, scope: Scope, expires: Timestamp) -> Option<Self> {
+    pub fn derive(caller: &Identity, scope: Scope, expires: Timestamp) -> Option<Self> {
         let Credential::AccessKey(hash) = &caller.credential else {
             return None;
         };

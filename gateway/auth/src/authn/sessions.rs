@@ -3,11 +3,11 @@
 //! One SignOut object per user invalidates every login key created at an earlier store revision. A sign-out is
 //! therefore one small transaction regardless of the number of keys, and does not depend on clocks.
 
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{new_meta, stored_json};
 use hanse_api::kinds::SIGN_OUTS;
 use hanse_api::resources::{SignOut, SignOutSpec};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 
 fn sign_out_key(user: &str) -> ObjectKey {
@@ -15,7 +15,11 @@ fn sign_out_key(user: &str) -> ObjectKey {
 }
 
 /// Returns true if the login key `key` of `user`, created at revision `created`, was invalidated by a sign-out.
-pub(crate) async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i64) -> Result<bool, ObjectError> {
+///
+/// # Errors
+///
+/// Returns an error if the store fails.
+pub async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i64) -> Result<bool, ObjectError> {
     let Some(stored) = objects.get_local(&sign_out_key(user)).await? else {
         return Ok(false);
     };
@@ -28,7 +32,11 @@ pub(crate) async fn is_signed_out(objects: &Objects, user: &str, key: &str, crea
 }
 
 /// Returns the operation that invalidates all login keys of `user` except `exempt_key`.
-pub(crate) async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> Result<Op, Box<Status>> {
+///
+/// # Errors
+///
+/// Returns an error if the store fails.
+pub async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> Result<Op, Box<Status>> {
     let (key, now) = (sign_out_key(user), backend.clock.wall());
     let object = SignOut {
         api_version: SIGN_OUTS.api_version(),

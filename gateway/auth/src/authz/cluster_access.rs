@@ -3,8 +3,8 @@
 //! A cluster's administrator may impersonate any user in it, as in any Kubernetes cluster (`kubectl --as`). Such a
 //! request is authorized as the caller. All other requests are authorized as the effective user.
 
-use crate::apiserver::backend::Backend;
-use crate::authz;
+use super::Authorizer;
+use super::roles::roles_for;
 use hanse_api::access::{
     Action, CLUSTER_ADMIN, GROUP_AUTHENTICATED, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ADMINS,
     GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, Principal, Target, cluster_roles, tenant_roles,
@@ -17,26 +17,27 @@ const RESERVED_GROUP_PREFIX: &str = "hanse:";
 pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 
 /// Returns true if `principal` may use the target cluster.
-pub(crate) async fn can_access(backend: &Backend, principal: &Principal, target: &Target<'_>) -> bool {
+pub(crate) async fn can_access(authorizer: &Authorizer, principal: &Principal, target: &Target<'_>) -> bool {
     let is_cluster = matches!(target, Target::Tenant { .. } | Target::Cluster { .. });
     is_cluster
-        && authz::decision(backend, principal, &Action { verb: "use" }, target)
+        && authorizer
+            .decision(principal, &Action { verb: "use" }, target)
             .await
             .allowed
 }
 
 /// Returns true if `principal` is an administrator of the target cluster.
-pub(crate) async fn is_cluster_admin(backend: &Backend, principal: &Principal, target: &Target<'_>) -> bool {
-    can_access(backend, principal, target).await
-        && roles(backend, principal, target)
+pub(crate) async fn is_cluster_admin(authorizer: &Authorizer, principal: &Principal, target: &Target<'_>) -> bool {
+    can_access(authorizer, principal, target).await
+        && roles(authorizer, principal, target)
             .await
             .iter()
             .any(|role| role == CLUSTER_ADMIN)
 }
 
 /// Returns the roles that the platform grants `principal` inside the target cluster.
-async fn roles(backend: &Backend, principal: &Principal, target: &Target<'_>) -> Vec<String> {
-    let all_roles = authz::roles_for(backend, principal, target).await;
+async fn roles(authorizer: &Authorizer, principal: &Principal, target: &Target<'_>) -> Vec<String> {
+    let all_roles = roles_for(authorizer, principal, target).await;
     match target {
         Target::Cluster { .. } => cluster_roles(principal, target, &all_roles),
         _ => tenant_roles(principal, target, &all_roles),
@@ -55,19 +56,19 @@ fn role_group(target: &Target<'_>, role: &str) -> String {
 /// Authorizes a request and returns the identity to present upstream, or fails with 403. `effective_principal` is the
 /// caller or the impersonated user.
 pub(crate) async fn admit(
-    backend: &Backend,
+    authorizer: &Authorizer,
     (caller, effective_principal): (&Principal, &Principal),
     verbs: &[&str],
     target: &Target<'_>,
 ) -> Result<Principal, Box<Status>> {
     let is_self = caller == effective_principal;
-    let authorize_as_caller = !is_self && is_cluster_admin(backend, caller, target).await;
+    let authorize_as_caller = !is_self && is_cluster_admin(authorizer, caller, target).await;
     let subject = if authorize_as_caller {
         caller
     } else {
         effective_principal
     };
-    authz::authorize(backend, subject, verbs, target).await?;
+    authorizer.authorize(subject, verbs, target).await?;
     let mut upstream_identity = effective_principal.clone();
     if let Target::Resource { .. } | Target::Path(_) = target {
         return Ok(upstream_identity);
@@ -77,8 +78,8 @@ pub(crate) async fn admit(
     // directly.
     let has_own_groups =
         is_self || effective_principal.is_in(&format!("{GROUP_USER_PREFIX}{}", effective_principal.user));
-    if has_own_groups && (!authorize_as_caller || can_access(backend, effective_principal, target).await) {
-        let granted = roles(backend, effective_principal, target).await;
+    if has_own_groups && (!authorize_as_caller || can_access(authorizer, effective_principal, target).await) {
+        let granted = roles(authorizer, effective_principal, target).await;
         upstream_identity
             .groups
             .extend(granted.iter().map(|role| role_group(target, role)));

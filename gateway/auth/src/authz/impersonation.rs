@@ -1,52 +1,56 @@
-//! Parses and authorizes a caller's `Impersonate-*` headers.
-//!
-//! The headers are read once here and never forwarded. Upstream servers see the resulting principal, which records the
-//! original caller.
+//! Authorizes impersonation. Upstream servers see the resulting principal, which records the original caller.
 
-use super::Authenticator;
-use crate::apiserver::backend::Backend;
-use crate::authz::authorize;
-use crate::insider::{self, UNAUTHENTICATED, is_reserved_group};
+use super::Authorizer;
+use super::cluster_access::{self, UNAUTHENTICATED, is_reserved_group};
+use crate::authn::Identity;
+use crate::authn::impersonation_headers::ImpersonationRequest;
 use hanse_api::access::{GROUP_ADMINS, GROUP_AUTHENTICATED, Principal, Target};
 use hanse_api::kinds::USERS;
 use hanse_api::status::{Reason, Status};
-use http::HeaderMap;
-use std::collections::BTreeMap;
 
 /// Extra attribute that records the original caller of an impersonated request. Callers may not set it.
 pub(crate) const ORIGINAL_USER: &str = "original-user.hanse.dev";
-const HEADER_PREFIX: &str = "impersonate-";
-const EXTRA_HEADER_PREFIX: &str = "impersonate-extra-";
 const ANONYMOUS: &str = "system:anonymous";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
-/// Maximum number of impersonation headers per request.
-const MAX_HEADERS: usize = 256;
 
-/// The identity that a caller asks to impersonate.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ImpersonationRequest(Principal);
+impl Authorizer {
+    /// Returns the principal that a request runs as.
+    ///
+    /// Platform administrators may impersonate any user with any groups. So may an administrator of the target cluster,
+    /// in that cluster. Other callers may impersonate only existing users on whom they have the verb `impersonate`, and
+    /// cannot choose the groups.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if the impersonation is denied, or an error from the store.
+    pub async fn effective_principal(
+        &self,
+        caller: &Identity,
+        target: Option<&Target<'_>>,
+    ) -> Result<Principal, Box<Status>> {
+        match &caller.impersonation {
+            None => Ok(caller.principal.clone()),
+            // Boxed, so that the state of the rare impersonation does not enlarge every request's future.
+            Some(ImpersonationRequest(requested)) => {
+                Box::pin(impersonate(self, &caller.principal, requested, target)).await
+            }
+        }
+    }
+}
 
-/// Returns the principal that a request runs as.
-///
-/// Platform administrators may impersonate any user with any groups. So may an administrator of the target cluster, in
-/// that cluster. Other callers may impersonate only existing users on whom they have the verb `impersonate`, and cannot
-/// choose the groups.
-pub(crate) async fn effective_principal(
-    (authenticator, backend): (&Authenticator, &Backend),
+async fn impersonate(
+    authorizer: &Authorizer,
     caller: &Principal,
-    impersonation: Option<&ImpersonationRequest>,
+    requested: &Principal,
     target: Option<&Target<'_>>,
 ) -> Result<Principal, Box<Status>> {
-    let Some(ImpersonationRequest(requested)) = impersonation else {
-        return Ok(caller.clone());
-    };
     let admin = caller.is_in(GROUP_ADMINS);
     let administered = match target.filter(|_| !admin) {
-        Some(target) if insider::is_cluster_admin(backend, caller, target).await => Some(target),
+        Some(target) if cluster_access::is_cluster_admin(authorizer, caller, target).await => Some(target),
         _ => None,
     };
     if !admin && administered.is_none() {
-        authorize_impersonation(backend, caller, requested).await?;
+        authorize_impersonation(authorizer, caller, requested).await?;
     }
     if let Some(reserved) = reserved_identity(requested) {
         return Err(forbidden(format!(
@@ -55,8 +59,8 @@ pub(crate) async fn effective_principal(
         )));
     }
     let existing = match (requested.groups.as_slice(), administered) {
-        ([], None) => authenticator.impersonated_user(&requested.user).await?,
-        ([], Some(target)) => cluster_user(authenticator, backend, &requested.user, target).await,
+        ([], None) => authorizer.authenticator.impersonated_user(&requested.user).await?,
+        ([], Some(target)) => cluster_user(authorizer, &requested.user, target).await,
         _ => None,
     };
     if !admin && administered.is_none() && existing.is_none() {
@@ -70,20 +74,15 @@ pub(crate) async fn effective_principal(
 
 /// Returns the principal of a user who has access to the target cluster. Other users are treated as unknown, so that
 /// the cluster's administrators learn nothing about them.
-async fn cluster_user(
-    authenticator: &Authenticator,
-    backend: &Backend,
-    name: &str,
-    target: &Target<'_>,
-) -> Option<Principal> {
-    let existing = authenticator.impersonated_user(name).await.ok()??;
-    insider::can_access(backend, &existing, target)
+async fn cluster_user(authorizer: &Authorizer, name: &str, target: &Target<'_>) -> Option<Principal> {
+    let existing = authorizer.authenticator.impersonated_user(name).await.ok()??;
+    cluster_access::can_access(authorizer, &existing, target)
         .await
         .then_some(existing)
 }
 
 async fn authorize_impersonation(
-    backend: &Backend,
+    authorizer: &Authorizer,
     caller: &Principal,
     requested: &Principal,
 ) -> Result<(), Box<Status>> {
@@ -94,7 +93,7 @@ async fn authorize_impersonation(
         namespace: None,
         name: Some(&requested.user),
     };
-    authorize(backend, caller, &["impersonate"], &target).await?;
+    authorizer.authorize(caller, &["impersonate"], &target).await?;
     if requested.groups.is_empty() && requested.uid.is_empty() && requested.extra.is_empty() {
         return Ok(());
     }
@@ -127,55 +126,6 @@ fn impersonated_principal(caller: &Principal, requested: &Principal, existing: O
 
 fn forbidden(message: String) -> Box<Status> {
     Box::new(Status::new(Reason::Forbidden, message))
-}
-
-fn bad_request(message: impl Into<String>) -> Box<Status> {
-    Box::new(Status::new(Reason::BadRequest, message))
-}
-
-/// Parses the impersonation headers. Returns `None` if there are none.
-pub(crate) fn parse_headers(headers: &HeaderMap) -> Result<Option<ImpersonationRequest>, Box<Status>> {
-    let mut requested = Principal::default();
-    let (mut has_headers, mut user) = (false, None);
-    let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (count, (name, value)) in headers
-        .iter()
-        .filter(|(n, _)| n.as_str().starts_with(HEADER_PREFIX))
-        .enumerate()
-    {
-        has_headers = true;
-        let text = std::str::from_utf8(value.as_bytes())
-            .map_err(|_| bad_request(format!("header {name} is not UTF-8")))?
-            .to_owned();
-        if count >= MAX_HEADERS {
-            return Err(bad_request(format!("more than {MAX_HEADERS} impersonation headers")));
-        }
-        match name.as_str() {
-            "impersonate-user" => user = user.or(Some(text)),
-            "impersonate-group" => requested.groups.push(text),
-            "impersonate-uid" => requested.uid = text,
-            other => match other.strip_prefix(EXTRA_HEADER_PREFIX) {
-                Some(key) if !key.is_empty() => {
-                    let key = crate::query::decode(key, false)
-                        .map_err(bad_request)?
-                        .to_ascii_lowercase();
-                    extra.entry(key).or_default().push(text);
-                }
-                Some(_) | None => return Err(bad_request(format!("unknown impersonation header {name}"))),
-            },
-        }
-    }
-    if !has_headers {
-        return Ok(None);
-    }
-    requested.user = user
-        .filter(|u| !u.is_empty())
-        .ok_or_else(|| bad_request("impersonation needs a user: Impersonate-User is missing"))?;
-    if extra.keys().any(|k| k.ends_with("hanse.dev")) {
-        return Err(bad_request("extra keys of hanse.dev are set by the gateway only"));
-    }
-    requested.extra = extra;
-    Ok(Some(ImpersonationRequest(requested)))
 }
 
 /// Returns a description of the requested user or group if it is reserved. Reserved identities would bypass the
@@ -215,7 +165,9 @@ fn add_implied_groups(requested: &mut Principal) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::authn::impersonation_headers::parse_headers;
     use hanse_api::access::GROUP_TENANT_ADMINS;
+    use http::HeaderMap;
 
     fn admin() -> Principal {
         Principal {

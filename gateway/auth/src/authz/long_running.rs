@@ -1,19 +1,18 @@
-//! Re-authorizes long-running requests whenever permissions may have changed, so that revoking a key also ends the
-//! watches and exec sessions that were opened with it.
+//! Authorizes proxied requests, and re-authorizes long-running requests whenever permissions may have changed, so that
+//! revoking a key also ends the watches and exec sessions that were opened with it.
 
-use crate::authn::{Identity, activity, impersonate};
-use crate::authz::RoleCache;
-use crate::{Inner, insider};
+use super::roles::RoleCache;
+use super::{Authorizer, cluster_access};
+use crate::authn::{Identity, activity};
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::access::{Principal, Role, Target};
 use hanse_api::status::{Reason, Status};
-use hanse_runtime::metrics::GaugeGuard;
-use std::sync::Arc;
-use tokio::sync::OwnedSemaphorePermit;
+use hanse_apiserver::authorization::EndReason;
 
-/// Owned version of `Target`.
+/// Owned version of [`Target`].
 #[derive(Clone, Debug)]
-pub(crate) enum OwnedTarget {
+#[expect(missing_docs, reason = "the variants and fields are those of `Target`")]
+pub enum OwnedTarget {
     Resource {
         group: String,
         resource: String,
@@ -55,97 +54,133 @@ impl OwnedTarget {
     }
 }
 
-/// Reason why a long-running request must end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EndReason {
-    /// The caller's credentials are no longer valid, or the server is draining.
-    Terminated,
-    /// The caller is still authenticated, but has different permissions. A watch that continued would miss events.
-    PermissionsChanged,
-}
-
 /// The authorization under which a long-running request runs.
 #[derive(Clone)]
-pub(crate) struct Grant {
-    pub(crate) identity: Identity,
+pub struct Grant {
+    identity: Identity,
     /// Effective principal: the caller or the impersonated user.
-    pub(crate) principal: Principal,
-    pub(crate) verbs: Vec<String>,
-    pub(crate) target: OwnedTarget,
+    principal: Principal,
+    verbs: Vec<String>,
+    target: OwnedTarget,
     /// True if the response is filtered to the objects that the caller may get. Such a request continues only while the
     /// caller's groups and roles are unchanged and the caller still lacks access to the whole collection.
-    pub(crate) filtered: bool,
+    filtered: bool,
     /// Groups that were forwarded to the cluster's API server. The request ends if the caller loses any of them.
-    pub(crate) forwarded_groups: Vec<String>,
-}
-
-/// Permit for one long-running request. Released on drop.
-pub(crate) struct StreamPermit {
-    _permit: OwnedSemaphorePermit,
-    _gauge_guard: GaugeGuard,
+    forwarded_groups: Vec<String>,
 }
 
 impl Grant {
-    /// Completes when the authorization is no longer valid.
-    pub(crate) async fn revoked(self, inner: Arc<Inner>) -> EndReason {
-        let mut changes = inner.changes.clone();
-        let roles = self.roles(&inner).await;
+    /// Describes a request to the gateway itself that `principal` was authorized to make.
+    pub fn new(identity: Identity, principal: Principal, verb: &str, target: OwnedTarget) -> Self {
+        Self {
+            identity,
+            principal,
+            verbs: vec![verb.to_owned()],
+            target,
+            filtered: false,
+            forwarded_groups: Vec::new(),
+        }
+    }
+
+    /// Sets whether the response is filtered to the objects that the caller may get.
+    #[must_use]
+    pub fn filtered(self, filtered: bool) -> Self {
+        Self { filtered, ..self }
+    }
+}
+
+/// The result of authorizing a proxied request.
+pub struct ProxyAuthorization {
+    /// The identity to present to the cluster's API server.
+    pub upstream_identity: Principal,
+    /// The authorization, for [`Authorizer::revoked`].
+    pub grant: Grant,
+}
+
+impl Authorizer {
+    /// Authorizes a proxied request: applies the caller's impersonation, checks `verbs` on `target`, and maps the
+    /// result to an identity inside the cluster.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if the impersonation or a verb is denied, or an error from the store.
+    pub async fn authorize_proxied(
+        &self,
+        identity: Identity,
+        verbs: &[&str],
+        target: OwnedTarget,
+    ) -> Result<ProxyAuthorization, Box<Status>> {
+        let (caller, borrowed) = (&identity.principal, target.as_target());
+        let principal = self.effective_principal(&identity, Some(&borrowed)).await?;
+        let upstream_identity = cluster_access::admit(self, (caller, &principal), verbs, &borrowed).await?;
+        let grant = Grant {
+            identity,
+            principal,
+            verbs: verbs.iter().map(|&verb| verb.to_owned()).collect(),
+            target,
+            filtered: false,
+            forwarded_groups: upstream_identity.groups.clone(),
+        };
+        Ok(ProxyAuthorization {
+            upstream_identity,
+            grant,
+        })
+    }
+
+    /// Completes when `grant` is no longer valid.
+    pub async fn revoked(&self, grant: Grant) -> EndReason {
+        let mut changes = self.permission_changes();
+        let roles = self.filter_roles(&grant).await;
         loop {
-            let clock = &inner.deps.clock;
-            let expiry: BoxFuture<'static, ()> = match self.identity.expires {
-                Some(end) => clock.sleep(end.since(clock.wall())),
+            let expiry: BoxFuture<'static, ()> = match grant.identity.expires {
+                Some(end) => self.clock.sleep(end.since(self.clock.wall())),
                 None => futures::future::pending().boxed(),
             };
-            let activity_tick: BoxFuture<'static, ()> = match self.identity.has_idle_timeout {
-                true => clock.sleep(activity::FLUSH_INTERVAL),
+            let activity_tick: BoxFuture<'static, ()> = match grant.identity.has_idle_timeout {
+                true => self.clock.sleep(activity::FLUSH_INTERVAL),
                 false => futures::future::pending().boxed(),
             };
             tokio::select! {
                 () = changes.changed() => {}
                 () = expiry => {}
                 () = activity_tick => {
-                    inner.authenticator.record_activity(&self.identity);
+                    self.authenticator.record_activity(&grant.identity);
                     continue;
                 }
             }
-            if let Some(reason) = self.reauthorize(&inner, &roles).await {
+            if let Some(reason) = self.reauthorize(&grant, &roles).await {
                 return reason;
             }
         }
     }
 
     /// Returns the management roles that a filtered response depends on. Empty for other requests.
-    async fn roles(&self, inner: &Inner) -> Vec<Role> {
-        if self.filtered {
-            RoleCache::new(&inner.backend, &self.principal).management().await
+    async fn filter_roles(&self, grant: &Grant) -> Vec<Role> {
+        if grant.filtered {
+            RoleCache::new(self, &grant.principal).management().await
         } else {
             Vec::new()
         }
     }
 
     /// Authorizes the request again. Returns the reason if it must end.
-    async fn reauthorize(&self, inner: &Inner, roles: &[Role]) -> Option<EndReason> {
-        let current = match inner.authenticator.revalidate(&self.identity).await {
+    async fn reauthorize(&self, grant: &Grant, roles: &[Role]) -> Option<EndReason> {
+        let mut current = match self.authenticator.revalidate(&grant.identity).await {
             Ok(current) => current,
             // A store error does not revoke anything.
             Err(error) => return (error.reason == Reason::Unauthorized).then_some(EndReason::Terminated),
         };
-        let (impersonation, target) = (self.identity.impersonation.as_ref(), self.target.as_target());
-        let runs_as = impersonate::effective_principal(
-            (&inner.authenticator, &inner.backend),
-            &current.principal,
-            impersonation,
-            Some(&target),
-        );
-        let principal = match runs_as.await {
+        current.impersonation.clone_from(&grant.identity.impersonation);
+        let target = grant.target.as_target();
+        let principal = match self.effective_principal(&current, Some(&target)).await {
             Ok(principal) => principal,
             Err(error) => return (error.reason == Reason::Forbidden).then_some(EndReason::Terminated),
         };
-        let verbs: Vec<&str> = self.verbs.iter().map(String::as_str).collect();
-        let admitted = insider::admit(&inner.backend, (&current.principal, &principal), &verbs, &target).await;
-        if !self.filtered {
+        let verbs: Vec<&str> = grant.verbs.iter().map(String::as_str).collect();
+        let admitted = cluster_access::admit(self, (&current.principal, &principal), &verbs, &target).await;
+        if !grant.filtered {
             let is_revoked = match admitted {
-                Ok(upstream_identity) => self
+                Ok(upstream_identity) => grant
                     .forwarded_groups
                     .iter()
                     .any(|group| !upstream_identity.groups.contains(group)),
@@ -153,32 +188,7 @@ impl Grant {
             };
             return is_revoked.then_some(EndReason::PermissionsChanged);
         }
-        let unchanged = principal == self.principal && self.roles(inner).await == roles;
+        let unchanged = principal == grant.principal && self.filter_roles(grant).await == roles;
         (admitted.is_ok() || !unchanged).then_some(EndReason::PermissionsChanged)
-    }
-}
-
-impl Inner {
-    /// Acquires a permit for a long-running request, or fails with 429.
-    pub(crate) fn acquire_stream_permit(&self) -> Result<StreamPermit, Box<Status>> {
-        let permit = Arc::clone(&self.streams)
-            .try_acquire_owned()
-            .map_err(|_| self.too_many_requests())?;
-        Ok(StreamPermit {
-            _permit: permit,
-            _gauge_guard: GaugeGuard::new(&self.metrics.streams),
-        })
-    }
-
-    /// Returns a 429 error. The request had no effect.
-    pub(crate) fn too_many_requests(&self) -> Box<Status> {
-        self.metrics.rejected.inc();
-        Box::new(
-            Status::new(
-                Reason::TooManyRequests,
-                "this server is handling too many requests; try again later",
-            )
-            .retry_after(1),
-        )
     }
 }

@@ -7,11 +7,10 @@
 //! time for an unknown user or one without a password.
 
 mod hashing;
-pub(crate) mod reset;
+pub mod reset;
 
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{new_meta, stored_json};
-use crate::metrics::GatewayMetrics;
+use crate::metrics::LoginMetrics;
+use crate::subject_index::SubjectIndex;
 use crate::throttle::{LoginLimits, PasswordThrottle, Throttled};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -19,6 +18,8 @@ use hanse_api::kinds::{PASSWORDS, SERVERS, USERS};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::{Password, PasswordSpec, User};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, Page, StoredObject};
 use hashing::{PasswordHash, PasswordHasher};
@@ -40,26 +41,32 @@ const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Shared state for password verification. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Passwords {
+pub struct Passwords {
     hasher: PasswordHasher,
     guesses: Arc<Mutex<PasswordThrottle>>,
-    metrics: GatewayMetrics,
+    metrics: LoginMetrics,
+    /// Finds users by email address.
+    subject_index: SubjectIndex,
 }
 
 /// A successful password verification.
-pub(crate) struct VerifiedPassword {
-    pub(crate) user: String,
-    pub(crate) uid: String,
+pub struct VerifiedPassword {
+    /// Name of the user.
+    pub user: String,
+    /// UID of the user.
+    pub uid: String,
     /// Transaction precondition that the password has not changed since.
-    pub(crate) precondition: Op,
+    pub precondition: Op,
 }
 
 impl Passwords {
-    pub(crate) fn new(limits: LoginLimits, metrics: GatewayMetrics) -> Self {
+    /// Creates the state, with no attempts counted yet.
+    pub fn new(limits: LoginLimits, metrics: LoginMetrics, subject_index: SubjectIndex) -> Self {
         Self {
             hasher: PasswordHasher::default(),
             guesses: Arc::new(Mutex::new(PasswordThrottle::new(limits))),
             metrics,
+            subject_index,
         }
     }
 
@@ -101,7 +108,11 @@ struct LoginAccount {
 ///
 /// Attempts by email address are throttled by the address and not by its user. Otherwise the throttle would reveal
 /// which user has it.
-async fn resolve_account(backend: &Backend, login_name: &str) -> Result<LoginAccount, Box<Status>> {
+async fn resolve_account(
+    backend: &Backend,
+    passwords: &Passwords,
+    login_name: &str,
+) -> Result<LoginAccount, Box<Status>> {
     if !login_name.contains('@') {
         // All invalid names share one throttle key, so that attackers cannot make the server store arbitrary strings.
         let user = if check_subdomain(login_name).is_ok() {
@@ -116,7 +127,7 @@ async fn resolve_account(backend: &Backend, login_name: &str) -> Result<LoginAcc
     }
     let throttle_key = format!("@{}", sha256_hex(login_name.to_lowercase().as_bytes()));
     for _ in 0..MAX_INDEX_POLLS {
-        if let Some(users) = backend.subject_index.users_with_email(login_name) {
+        if let Some(users) = passwords.subject_index.users_with_email(login_name) {
             let user = match users.as_slice() {
                 [one] => one.clone(),
                 _ => String::new(),
@@ -133,15 +144,20 @@ async fn resolve_account(backend: &Backend, login_name: &str) -> Result<LoginAcc
 
 /// Verifies `password` for the user name or email address `login_name`. Returns `None` if it is wrong, and fails with
 /// 429 after too many wrong attempts.
-pub(crate) async fn verify_password(
+///
+/// # Errors
+///
+/// Returns 429 after too many wrong attempts, or an error from the store.
+pub async fn verify_password(
     backend: &Backend,
+    passwords: &Passwords,
     source: IpAddr,
     login_name: &str,
     password: Zeroizing<String>,
 ) -> Result<Option<VerifiedPassword>, Box<Status>> {
-    let resolved = resolve_account(backend, login_name).await?;
+    let resolved = resolve_account(backend, passwords, login_name).await?;
     let (account, throttle_key) = (resolved.user.as_str(), resolved.throttle_key.as_str());
-    let (passwords, clock) = (&backend.passwords, &backend.clock);
+    let clock = &backend.clock;
     let local_page = Page {
         local: true,
         ..Page::default()
@@ -221,11 +237,12 @@ pub(crate) fn validate_password(user: &str, password: &str) -> Option<String> {
 /// Returns the operation that sets the user's password, which must have passed [`validate_password`].
 pub(crate) async fn set_password_op(
     backend: &Backend,
+    passwords: &Passwords,
     user: &User,
     password: Zeroizing<String>,
 ) -> Result<Op, Box<Status>> {
     let (name, uid) = (&user.metadata.name, &user.metadata.uid);
-    let hashed = backend.passwords.hasher.hash(backend.rng.as_ref(), password).await?;
+    let hashed = passwords.hasher.hash(backend.rng.as_ref(), password).await?;
     let sealed = serde_json::to_vec(&hashed).map(|plain| {
         let plain = Zeroizing::new(plain);
         backend.sealer.seal(backend.rng.as_ref(), &plain, &seal_purpose(uid))

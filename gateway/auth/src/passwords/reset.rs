@@ -1,11 +1,12 @@
 //! Sets passwords, either with a one-time reset code from an administrator or through the user's profile.
 
-use super::{has_password, password_key, set_password_op, validate_password, verify_password};
-use crate::apiserver::backend::{Backend, registry_error};
+use super::{Passwords, has_password, password_key, set_password_op, validate_password, verify_password};
 use crate::authn::{RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
 use hanse_api::kinds::{ACCESS_KEYS, USERS};
 use hanse_api::resources::{AccessKey, User};
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use std::net::IpAddr;
@@ -52,8 +53,13 @@ async fn commit(backend: &Backend, ops: Vec<Op>) -> Result<(), Box<Status>> {
 
 /// Consumes a reset code, sets the password of its user, and signs the user out of all sessions. Returns the user's
 /// name.
-pub(crate) async fn reset_with_code(
+///
+/// # Errors
+///
+/// Returns an error if the code is invalid, the password is unacceptable or the store fails.
+pub async fn reset_with_code(
     backend: &Backend,
+    passwords: &Passwords,
     code: &str,
     password: Zeroizing<String>,
 ) -> Result<String, Box<Status>> {
@@ -95,7 +101,7 @@ pub(crate) async fn reset_with_code(
             key: ObjectKey::new(&USERS, "", &spec.user),
             revision: stored_user.revision,
         },
-        set_password_op(backend, &user, password).await?,
+        set_password_op(backend, passwords, &user, password).await?,
         sessions::sign_out_op(backend, &spec.user, "").await?,
     ];
     commit(backend, ops).await?;
@@ -105,20 +111,26 @@ pub(crate) async fn reset_with_code(
 
 /// The caller who sets a password.
 #[derive(Clone, Copy)]
-pub(crate) struct PasswordSetter<'a> {
-    pub(crate) source: IpAddr,
+pub struct PasswordSetter<'a> {
+    /// IP address of the client.
+    pub source: IpAddr,
     /// The caller's access key. It stays valid if the caller sets their own password.
-    pub(crate) key: &'a str,
+    pub key: &'a str,
     /// True if the caller sets their own password.
-    pub(crate) is_self: bool,
+    pub is_self: bool,
 }
 
 /// Sets the password of `name` and signs the user out of all other sessions.
 ///
 /// Users who change their own password must supply the current one, if they have one. Any other caller must already be
 /// authorized.
-pub(crate) async fn change_password(
+///
+/// # Errors
+///
+/// Returns an error if the caller may not set the password, the password is unacceptable or the store fails.
+pub async fn change_password(
     backend: &Backend,
+    passwords: &Passwords,
     setter: PasswordSetter<'_>,
     name: &str,
     (current, password): (Zeroizing<String>, Zeroizing<String>),
@@ -133,7 +145,7 @@ pub(crate) async fn change_password(
         revision: stored_user.revision,
     }];
     if setter.is_self && has_password(backend, &user).await? {
-        match verify_password(backend, setter.source, name, current).await? {
+        match verify_password(backend, passwords, setter.source, name, current).await? {
             Some(verified) => ops.push(verified.precondition),
             None => {
                 return Err(invalid_password(
@@ -144,7 +156,7 @@ pub(crate) async fn change_password(
             }
         }
     }
-    ops.push(set_password_op(backend, &user, password).await?);
+    ops.push(set_password_op(backend, passwords, &user, password).await?);
     let exempt_key = if setter.is_self { setter.key } else { "" };
     ops.push(sessions::sign_out_op(backend, name, exempt_key).await?);
     commit(backend, ops).await

@@ -1,17 +1,18 @@
 //! The authorization endpoint: validates a client's request, and redirects the user back to the client.
 
-use super::super::browser::sealing_failed;
-use super::super::pages::LoginPurpose;
-use super::super::people::{AuthenticatedUser, LoginError};
-use super::super::sealed::{AuthorizationCode, AuthorizationRequest, Sealed, seal};
-use super::super::terminal::check_challenge;
-use super::super::{LoginHandler, pages};
 use super::clients::find_client;
 use super::{OFFLINE_ACCESS_SCOPE, SCOPES, parse_parameters, user_facing_error};
-use crate::body::Response;
-use crate::query::Query;
+use crate::error::{LoginError, sealing_failed};
+use crate::handler::LoginHandler;
+use crate::pages::{self, LoginPurpose};
+use crate::pkce::check_challenge;
+use crate::relying_party::provisioning::AuthenticatedUser;
+use crate::sealed::{AuthorizationCode, AuthorizationRequest};
 use hanse_api::Timestamp;
 use hanse_api::resources::OidcClientSpec;
+use hanse_apiserver::body::Response;
+use hanse_apiserver::query::Query;
+use hanse_auth::sealed::{Sealed, seal};
 use openidconnect::url::Url;
 use std::time::Duration;
 
@@ -57,11 +58,11 @@ type AuthorizeError = (&'static str, &'static str);
 
 /// Details of a user's authentication, as reported by the provider.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in super::super) struct AuthenticationDetails {
+pub(crate) struct AuthenticationDetails {
     /// Time at which the user last authenticated.
-    pub(in super::super) auth_time: Option<Timestamp>,
+    pub(crate) auth_time: Option<Timestamp>,
     /// The user's email address, if the provider has verified it.
-    pub(in super::super) verified_email: String,
+    pub(crate) verified_email: String,
 }
 
 /// Returns true if the user authenticated as recently as the client requires. Only the provider's `auth_time` counts as
@@ -71,7 +72,7 @@ fn is_recent_login(request: &AuthorizationRequest, auth_time: Option<Timestamp>,
     // The request was made one `TTL` before its expiry.
     let after_request = |time| at(time).plus(AuthorizationRequest::TTL) >= request.expires;
     let within_max_age = |age: u64| auth_time.is_some_and(|time| at(time).plus(Duration::from_secs(age)) >= now);
-    (!request.fresh || auth_time.is_some_and(after_request)) && request.max_age.is_none_or(within_max_age)
+    (!request.force_login || auth_time.is_some_and(after_request)) && request.max_age.is_none_or(within_max_age)
 }
 
 /// Validates an authorization request whose redirect URI has already been checked.
@@ -139,7 +140,7 @@ fn validate_request(
         state: state.to_owned(),
         nonce: nonce.to_owned(),
         challenge: challenge.to_owned(),
-        fresh: prompts.contains(&"login"),
+        force_login: prompts.contains(&"login"),
         max_age,
         expires,
     })
@@ -221,7 +222,7 @@ impl LoginHandler<'_> {
     }
 
     /// Redirects to the client with an error, after the provider did not log the user in.
-    pub(in super::super) async fn redirect_with_error(
+    pub(crate) async fn redirect_with_error(
         &self,
         request: &AuthorizationRequest,
         error: &str,
@@ -239,7 +240,7 @@ impl LoginHandler<'_> {
     }
 
     /// Redirects a logged-in user to the client with an authorization code.
-    pub(in super::super) async fn redirect_with_code(
+    pub(crate) async fn redirect_with_code(
         &self,
         request: AuthorizationRequest,
         logged_in: AuthenticatedUser,
@@ -256,7 +257,7 @@ impl LoginHandler<'_> {
         let code = AuthorizationCode {
             id: rng.uuid(),
             auth_time: details.auth_time,
-            ask: request,
+            request,
             user: logged_in.user,
             uid: logged_in.uid,
             session: logged_in.session,
@@ -307,13 +308,13 @@ mod tests {
     fn only_the_code_flow_with_pkce_is_accepted() {
         let good = parse_query(VALID_QUERY).unwrap();
         assert_eq!(
-            (good.state.as_str(), good.nonce.as_str(), good.fresh),
+            (good.state.as_str(), good.nonce.as_str(), good.force_login),
             ("s", "n", false)
         );
         assert_eq!(good.scopes, ["openid", "groups"]);
         for suffix in ["&prompt=login", "&prompt=consent%20login"] {
             assert!(
-                parse_query(&format!("{VALID_QUERY}{suffix}")).unwrap().fresh,
+                parse_query(&format!("{VALID_QUERY}{suffix}")).unwrap().force_login,
                 "{suffix}"
             );
         }

@@ -1,18 +1,21 @@
 //! Claims about a user, for ID tokens and the UserInfo endpoint.
 
-use super::super::LoginHandler;
-use super::super::sealed::{AccessToken, open};
 use super::clients::client_exists;
 use super::token::get_active_grant;
 use super::{OAuthError, no_store_json};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::body::Response;
+use crate::handler::LoginHandler;
+use crate::sealed::AccessToken;
 use ::http::StatusCode;
 use ::http::header::HeaderValue;
 use hanse_api::access::GROUP_TEAM_PREFIX;
 use hanse_api::kinds::USERS;
 use hanse_api::resources::{OidcGrantSpec, User};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::registry_error;
+use hanse_auth::rbac_cache::RbacCache;
+use hanse_auth::sealed::open;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Map, Value, json};
 
@@ -73,6 +76,7 @@ fn claims_for(user: &User, teams: &[&str], grant: &OidcGrantSpec) -> Map<String,
 /// Returns the current claims of a grant's user, or `None` if the user was deleted or disabled.
 pub(super) async fn current_claims(
     backend: &Backend,
+    rbac: &RbacCache,
     grant: &OidcGrantSpec,
 ) -> Result<Option<Map<String, Value>>, Box<Status>> {
     let (name, uid) = (grant.user.as_str(), grant.user_uid.as_str());
@@ -84,9 +88,9 @@ pub(super) async fn current_claims(
     let Some(user) = user.filter(is_active) else {
         return Ok(None);
     };
-    let directory = backend.rbac.snapshot().await?;
+    let rbac = rbac.snapshot().await?;
     let groups = user.spec.own_groups();
-    let teams = directory.teams_of(name, &groups);
+    let teams = rbac.teams_of(name, &groups);
     Ok(Some(claims_for(&user, &teams, grant)))
 }
 
@@ -112,7 +116,7 @@ impl LoginHandler<'_> {
         if !client_exists(self.backend, &grant.spec).await? {
             return Err(invalid_token());
         }
-        let claims = current_claims(self.backend, &grant.spec)
+        let claims = current_claims(self.backend, self.rbac, &grant.spec)
             .await?
             .ok_or_else(invalid_token)?;
         Ok(no_store_json(StatusCode::OK, &json!(claims)))

@@ -2,8 +2,6 @@
 
 use super::OAuthError;
 use super::token::belongs_to_client;
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::query::{Query, decode};
 use ::http::StatusCode;
 use ::http::header::{AUTHORIZATION, HeaderMap};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -13,6 +11,9 @@ use hanse_api::ObjectMeta;
 use hanse_api::kinds::OIDC_CLIENTS;
 use hanse_api::resources::{OidcClient, OidcGrantSpec};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::query::{Query, decode};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde_json::json;

@@ -4,10 +4,9 @@
 //! creates a missing key, and the first write wins. A key is published for one period before and one period after the
 //! period in which it signs.
 
-use super::super::browser::sealing_failed;
-use super::super::{LoginHandler, Oidc};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{new_meta, stored_json};
+use crate::config::Oidc;
+use crate::error::sealing_failed;
+use crate::handler::LoginHandler;
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::{KeyPair, KeySize};
@@ -18,6 +17,8 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::OIDC_KEYS;
 use hanse_api::resources::{OidcKey, OidcKeySpec};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Map, Value, json};

@@ -15,22 +15,22 @@
 mod authorize;
 mod claims;
 mod clients;
-pub(super) mod keys;
+pub(crate) mod keys;
 mod token;
 
-pub(super) use authorize::AuthenticationDetails;
+pub(crate) use authorize::AuthenticationDetails;
 
-use super::people::LoginError;
-use super::provider::ProviderError;
-use super::{LoginHandler, MAX_BODY_BYTES};
-use crate::answer;
-use crate::apiserver::method_not_allowed;
-use crate::body::{self, Body, Response};
-use crate::query::Query;
+use crate::error::LoginError;
+use crate::handler::{LoginHandler, MAX_BODY_BYTES};
 use ::http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue, WWW_AUTHENTICATE};
 use ::http::request::Parts;
 use ::http::{Method, StatusCode};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::{self, Body, Response};
+use hanse_apiserver::errors::method_not_allowed;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_auth::authn::id_token::ProviderError;
 use serde_json::json;
 
 /// Scopes that a client may request.
@@ -40,7 +40,7 @@ const OFFLINE_ACCESS_SCOPE: &str = "offline_access";
 
 /// An endpoint of the OpenID provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IssuerEndpoint {
+pub enum IssuerEndpoint {
     /// The discovery document.
     Discovery,
     /// The JWKS that verifies ID tokens.
@@ -56,19 +56,6 @@ pub(crate) enum IssuerEndpoint {
 }
 
 impl IssuerEndpoint {
-    /// Parses the path after `/oidc/`.
-    pub(super) fn from_path(path: &str) -> Option<Self> {
-        Some(match path {
-            ".well-known/openid-configuration" => Self::Discovery,
-            "jwks" => Self::Keys,
-            "authorize" => Self::Authorize,
-            "token" => Self::Token,
-            "userinfo" => Self::UserInfo,
-            "revoke" => Self::Revoke,
-            _ => return None,
-        })
-    }
-
     const fn allows_method(self, method: &Method) -> bool {
         match self {
             Self::Discovery | Self::Keys => matches!(*method, Method::GET),
@@ -78,7 +65,7 @@ impl IssuerEndpoint {
     }
 
     /// Returns true if the endpoint writes to the store.
-    pub(super) const fn is_expensive(self) -> bool {
+    pub const fn is_expensive(self) -> bool {
         matches!(self, Self::Token | Self::Revoke)
     }
 }
@@ -144,7 +131,7 @@ impl From<LoginError> for OAuthError {
 
 /// Builds a JSON response that must not be cached.
 fn no_store_json(code: StatusCode, value: &serde_json::Value) -> Response {
-    let mut response = answer::json(code, value);
+    let mut response = response::json(code, value);
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert("pragma", HeaderValue::from_static("no-cache"));
@@ -165,7 +152,7 @@ impl LoginHandler<'_> {
     }
 
     /// Handles a request to an OpenID provider endpoint.
-    pub(super) async fn handle_issuer_request(
+    pub(crate) async fn handle_issuer_request(
         &self,
         endpoint: IssuerEndpoint,
         head: &Parts,
@@ -184,8 +171,8 @@ impl LoginHandler<'_> {
                 };
                 return self.authorize(params).await;
             }
-            IssuerEndpoint::Discovery => return Ok(answer::json(StatusCode::OK, &self.discovery())),
-            IssuerEndpoint::Keys => return Ok(answer::json(StatusCode::OK, &self.jwks().await?)),
+            IssuerEndpoint::Discovery => return Ok(response::json(StatusCode::OK, &self.discovery())),
+            IssuerEndpoint::Keys => return Ok(response::json(StatusCode::OK, &self.jwks().await?)),
             IssuerEndpoint::Token => self.token_endpoint(&head.headers, &form).await,
             IssuerEndpoint::Revoke => self.revoke(&head.headers, &form).await,
             IssuerEndpoint::UserInfo => self.user_info(head.headers.get(AUTHORIZATION)).await,

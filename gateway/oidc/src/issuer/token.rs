@@ -1,19 +1,15 @@
 //! The token endpoint, which redeems single-use authorization codes and refresh tokens, and the revocation endpoint.
 
-use super::super::LoginHandler;
-use super::super::browser::sealing_failed;
-use super::super::people::{AuthenticatedUser, LoginError, OneTimeToken, commit_once, expiry_ordered_name};
-use super::super::sealed::{AccessToken, AuthorizationCode, RefreshToken, Sealed, open, seal};
-use super::super::terminal::require_valid_user;
 use super::authorize::allows_refresh;
 use super::claims::current_claims;
 use super::clients::{authenticate_client, owned_by, require_client_unchanged};
 use super::{OAuthError, no_store_json, parse_parameters};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{new_meta, stored_json};
-use crate::authn::sessions;
-use crate::body::Response;
-use crate::query::Query;
+use crate::error::{LoginError, sealing_failed};
+use crate::handler::LoginHandler;
+use crate::relying_party::provisioning::{
+    AuthenticatedUser, OneTimeToken, commit_once, expiry_ordered_name, require_valid_user,
+};
+use crate::sealed::{AccessToken, AuthorizationCode, RefreshToken};
 use ::http::{HeaderMap, StatusCode};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -22,6 +18,12 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::OIDC_GRANTS;
 use hanse_api::resources::{OidcClient, OidcGrant, OidcGrantSpec};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::query::Query;
+use hanse_auth::authn::sessions;
+use hanse_auth::sealed::{Sealed, open, seal};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -104,8 +106,12 @@ fn code_matches(code: &AuthorizationCode, (client, uid): (&str, &str), redirect:
     let unreserved = |b: u8| b.is_ascii_alphanumeric() || b"-._~".contains(&b);
     let well_formed = (43..=128).contains(&verifier.len()) && verifier.bytes().all(unreserved);
     let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
-    let verified = verify_slices_are_equal(challenge.as_bytes(), code.ask.challenge.as_bytes()).is_ok();
-    well_formed && verified && code.ask.client == client && code.ask.client_uid == uid && code.ask.redirect == redirect
+    let verified = verify_slices_are_equal(challenge.as_bytes(), code.request.challenge.as_bytes()).is_ok();
+    well_formed
+        && verified
+        && code.request.client == client
+        && code.request.client_uid == uid
+        && code.request.redirect == redirect
 }
 
 /// Returns true if the grant belongs to this client.
@@ -145,7 +151,7 @@ impl LoginHandler<'_> {
 
     /// Builds the grant for a code, and returns it with its name.
     fn grant_for_code(&self, code: &AuthorizationCode, client: &OidcClient) -> (String, OidcGrant) {
-        let ttl = if allows_refresh(&code.ask.scopes) {
+        let ttl = if allows_refresh(&code.request.scopes) {
             self.oidc.session_ttl
         } else {
             AccessToken::TTL
@@ -162,7 +168,7 @@ impl LoginHandler<'_> {
                 user_uid: code.uid.clone(),
                 client: client.metadata.name.clone(),
                 client_uid: client.metadata.uid.clone(),
-                scopes: code.ask.scopes.clone(),
+                scopes: code.request.scopes.clone(),
                 auth_time: code.auth_time,
                 session: code.session.clone(),
                 verified_email: code.verified_email.clone(),
@@ -200,11 +206,11 @@ impl LoginHandler<'_> {
             let mut ops = require_valid_user(self.backend, &logged_in).await?;
             ops.extend([require_client_unchanged(self.backend, client).await?, create_grant]);
             match commit_once(self.backend, ops, &one_time).await {
-                Ok(true) => return self.issue_tokens(&name, &grant.spec, Some(&code.ask.nonce)).await,
+                Ok(true) => return self.issue_tokens(&name, &grant.spec, Some(&code.request.nonce)).await,
                 Ok(false) => {}
                 Err(LoginError::Refused(_)) => {
                     if let Some(grant) = self.grant_for_retry(&name, client).await? {
-                        return self.issue_tokens(&name, &grant, Some(&code.ask.nonce)).await;
+                        return self.issue_tokens(&name, &grant, Some(&code.request.nonce)).await;
                     }
                     // The code has leaked, so revoke everything that was issued for it (RFC 6749, section 4.1.2).
                     tracing::warn!(
@@ -282,7 +288,7 @@ impl LoginHandler<'_> {
     ) -> Result<Response, OAuthError> {
         let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
         let now = self.backend.clock.wall();
-        let user_claims = current_claims(self.backend, grant)
+        let user_claims = current_claims(self.backend, self.rbac, grant)
             .await?
             .ok_or_else(OAuthError::invalid_grant)?;
         let access_token = AccessToken {
@@ -343,8 +349,8 @@ impl LoginHandler<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::sealed::AuthorizationRequest;
     use super::*;
+    use crate::sealed::AuthorizationRequest;
     use hanse_api::Timestamp;
 
     /// RFC 7636, appendix B.
@@ -355,7 +361,7 @@ mod tests {
     fn code_is_bound_to_client_redirect_uri_and_verifier() {
         let code = |challenge: &str| AuthorizationCode {
             id: "1".into(),
-            ask: AuthorizationRequest {
+            request: AuthorizationRequest {
                 client: "c".into(),
                 client_uid: "u".into(),
                 redirect: "https://a/cb".into(),
@@ -363,7 +369,7 @@ mod tests {
                 state: String::new(),
                 nonce: String::new(),
                 challenge: challenge.into(),
-                fresh: false,
+                force_login: false,
                 max_age: None,
                 expires: Timestamp::from_millis(1),
             },

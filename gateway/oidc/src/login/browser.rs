@@ -1,24 +1,27 @@
 //! The browser login flow: provider selection, the redirect to the provider, and the callback.
 
 use super::cookies;
-use super::issuer::AuthenticationDetails;
-use super::pages::LoginPurpose;
-use super::people::{AuthenticatedUser, LoginError, complete_login};
-use super::provider::{Provider, ProviderError};
-use super::sealed::{
-    AuthorizationRequest, CliLoginCode, DeviceConfirmation, LoginAttempt, PostLoginAction, Sealed, open, seal,
-};
-use super::sessions::PendingLogin;
-use super::terminal::{check_challenge, is_url_safe, parse_user_code};
-use super::{LoginHandler, LoginRoute, pages};
-use crate::answer;
-use crate::apiserver::keys::login_key;
-use crate::body::Response;
-use crate::query::Query;
+use super::device_flow::parse_user_code;
+use crate::error::{LoginError, sealing_failed};
+use crate::handler::LoginHandler;
+use crate::issuer::AuthenticationDetails;
+use crate::pages::{self, LoginPurpose};
+use crate::pkce::{check_challenge, is_url_safe};
+use crate::relying_party::provider::Provider;
+use crate::relying_party::provisioning::{AuthenticatedUser, complete_login};
+use crate::relying_party::sessions::PendingLogin;
+use crate::route::LoginRoute;
+use crate::sealed::{AuthorizationRequest, CliLoginCode, DeviceConfirmation, LoginAttempt, PostLoginAction};
 use ::http::StatusCode;
 use ::http::header::{HeaderMap, SET_COOKIE};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::Response;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_auth::authn::id_token::ProviderError;
+use hanse_auth::authn::keys::login_key;
+use hanse_auth::sealed::{Sealed, open, seal};
 use openidconnect::url::Url;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -43,16 +46,9 @@ fn check_enabled(provider: &Provider) -> Result<(), LoginError> {
     Ok(())
 }
 
-pub(super) fn sealing_failed() -> Box<Status> {
-    Box::new(Status::new(
-        Reason::InternalError,
-        "the server could not seal the login",
-    ))
-}
-
 impl LoginHandler<'_> {
     /// Handles a GET request.
-    pub(super) async fn handle_get(
+    pub(crate) async fn handle_get(
         &self,
         route: &LoginRoute,
         headers: &HeaderMap,
@@ -68,7 +64,7 @@ impl LoginHandler<'_> {
                 let provider = self.provider(id)?;
                 let mut response = match self.callback(&provider, headers, query).await {
                     Ok(response) => response,
-                    Err(error) => super::render_error(error, true)?,
+                    Err(error) => crate::error::render_error(error, true)?,
                 };
                 // This login attempt is finished, whatever its outcome. Other attempts in the same browser are
                 // unaffected.
@@ -82,7 +78,7 @@ impl LoginHandler<'_> {
         }
     }
 
-    pub(super) fn provider(&self, id: &str) -> Result<Arc<Provider>, LoginError> {
+    pub(crate) fn provider(&self, id: &str) -> Result<Arc<Provider>, LoginError> {
         let missing = || {
             LoginError::Status(Box::new(Status::new(
                 Reason::NotFound,
@@ -105,7 +101,7 @@ impl LoginHandler<'_> {
             "methods": { "sso": sso, "password": { "enabled": self.oidc.passwords } },
             "loginUrl": format!("{}/login", self.oidc.external_url),
         });
-        answer::json(StatusCode::OK, &value)
+        response::json(StatusCode::OK, &value)
     }
 
     async fn login_page(&self, query: &Query) -> Result<Response, LoginError> {
@@ -113,13 +109,15 @@ impl LoginHandler<'_> {
         let purpose = match &action {
             PostLoginAction::Device { code } => LoginPurpose::Device(code),
             PostLoginAction::VclusterCli | PostLoginAction::Code { .. } => LoginPurpose::Terminal,
-            PostLoginAction::Nothing | PostLoginAction::Client(_) | PostLoginAction::Trial => LoginPurpose::Direct,
+            PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
+                LoginPurpose::Direct
+            }
         };
         Ok(self.render_login_methods(&to_query(&action), purpose, self.has_passwords().await))
     }
 
     /// Renders the page with all login methods. `query_suffix` carries the post-login action in each link.
-    pub(super) fn render_login_methods(
+    pub(crate) fn render_login_methods(
         &self,
         query_suffix: &str,
         purpose: LoginPurpose<'_>,
@@ -137,7 +135,7 @@ impl LoginHandler<'_> {
 
     /// Determines the post-login action for a login with `provider`, which may be a test login.
     fn action_for_provider(&self, provider: &Provider, query: &Query) -> Result<PostLoginAction, LoginError> {
-        if let Some(ticket) = query.non_empty("trial") {
+        if let Some(ticket) = query.non_empty("test") {
             return self.start_test_login(provider, ticket);
         }
         check_enabled(provider)?;
@@ -146,7 +144,7 @@ impl LoginHandler<'_> {
 
     /// Determines the post-login action from the query: a sealed authorization request of an OIDC client, or plain
     /// parameters.
-    pub(super) fn requested_action(&self, query: &Query) -> Result<PostLoginAction, LoginError> {
+    pub(crate) fn requested_action(&self, query: &Query) -> Result<PostLoginAction, LoginError> {
         let Some(sealed) = query.non_empty("client") else {
             return parse_action(query).map_err(rejected);
         };
@@ -170,8 +168,8 @@ impl LoginHandler<'_> {
             state: rng.token(),
             nonce: rng.token(),
             verifier: rng.token(),
-            then: self.action_for_provider(provider, query)?,
-            began: self.backend.objects.store().revision(),
+            action: self.action_for_provider(provider, query)?,
+            start_revision: self.backend.objects.store().revision(),
             expires: now.plus(LoginAttempt::TTL),
         };
         let authorization_url = provider
@@ -193,7 +191,7 @@ impl LoginHandler<'_> {
     async fn callback(&self, provider: &Provider, headers: &HeaderMap, query: &Query) -> Result<Response, LoginError> {
         let attempt = self.find_attempt(provider, headers, query)?;
         if let Some(error) = query.non_empty("error") {
-            if let PostLoginAction::Client(request) = attempt.then {
+            if let PostLoginAction::Client(request) = attempt.action {
                 return self.redirect_with_error(&request, error).await;
             }
             let description: String = query
@@ -214,19 +212,19 @@ impl LoginHandler<'_> {
             .exchange_code(&attempt, code)
             .await
             .map_err(LoginError::Refused)?;
-        if attempt.then == PostLoginAction::Trial {
+        if attempt.action == PostLoginAction::TestLogin {
             return self.finish_test_login(provider, &person).await;
         }
         check_enabled(provider)?;
         let login = PendingLogin {
             id: &attempt.id,
-            start_revision: attempt.began,
+            start_revision: attempt.start_revision,
             key_ttl: self.oidc.session_ttl,
         };
         let key = Mutex::new(None);
         let description = format!("Login by {}", provider.settings.title());
         let extra_ops = |logged_in: &AuthenticatedUser| {
-            if attempt.then != PostLoginAction::VclusterCli {
+            if attempt.action != PostLoginAction::VclusterCli {
                 return Ok(Vec::new());
             }
             let owner = (logged_in.user.as_str(), logged_in.session.as_str());
@@ -238,14 +236,14 @@ impl LoginHandler<'_> {
         let logged_in = complete_login(self.backend, &provider.settings, &person, login, &extra_ops).await?;
         tracing::info!(provider = provider.settings.id, user = logged_in.user, "user logged in");
         let key = key.lock().take();
-        if let PostLoginAction::Client(request) = attempt.then {
+        if let PostLoginAction::Client(request) = attempt.action {
             let proof = AuthenticationDetails {
                 auth_time: person.auth_time,
                 verified_email: person.email,
             };
             self.redirect_with_code(*request, logged_in, proof).await
         } else {
-            self.finish_login(attempt.then, logged_in, key)
+            self.finish_login(attempt.action, logged_in, key)
         }
     }
 
@@ -278,7 +276,7 @@ impl LoginHandler<'_> {
     }
 
     /// Performs any post-login action other than the redirect to an OIDC client.
-    pub(super) fn finish_login(
+    pub(crate) fn finish_login(
         &self,
         action: PostLoginAction,
         logged_in: AuthenticatedUser,
@@ -287,7 +285,7 @@ impl LoginHandler<'_> {
         let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
         let now = self.backend.clock.wall();
         match action {
-            PostLoginAction::Nothing | PostLoginAction::Client(_) | PostLoginAction::Trial => {
+            PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
                 Ok(pages::login_complete_page(Some(&logged_in.user)))
             }
             // The `vcluster` CLI expects the key in the URL, which only goes to the user's own machine.
@@ -348,7 +346,7 @@ fn parse_action(query: &Query) -> Result<PostLoginAction, String> {
         return Ok(PostLoginAction::Device { code });
     }
     let Some(challenge) = query.non_empty("challenge") else {
-        return Ok(PostLoginAction::Nothing);
+        return Ok(PostLoginAction::ShowConfirmation);
     };
     check_challenge(challenge)?;
     let port = match query.non_empty("port").map(str::parse::<u16>) {
@@ -371,7 +369,7 @@ fn parse_action(query: &Query) -> Result<PostLoginAction, String> {
 fn to_query(action: &PostLoginAction) -> String {
     match action {
         // An OIDC client's request is passed separately, sealed.
-        PostLoginAction::Nothing | PostLoginAction::Client(_) | PostLoginAction::Trial => String::new(),
+        PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => String::new(),
         PostLoginAction::VclusterCli => "?cli=true".into(),
         PostLoginAction::Device { code } => format!("?device={code}"),
         PostLoginAction::Code { challenge, port, state } => {
@@ -397,7 +395,7 @@ mod tests {
             code: "BCDFG-HJKLM".into(),
         };
         for want in [
-            PostLoginAction::Nothing,
+            PostLoginAction::ShowConfirmation,
             PostLoginAction::VclusterCli,
             device,
             code(None, ""),

@@ -1,10 +1,11 @@
 //! Cookies for login attempts in progress. Each attempt has its own cookie, so concurrent logins in several tabs all
 //! complete.
 
-use super::sealed::{LoginAttempt, Sealed as _};
-use super::terminal::is_url_safe;
+use crate::pkce::is_url_safe;
+use crate::sealed::LoginAttempt;
 use ::http::header::{COOKIE, HeaderMap, HeaderValue};
 use hanse_api::Timestamp;
+use hanse_auth::sealed::Sealed as _;
 use std::cmp::Reverse;
 
 /// Prefix of the cookie names. With `__Host-`, browsers accept the cookies only from this exact host.
@@ -33,7 +34,7 @@ fn removal_cookie(tag: &str) -> Option<HeaderValue> {
 }
 
 /// Returns the sealed login attempt for `state`.
-pub(super) fn find<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
+pub(crate) fn find<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
     let wanted = tag(state)?;
     login_cookies(headers)
         .find(|(tag, _)| *tag == wanted)
@@ -41,14 +42,14 @@ pub(super) fn find<'a>(headers: &'a HeaderMap, state: &str) -> Option<&'a str> {
 }
 
 /// Returns the `Set-Cookie` value that removes the attempt for `state`.
-pub(super) fn remove_attempt(headers: &HeaderMap, state: &str) -> Option<HeaderValue> {
+pub(crate) fn remove_attempt(headers: &HeaderMap, state: &str) -> Option<HeaderValue> {
     find(headers, state)?;
     removal_cookie(tag(state)?)
 }
 
 /// Returns the `Set-Cookie` values that store a new attempt and remove surplus ones. `expiry_of` returns an attempt's
 /// expiry time, or `None` if it is expired or invalid.
-pub(super) fn store_attempt(
+pub(crate) fn store_attempt(
     headers: &HeaderMap,
     state: &str,
     sealed: &str,

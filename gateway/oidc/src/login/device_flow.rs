@@ -3,25 +3,28 @@
 //!
 //! Starting a login stores nothing on the server, because all state is sealed.
 
-use super::browser::sealing_failed;
-use super::people::{AuthenticatedUser, LoginError, OneTimeToken, commit_once};
-use super::provider::ProviderError;
-use super::sealed::{CliLoginCode, DeviceCode, DeviceConfirmation, Sealed, open, seal};
-use super::sessions::require_active_session;
-use super::{LoginHandler, LoginRoute, pages};
-use crate::answer;
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{login_key, new_meta, stored_json};
-use crate::body::Response;
-use crate::query::Query;
+use crate::error::{LoginError, sealing_failed};
+use crate::handler::LoginHandler;
+use crate::pages;
+use crate::relying_party::provisioning::{AuthenticatedUser, OneTimeToken, commit_once, require_valid_user};
+use crate::route::LoginRoute;
+use crate::sealed::{CliLoginCode, DeviceCode, DeviceConfirmation};
 use ::http::StatusCode;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hanse_api::kinds::{LOGIN_GRANTS, USERS};
-use hanse_api::resources::{LoginGrant, LoginGrantSpec, User};
+use hanse_api::kinds::LOGIN_GRANTS;
+use hanse_api::resources::{LoginGrant, LoginGrantSpec};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::{new_meta, stored_json};
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_auth::authn::id_token::ProviderError;
+use hanse_auth::authn::keys::login_key;
+use hanse_auth::sealed::{Sealed, open, seal};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectKey, Op, Page};
@@ -44,22 +47,8 @@ fn rejected(text: impl Into<String>) -> LoginError {
     LoginError::Refused(ProviderError::Refused(text.into()))
 }
 
-/// Returns true if `text` is short and needs no escaping in a URL or in HTML.
-pub(super) fn is_url_safe(text: &str) -> bool {
-    text.len() <= 128 && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-}
-
-/// Checks that a PKCE challenge is a SHA-256 hash in base64url.
-pub(super) fn check_challenge(challenge: &str) -> Result<(), String> {
-    if challenge.len() == 43 && is_url_safe(challenge) {
-        Ok(())
-    } else {
-        Err("challenge: must be a SHA-256 in base64url".into())
-    }
-}
-
 /// Parses a user code as it was typed, and returns its canonical form.
-pub(super) fn parse_user_code(typed: &str) -> Option<String> {
+pub(crate) fn parse_user_code(typed: &str) -> Option<String> {
     let letters: Vec<u8> = typed
         .bytes()
         .filter(|b| !b" -".contains(b))
@@ -101,7 +90,7 @@ fn json_string_field(body: &[u8], field: &str) -> Result<String, LoginError> {
 
 impl LoginHandler<'_> {
     /// Handles a POST request.
-    pub(super) async fn handle_post(&self, route: &LoginRoute, body: &[u8]) -> Result<Response, LoginError> {
+    pub(crate) async fn handle_post(&self, route: &LoginRoute, body: &[u8]) -> Result<Response, LoginError> {
         match route {
             LoginRoute::Exchange => {
                 self.exchange(&json_string_field(body, "code")?, &json_string_field(body, "verifier")?)
@@ -153,7 +142,7 @@ impl LoginHandler<'_> {
             ops.extend_from_slice(extra_ops);
             if commit_once(self.backend, ops, token).await? {
                 let value = json!({ "accessKey": key, "user": logged_in.user });
-                return Ok(answer::json(StatusCode::OK, &value));
+                return Ok(response::json(StatusCode::OK, &value));
             }
         }
         Err(rejected("the login conflicted with concurrent changes; log in again"))
@@ -175,7 +164,7 @@ impl LoginHandler<'_> {
             "expiresIn": DeviceCode::TTL.as_secs(),
             "interval": POLL_INTERVAL.as_secs(),
         });
-        Ok(answer::json(StatusCode::OK, &value))
+        Ok(response::json(StatusCode::OK, &value))
     }
 
     /// Returns the access key once the user has approved the device, and 202 until then.
@@ -193,7 +182,7 @@ impl LoginHandler<'_> {
             .map_err(|e| registry_error(&e))?
         else {
             let value = json!({ "status": "pending", "interval": POLL_INTERVAL.as_secs() });
-            return Ok(answer::json(StatusCode::ACCEPTED, &value));
+            return Ok(response::json(StatusCode::ACCEPTED, &value));
         };
         let grant: LoginGrant = serde_json::from_slice(&stored.value).map_err(|_| expired())?;
         if grant.spec.expires <= now {
@@ -221,7 +210,7 @@ impl LoginHandler<'_> {
         let now = self.backend.clock.wall();
         let query = Query::parse(form).unwrap_or_default();
         let confirmation: DeviceConfirmation = query
-            .non_empty("question")
+            .non_empty("confirmation")
             .and_then(|sealed| open(&self.oidc.sealer, now, sealed))
             .ok_or_else(|| rejected("this confirmation has expired; log in again"))?;
         let logged_in = AuthenticatedUser {
@@ -297,27 +286,6 @@ impl LoginHandler<'_> {
 fn grant_key(code: &str) -> ObjectKey {
     let hash = sha256_hex(code.as_bytes());
     ObjectKey::new(&LOGIN_GRANTS, "", &hash[..40])
-}
-
-/// Returns operations that require the user to be unchanged and enabled, and the provider session to be active.
-pub(super) async fn require_valid_user(
-    backend: &Backend,
-    logged_in: &AuthenticatedUser,
-) -> Result<Vec<Op>, LoginError> {
-    let key = ObjectKey::new(&USERS, "", &logged_in.user);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
-    let missing = || rejected(format!("the user {:?} was deleted or disabled", logged_in.user));
-    let stored = stored.ok_or_else(missing)?;
-    let user: User = serde_json::from_slice(&stored.value).map_err(|_| missing())?;
-    if user.metadata.uid != logged_in.uid || user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
-        return Err(missing());
-    }
-    let user = Op::Require {
-        key,
-        revision: stored.revision,
-    };
-    let session = require_active_session(backend, &logged_in.session).await?;
-    Ok(session.into_iter().chain([user]).collect())
 }
 
 #[cfg(test)]

@@ -1,18 +1,20 @@
 //! Provider-initiated logout, sent directly (OpenID Connect Back-Channel Logout 1.0) or through the user's browser
 //! (Front-Channel Logout 1.0).
 
-use super::logout_token::LogoutClaims;
-use super::people::OneTimeToken;
-use super::provider::{Provider, ProviderError};
-use super::sessions::{LogoutTarget, end_sessions, is_active_session, session_name};
-use super::{LoginHandler, pages};
-use crate::answer;
-use crate::apiserver::backend::registry_error;
-use crate::body::{self, Response};
-use crate::query::Query;
+use crate::handler::LoginHandler;
+use crate::pages;
+use crate::relying_party::logout_token::LogoutClaims;
+use crate::relying_party::provider::Provider;
+use crate::relying_party::provisioning::OneTimeToken;
+use crate::relying_party::sessions::{LogoutTarget, end_sessions, is_active_session, session_name};
 use ::http::StatusCode;
 use ::http::header::{CACHE_CONTROL, HeaderValue};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::{self, Response};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_auth::authn::id_token::ProviderError;
 use hanse_state::objects::ObjectError;
 use serde_json::json;
 
@@ -22,7 +24,7 @@ fn logout_response(outcome: Result<(), String>) -> Response {
         Ok(()) => Response::new(body::empty()),
         Err(reason) => {
             let value = json!({ "error": "invalid_request", "error_description": reason });
-            answer::json(StatusCode::BAD_REQUEST, &value)
+            response::json(StatusCode::BAD_REQUEST, &value)
         }
     };
     let no_store = HeaderValue::from_static("no-store");
@@ -37,7 +39,7 @@ fn single_param<'a>(query: &'a Query, name: &str) -> Option<&'a str> {
 
 impl LoginHandler<'_> {
     /// Handles a back-channel logout request.
-    pub(super) async fn back_channel_logout(&self, provider: &Provider, form: &[u8]) -> Response {
+    pub(crate) async fn back_channel_logout(&self, provider: &Provider, form: &[u8]) -> Response {
         let form = std::str::from_utf8(form).ok().and_then(|form| Query::parse(form).ok());
         let token = form.as_ref().and_then(|form| single_param(form, "logout_token"));
         let Some(token) = token else {
@@ -93,7 +95,7 @@ impl LoginHandler<'_> {
     ///
     /// The request is unsigned. It takes effect only for an active session, whose ID only the provider and its clients
     /// know. An unknown session gets the same response.
-    pub(super) async fn front_channel_logout(
+    pub(crate) async fn front_channel_logout(
         &self,
         provider: &Provider,
         query: &Query,

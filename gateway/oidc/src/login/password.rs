@@ -1,23 +1,23 @@
 //! Password login: a form on the login page, and a JSON endpoint for API clients. The post-login actions are the same
 //! as for any other login.
 
-use super::browser::sealing_failed;
-use super::issuer::AuthenticationDetails;
-use super::people::{AuthenticatedUser, LoginError};
-use super::provider::ProviderError;
-use super::sealed::PostLoginAction;
-use super::terminal::require_valid_user;
-use super::{LoginHandler, pages};
-use crate::answer;
-use crate::apiserver::backend::registry_error;
-use crate::apiserver::keys::login_key;
-use crate::body::Response;
-use crate::passwords::{reset, verify_password};
-use crate::query::Query;
+use crate::error::{LoginError, sealing_failed};
+use crate::handler::LoginHandler;
+use crate::issuer::AuthenticationDetails;
+use crate::pages;
+use crate::relying_party::provisioning::{AuthenticatedUser, require_valid_user};
+use crate::sealed::PostLoginAction;
 use ::http::StatusCode;
 use ::http::header::{CONTENT_TYPE, HeaderMap, LOCATION};
 use hanse_api::kinds::PASSWORDS;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::response;
+use hanse_auth::authn::id_token::ProviderError;
+use hanse_auth::authn::keys::login_key;
+use hanse_auth::passwords::{reset, verify_password};
 use hanse_state::objects::{ObjectError, Page};
 use serde::Deserialize;
 use serde_json::json;
@@ -37,7 +37,7 @@ struct PasswordForm {
     username: String,
     password: Secret,
     /// Confirmation of a new password.
-    again: Secret,
+    confirm: Secret,
     /// Reset code that authorizes a new password.
     code: Secret,
 }
@@ -53,7 +53,7 @@ impl From<String> for Secret {
     }
 }
 
-pub(super) fn is_json(headers: &HeaderMap) -> bool {
+pub(crate) fn is_json(headers: &HeaderMap) -> bool {
     let media = headers
         .get(CONTENT_TYPE)
         .and_then(|v| v.to_str().ok())
@@ -81,14 +81,14 @@ fn parse_form(headers: &HeaderMap, body: &[u8]) -> Result<PasswordForm, LoginErr
     Ok(PasswordForm {
         username: text("username"),
         password: text("password").into(),
-        again: text("again").into(),
+        confirm: text("confirm").into(),
         code: text("code").into(),
     })
 }
 
 impl LoginHandler<'_> {
     /// Logs a user in with a password.
-    pub(super) async fn password_login(
+    pub(crate) async fn password_login(
         &self,
         headers: &HeaderMap,
         query: &Query,
@@ -100,6 +100,7 @@ impl LoginHandler<'_> {
         let invalid_credentials = || rejected("the name or the password is wrong, or the user has no password");
         let proof = verify_password(
             self.backend,
+            self.passwords,
             self.source,
             submitted.username.trim(),
             submitted.password.0,
@@ -137,7 +138,7 @@ impl LoginHandler<'_> {
         tracing::info!(user = logged_in.user, "user logged in with a password");
         if is_json(headers) {
             let value = json!({ "user": logged_in.user, "username": logged_in.user, "accessKey": key });
-            return Ok(answer::json(StatusCode::OK, &value));
+            return Ok(response::json(StatusCode::OK, &value));
         }
         redirect_as_page(match action {
             PostLoginAction::Client(request) => {
@@ -152,21 +153,22 @@ impl LoginHandler<'_> {
     }
 
     /// Sets a password with a reset code.
-    pub(super) async fn reset_password(&self, headers: &HeaderMap, body: &[u8]) -> Result<Response, LoginError> {
+    pub(crate) async fn reset_password(&self, headers: &HeaderMap, body: &[u8]) -> Result<Response, LoginError> {
         self.check_passwords_enabled()?;
         let submitted = parse_form(headers, body)?;
-        if !is_json(headers) && *submitted.password.0 != *submitted.again.0 {
+        if !is_json(headers) && *submitted.password.0 != *submitted.confirm.0 {
             return Err(rejected("the passwords do not match; go back and enter them again"));
         }
-        let user = reset::reset_with_code(self.backend, &submitted.code.0, submitted.password.0).await?;
+        let user =
+            reset::reset_with_code(self.backend, self.passwords, &submitted.code.0, submitted.password.0).await?;
         if is_json(headers) {
-            return Ok(answer::json(StatusCode::OK, &json!({ "user": user })));
+            return Ok(response::json(StatusCode::OK, &json!({ "user": user })));
         }
         Ok(pages::password_set_page(&user))
     }
 
     /// Returns true if any user has a password. If none has, the login page omits the password form.
-    pub(super) async fn has_passwords(&self) -> bool {
+    pub(crate) async fn has_passwords(&self) -> bool {
         let page = Page {
             limit: 1,
             local: true,
@@ -179,7 +181,7 @@ impl LoginHandler<'_> {
         listed.is_ok_and(|list| !list.items.is_empty())
     }
 
-    pub(super) fn check_passwords_enabled(&self) -> Result<(), LoginError> {
+    pub(crate) fn check_passwords_enabled(&self) -> Result<(), LoginError> {
         if self.oidc.passwords {
             return Ok(());
         }

@@ -1,28 +1,31 @@
 //! Tests an identity provider's configuration before users depend on it: automatic checks, followed by a test login by
 //! the administrator that creates no session.
 
-use super::browser::sealing_failed;
-use super::people::{LoginError, preview_user};
-use super::person::ExternalUser;
-use super::provider::{ALGORITHMS, CachedMetadata, Provider, ProviderError};
-use super::sealed::{LoginAttempt, PostLoginAction, Sealed as _, TestLoginTicket, open, seal};
-use super::{LoginHandler, pages};
-use crate::apiserver::backend::Backend;
-use crate::authz::AuthzContext;
-use crate::body::Response;
-use crate::proxy::path::RequestInfo;
+use crate::config::Oidc;
+use crate::error::{LoginError, sealing_failed};
+use crate::handler::LoginHandler;
+use crate::pages;
+use crate::relying_party::provider::{ALGORITHMS, CachedMetadata, Provider};
+use crate::relying_party::provisioning::preview_user;
+use crate::sealed::{LoginAttempt, PostLoginAction, TestLoginTicket};
 use ::http::header::LOCATION;
 use ::http::{Method, Request};
 use hanse_api::access::Principal;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::body::Response;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
+use hanse_auth::authz::is_admin;
+use hanse_auth::sealed::{Sealed as _, open, seal};
 use hanse_runtime::supervisor::error_chain;
 use openidconnect::core::{CoreErrorResponseType, CoreProviderMetadata};
 use openidconnect::{AsyncHttpClient as _, AuthorizationCode, HttpResponse, PkceCodeVerifier, RequestTokenError};
 use serde_json::{Value, json};
 
 /// Returns true for a request to the `test` subresource of an identity provider.
-pub(crate) fn is_provider_test(info: &RequestInfo) -> bool {
+pub fn is_provider_test(info: &RequestInfo) -> bool {
     let kind = &IDENTITY_PROVIDERS;
     (info.group.as_str(), info.version.as_str()) == (kind.group, kind.version)
         && (info.resource.as_str(), info.subresource.as_str()) == (kind.plural, "test")
@@ -63,8 +66,17 @@ fn failure(subject: &'static str, message: impl Into<String>) -> Check {
 
 /// Tests the named provider, which may come from the configuration file or from an object. It is restricted to
 /// administrators, because control of a provider allows logging in as any user.
-pub(crate) async fn test_provider(backend: &Backend, principal: &Principal, name: &str) -> Result<Value, Box<Status>> {
-    if !(AuthzContext { backend, principal }).is_admin() {
+///
+/// # Errors
+///
+/// Returns 403 unless the caller is an administrator, or 404 if there is no such provider.
+pub async fn test_provider(
+    backend: &Backend,
+    oidc: Option<&Oidc>,
+    principal: &Principal,
+    name: &str,
+) -> Result<Value, Box<Status>> {
+    if !is_admin(principal) {
         let message = format!(
             "only administrators can test identity providers, and user {:?} is not one",
             principal.user
@@ -73,7 +85,7 @@ pub(crate) async fn test_provider(backend: &Backend, principal: &Principal, name
     }
     let kind = &IDENTITY_PROVIDERS;
     let missing = || Box::new(Status::not_found(kind.group, kind.plural, name));
-    let oidc = backend.oidc.as_ref().ok_or_else(missing)?;
+    let oidc = oidc.ok_or_else(missing)?;
     let provider = oidc.registry.get_uncached(backend, name).await?.ok_or_else(missing)?;
     let now = backend.clock.wall();
     let ticket = TestLoginTicket {
@@ -92,7 +104,7 @@ pub(crate) async fn test_provider(backend: &Backend, principal: &Principal, name
         "status": {
             "succeeded": succeeded,
             "checks": checks.iter().map(to_json).collect::<Vec<_>>(),
-            "loginURL": format!("{base_url}/login?trial={sealed}"),
+            "loginURL": format!("{base_url}/login?test={sealed}"),
             "redirectURI": format!("{base_url}/callback"),
             "backchannelLogoutURI": format!("{base_url}/backchannel-logout"),
             "frontchannelLogoutURI": format!("{base_url}/frontchannel-logout"),
@@ -241,8 +253,8 @@ impl Provider {
             state: rng.token(),
             nonce: rng.token(),
             verifier: rng.token(),
-            then: PostLoginAction::Nothing,
-            began: 0,
+            action: PostLoginAction::ShowConfirmation,
+            start_revision: 0,
             expires: backend.clock.wall(),
         };
         let callback = self.redirect.as_str();
@@ -298,15 +310,15 @@ fn check_signatures(metadata: &CoreProviderMetadata) -> Check {
 
 impl LoginHandler<'_> {
     /// Validates a test login ticket and returns the post-login action for it.
-    pub(super) fn start_test_login(&self, provider: &Provider, ticket: &str) -> Result<PostLoginAction, LoginError> {
+    pub(crate) fn start_test_login(&self, provider: &Provider, ticket: &str) -> Result<PostLoginAction, LoginError> {
         let ticket: Option<TestLoginTicket> = open(&self.oidc.sealer, self.backend.clock.wall(), ticket);
         let is_valid = ticket.is_some_and(|ticket| ticket.provider == provider.settings.id);
         let expired = || LoginError::Refused(ProviderError::Refused("this test has expired; start a new one".into()));
-        is_valid.then_some(PostLoginAction::Trial).ok_or_else(expired)
+        is_valid.then_some(PostLoginAction::TestLogin).ok_or_else(expired)
     }
 
     /// Renders what the outcome of a real login would have been.
-    pub(super) async fn finish_test_login(
+    pub(crate) async fn finish_test_login(
         &self,
         provider: &Provider,
         external_user: &ExternalUser,

@@ -2,7 +2,7 @@
 
 use super::settings::{OidcIssuer, matches_any_pattern};
 use hanse_api::Timestamp;
-use hanse_api::resources::user::is_reserved_group;
+use hanse_auth::authn::id_token::ExternalUser;
 use hanse_runtime::pki::sha256_hex;
 use serde_json::{Map, Value};
 
@@ -10,55 +10,6 @@ use serde_json::{Map, Value};
 const MAX_GROUPS: usize = 500;
 /// Maximum length of a user name.
 const MAX_NAME_LEN: usize = 63;
-/// Number of hex digits of the hash in an identity name (160 bits).
-const NAME_DIGITS: usize = 40;
-
-/// A user at an identity provider, as described by verified claims.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ExternalUser {
-    /// Issuer.
-    pub(crate) issuer: String,
-    /// Subject.
-    pub(crate) subject: String,
-    /// Name that a newly created user would get.
-    pub(crate) user: String,
-    /// Human-readable name.
-    pub(crate) display_name: String,
-    /// Email address, if the provider has verified it.
-    pub(crate) email: String,
-    /// Imported groups with their prefix, sorted and deduplicated.
-    pub(crate) groups: Vec<String>,
-    /// Prefix of this provider's group names.
-    pub(crate) groups_prefix: String,
-    /// Name of the provider session. Empty if the provider sends no session ID.
-    pub(crate) session: String,
-    /// Time at which the token was issued.
-    pub(crate) issued: Timestamp,
-    /// Time at which the user last authenticated at the provider, if reported.
-    pub(crate) auth_time: Option<Timestamp>,
-}
-
-impl ExternalUser {
-    /// Returns the user's provider groups after this login. This provider's groups in `previous` are replaced, and
-    /// those of other providers are kept. Reserved groups are never imported.
-    pub(crate) fn sso_groups(&self, previous: &[String]) -> Vec<String> {
-        let is_from_provider =
-            |group: &&String| self.groups_prefix.is_empty() || group.starts_with(&self.groups_prefix);
-        let is_reserved = |group: &&String| is_reserved_group(group) || group.starts_with("system:");
-        let others = previous.iter().filter(|group| !is_from_provider(group));
-        others
-            .chain(self.groups.iter().filter(|group| !is_reserved(group)))
-            .cloned()
-            .collect()
-    }
-}
-
-/// Returns the name of the Identity object for an account. Issuer and subject are separated by a byte that neither can
-/// contain.
-pub(crate) fn identity_name(issuer: &str, subject: &str) -> String {
-    let hash = sha256_hex(format!("{issuer}\0{subject}").as_bytes());
-    format!("id-{}", &hash[..NAME_DIGITS])
-}
 
 /// Maps verified claims to a user. The error message is shown to the user.
 pub(crate) fn map_claims(settings: &OidcIssuer, claims: &Map<String, Value>) -> Result<ExternalUser, String> {
@@ -172,6 +123,7 @@ fn user_name(prefix: &str, preferred: &str, subject: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_auth::authn::id_token::identity_name;
     use proptest::prelude::*;
     use serde_json::json;
 

@@ -1,6 +1,6 @@
 //! HTTP client for identity providers, in the form that the `openidconnect` crate expects.
 
-use crate::error::GatewayError;
+use crate::error::ProviderConfigError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -22,7 +22,7 @@ const MAX_CONCURRENT_REQUESTS: usize = 32;
 /// Error from a request to a provider.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct HttpError(String);
+pub(crate) struct HttpError(String);
 
 impl<'c> AsyncHttpClient<'c> for ProviderHttpClient {
     type Error = HttpError;
@@ -34,7 +34,7 @@ impl<'c> AsyncHttpClient<'c> for ProviderHttpClient {
 }
 
 /// HTTP client for one provider.
-pub(super) struct ProviderHttpClient {
+pub(crate) struct ProviderHttpClient {
     https: Client,
     clock: SharedClock,
     permits: Semaphore,
@@ -42,9 +42,9 @@ pub(super) struct ProviderHttpClient {
 
 impl ProviderHttpClient {
     /// Creates a client that trusts the PEM certificates in `ca`, or the system roots.
-    pub(super) fn new(id: &str, ca: Option<&str>, clock: SharedClock) -> Result<Self, GatewayError> {
+    pub(crate) fn new(id: &str, ca: Option<&str>, clock: SharedClock) -> Result<Self, ProviderConfigError> {
         let https = Client::new(&Trust::pinned_or_system(ca), REQUEST_TIMEOUT, clock.clone());
-        let https = https.map_err(|error| GatewayError::IdentityProvider {
+        let https = https.map_err(|error| ProviderConfigError {
             id: id.to_owned(),
             reason: error.to_string(),
         })?;

@@ -1,11 +1,11 @@
 //! Parsing and validation of logout tokens (OpenID Connect Back-Channel Logout 1.0, sections 2.4 and 2.6).
 
-use super::person::identity_name;
 use super::provider::ALGORITHMS;
 use super::sessions::{LogoutTarget, session_name};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::Timestamp;
+use hanse_auth::authn::id_token::identity_name;
 use hanse_runtime::pki::sha256_hex;
 use openidconnect::core::{CoreJsonWebKey, CoreJwsSigningAlgorithm};
 use openidconnect::{JsonWebKey as _, JsonWebKeySet};
@@ -39,7 +39,7 @@ struct JoseHeader {
 }
 
 /// A parsed logout token whose signature has not been verified yet.
-pub(super) struct LogoutToken<'a> {
+pub(crate) struct LogoutToken<'a> {
     header: JoseHeader,
     claims: Map<String, Value>,
     signed: &'a str,
@@ -48,18 +48,18 @@ pub(super) struct LogoutToken<'a> {
 
 /// Validated claims of a logout token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct LogoutClaims {
+pub(crate) struct LogoutClaims {
     /// Sessions to end.
-    pub(super) target: LogoutTarget,
+    pub(crate) target: LogoutTarget,
     /// Token ID, used to prevent replay.
-    pub(super) id: String,
+    pub(crate) id: String,
     /// Time after which no token with this ID is accepted.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl<'a> LogoutToken<'a> {
     /// Parses a token in compact serialization.
-    pub(super) fn parse(token: &'a str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(token: &'a str) -> Result<Self, &'static str> {
         let malformed = "it is not a signed JWT";
         if token.len() > MAX_TOKEN_LEN {
             return Err("it is too long");
@@ -89,7 +89,7 @@ impl<'a> LogoutToken<'a> {
     }
 
     /// Returns true if one of `keys` signed the token.
-    pub(super) fn is_signed_by(&self, keys: &JsonWebKeySet<CoreJsonWebKey>) -> bool {
+    pub(crate) fn is_signed_by(&self, keys: &JsonWebKeySet<CoreJsonWebKey>) -> bool {
         let named = |key: &&CoreJsonWebKey| match &self.header.kid {
             Some(kid) => key.key_id().is_some_and(|id| id.as_str() == kid),
             None => true,
@@ -100,7 +100,7 @@ impl<'a> LogoutToken<'a> {
     }
 
     /// Validates the issuer, audience, age and event of the token, and returns its claims.
-    pub(super) fn validate(&self, issuer: &str, audience: &str, now: Timestamp) -> Result<LogoutClaims, &'static str> {
+    pub(crate) fn validate(&self, issuer: &str, audience: &str, now: Timestamp) -> Result<LogoutClaims, &'static str> {
         let claim = |name: &str| self.claims.get(name);
         let text = |name: &str| match claim(name) {
             None => Ok(None),
@@ -161,7 +161,7 @@ fn numeric_date(claim: Option<&Value>) -> Option<Timestamp> {
 
 /// Returns true if the claims belong to a logout token, which must never be accepted as an ID token, whatever its
 /// `typ`.
-pub(super) fn is_logout(claims: &Map<String, Value>) -> bool {
+pub(crate) fn is_logout(claims: &Map<String, Value>) -> bool {
     claims
         .get("events")
         .is_some_and(|events| events.get(LOGOUT_EVENT).is_some())

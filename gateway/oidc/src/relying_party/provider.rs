@@ -1,13 +1,14 @@
 //! Client for one identity provider: cached discovery metadata, authorization code exchange, and token verification.
 
+use super::claims::map_claims;
 use super::http::{HttpError, ProviderHttpClient};
 use super::logout_token::{LogoutClaims, LogoutToken, is_logout};
-use super::person::{ExternalUser, map_claims};
-use super::sealed::{LoginAttempt, PostLoginAction};
 use super::sessions::session_name;
 use super::settings::OidcIssuer;
-use crate::error::GatewayError;
+use crate::error::ProviderConfigError;
+use crate::sealed::{LoginAttempt, PostLoginAction};
 use hanse_api::Timestamp;
+use hanse_auth::authn::id_token::{ExternalUser, ProviderError};
 use hanse_runtime::clock::SharedClock;
 use openidconnect::core::{
     CoreAuthDisplay, CoreAuthPrompt, CoreAuthenticationFlow, CoreErrorResponseType, CoreGenderClaim, CoreJsonWebKey,
@@ -18,14 +19,14 @@ use openidconnect::url::Url;
 use openidconnect::{
     AccessToken, AdditionalClaims, AuthorizationCode, ClaimsVerificationError, Client, ClientId, ClientSecret,
     CsrfToken, EmptyExtraTokenFields, EndpointMaybeSet, EndpointNotSet, EndpointSet, IdToken, IdTokenClaims,
-    IdTokenFields, IdTokenVerifier, IssuerUrl, JsonWebKeySet, Nonce, OAuth2TokenResponse, PkceCodeChallenge,
-    PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, SignatureVerificationError, StandardErrorResponse,
-    StandardTokenResponse, TokenResponse, UserInfoClaims,
+    IdTokenFields, IdTokenVerifier, IssuerUrl, JsonWebKeySet, Nonce, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl,
+    RequestTokenError, Scope, SignatureVerificationError, StandardErrorResponse, StandardTokenResponse, UserInfoClaims,
 };
+use openidconnect::{OAuth2TokenResponse as _, TokenResponse as _};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use std::str::FromStr;
+use std::str::FromStr as _;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -38,7 +39,7 @@ const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum time by which a provider's clock may be ahead.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// Accepted signature algorithms. Symmetric algorithms and `none` are excluded.
-pub(super) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
+pub(crate) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
     CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha256,
     CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha384,
     CoreJwsSigningAlgorithm::RsaSsaPkcs1V15Sha512,
@@ -53,7 +54,7 @@ pub(super) const ALGORITHMS: [CoreJwsSigningAlgorithm; 9] = [
 /// All claims other than the standard ones.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct ExtraClaims(Map<String, Value>);
+pub(crate) struct ExtraClaims(Map<String, Value>);
 
 impl AdditionalClaims for ExtraClaims {}
 
@@ -69,7 +70,7 @@ type ProviderTokenResponse = StandardTokenResponse<
     >,
     CoreTokenType,
 >;
-pub(super) type OidcClient = Client<
+pub(crate) type OidcClient = Client<
     ExtraClaims,
     CoreAuthDisplay,
     CoreGenderClaim,
@@ -89,43 +90,34 @@ pub(super) type OidcClient = Client<
     EndpointMaybeSet,
 >;
 
-/// Reason why a login or token was not accepted.
-#[derive(Debug)]
-pub(crate) enum ProviderError {
-    /// The provider is unreachable.
-    Unreachable(String),
-    /// The provider's response or the browser's request is invalid.
-    Refused(String),
-}
-
 /// Client for one identity provider.
 pub(crate) struct Provider {
     pub(crate) settings: OidcIssuer,
     secret: Option<ClientSecret>,
-    pub(super) issuer: IssuerUrl,
-    pub(super) redirect: RedirectUrl,
-    pub(super) http: ProviderHttpClient,
-    pub(super) clock: SharedClock,
+    pub(crate) issuer: IssuerUrl,
+    pub(crate) redirect: RedirectUrl,
+    pub(crate) http: ProviderHttpClient,
+    pub(crate) clock: SharedClock,
     cached: RwLock<Option<Arc<CachedMetadata>>>,
     /// Time of the last discovery attempt. The lock is held during discovery.
     last_discovery: tokio::sync::Mutex<Option<Duration>>,
 }
 
 /// Discovery metadata and the monotonic time at which it was fetched.
-pub(super) struct CachedMetadata {
-    pub(super) metadata: CoreProviderMetadata,
-    pub(super) fetched_at: Duration,
+pub(crate) struct CachedMetadata {
+    pub(crate) metadata: CoreProviderMetadata,
+    pub(crate) fetched_at: Duration,
 }
 
 impl Provider {
-    pub(super) fn new(
+    pub(crate) fn new(
         settings: OidcIssuer,
         secret: Option<String>,
         ca: Option<&str>,
         external_url: &str,
         clock: SharedClock,
-    ) -> Result<Self, GatewayError> {
-        let invalid = |invalid: String| GatewayError::IdentityProvider {
+    ) -> Result<Self, ProviderConfigError> {
+        let invalid = |invalid: String| ProviderConfigError {
             id: settings.id.clone(),
             reason: invalid,
         };
@@ -143,7 +135,7 @@ impl Provider {
     }
 
     /// Returns the authorization URL to redirect the browser to.
-    pub(super) async fn authorization_url(&self, attempt: &LoginAttempt) -> Result<Url, ProviderError> {
+    pub(crate) async fn authorization_url(&self, attempt: &LoginAttempt) -> Result<Url, ProviderError> {
         let client = self.client(&*self.metadata().await?);
         let verifier = PkceCodeVerifier::new(attempt.verifier.clone());
         let (state, nonce) = (attempt.state.clone(), attempt.nonce.clone());
@@ -155,12 +147,12 @@ impl Provider {
             )
             .add_scopes(self.settings.scopes.iter().cloned().map(Scope::new))
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&verifier));
-        if let PostLoginAction::Client(authorization) = &attempt.then {
-            if authorization.fresh {
+        if let PostLoginAction::Client(authorization) = &attempt.action {
+            if authorization.force_login {
                 request = request.add_prompt(CoreAuthPrompt::Login);
             }
             // With `max_age`, the provider must include `auth_time` in the ID token.
-            let age = authorization.max_age.or(authorization.fresh.then_some(0));
+            let age = authorization.max_age.or(authorization.force_login.then_some(0));
             if let Some(age) = age {
                 request = request.set_max_age(Duration::from_secs(age));
             }
@@ -169,7 +161,7 @@ impl Provider {
     }
 
     /// Exchanges an authorization code and returns the verified user.
-    pub(super) async fn exchange_code(
+    pub(crate) async fn exchange_code(
         &self,
         attempt: &LoginAttempt,
         code: &str,
@@ -221,7 +213,7 @@ impl Provider {
     }
 
     /// Verifies a logout token from this provider and returns its claims.
-    pub(super) async fn verify_logout_token(&self, token: &str) -> Result<LogoutClaims, ProviderError> {
+    pub(crate) async fn verify_logout_token(&self, token: &str) -> Result<LogoutClaims, ProviderError> {
         let invalid = |reason: &str| {
             tracing::warn!(provider = self.settings.id, reason, "invalid logout token");
             ProviderError::Refused(format!("the logout token is invalid: {reason}"))
@@ -242,7 +234,7 @@ impl Provider {
     }
 
     /// Returns the origin of the provider's pages.
-    pub(super) fn origin(&self) -> String {
+    pub(crate) fn origin(&self) -> String {
         self.issuer.url().origin().ascii_serialization()
     }
 
@@ -351,7 +343,7 @@ impl Provider {
         Ok(claims.clone())
     }
 
-    pub(super) fn client(&self, discovered: &CachedMetadata) -> OidcClient {
+    pub(crate) fn client(&self, discovered: &CachedMetadata) -> OidcClient {
         let client = ClientId::new(self.settings.client_id.clone());
         OidcClient::from_provider_metadata(discovered.metadata.clone(), client, self.secret.clone())
             .set_redirect_uri(self.redirect.clone())

@@ -2,17 +2,17 @@
 //!
 //! An account is identified only by issuer and subject, because names and email addresses can be reassigned.
 
-use super::person::{ExternalUser, identity_name};
-use super::provider::ProviderError;
-use super::sessions::{self, PendingLogin};
+use super::sessions::{self, PendingLogin, require_active_session};
 use super::settings::OidcIssuer;
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{new_meta, stored_json};
-use crate::apiserver::object;
+use crate::error::LoginError;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{IDENTITIES, KindName, OIDC_GRANTS, SPENT_LOGINS, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, SpentLogin, SpentLoginSpec, User, UserSpec};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object;
+use hanse_auth::authn::id_token::{ExternalUser, ProviderError, identity_name};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, StoredObject};
 use serde::Deserialize;
 use serde_json::Value;
@@ -37,22 +37,7 @@ pub(crate) struct AuthenticatedUser {
 
 /// Callback that returns additional operations for a login's transaction. It is called on each attempt, because the
 /// user may be newly created.
-pub(super) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> Result<Vec<Op>, Box<Status>> + Send + Sync + 'a;
-
-/// Error from a login step. Its message is shown to the user.
-#[derive(Debug)]
-pub(super) enum LoginError {
-    /// The login was rejected, or the provider is unreachable.
-    Refused(ProviderError),
-    /// An API error, usually from the store.
-    Status(Box<Status>),
-}
-
-impl From<Box<Status>> for LoginError {
-    fn from(status: Box<Status>) -> Self {
-        Self::Status(status)
-    }
-}
+pub(crate) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> Result<Vec<Op>, Box<Status>> + Send + Sync + 'a;
 
 fn rejected(text: impl Into<String>) -> LoginError {
     LoginError::Refused(ProviderError::Refused(text.into()))
@@ -60,7 +45,7 @@ fn rejected(text: impl Into<String>) -> LoginError {
 
 /// Completes a login in one transaction: finds or creates the user, updates it from the provider's claims, starts a
 /// session, marks the login as used, and applies `extra_ops`.
-pub(super) async fn complete_login(
+pub(crate) async fn complete_login(
     backend: &Backend,
     settings: &OidcIssuer,
     external_user: &ExternalUser,
@@ -86,7 +71,7 @@ pub(super) async fn complete_login(
 }
 
 /// Commits `ops` and marks `token` as used in the same transaction. Returns false on a conflict.
-pub(super) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTimeToken<'_>) -> Result<bool, LoginError> {
+pub(crate) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTimeToken<'_>) -> Result<bool, LoginError> {
     // Another server may be deleting the same expired records. That must not fail the login, so the second attempt
     // skips the cleanup.
     for with_cleanup in [true, false] {
@@ -115,25 +100,25 @@ pub(super) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTime
 }
 
 /// Returns an object name that sorts by expiry time.
-pub(super) fn expiry_ordered_name(expires: Timestamp, id: &str) -> String {
+pub(crate) fn expiry_ordered_name(expires: Timestamp, id: &str) -> String {
     format!("{:016x}-{id}", expires.as_millis().max(0))
 }
 
 /// A value that may be used only once.
-pub(super) struct OneTimeToken<'a> {
+pub(crate) struct OneTimeToken<'a> {
     /// Unique ID of the value.
-    pub(super) id: &'a str,
+    pub(crate) id: &'a str,
     /// Time at which the value expires.
-    pub(super) expires: Timestamp,
+    pub(crate) expires: Timestamp,
 }
 
 impl OneTimeToken<'_> {
     /// Returns the key of the replay record. Records sort by expiry time.
-    pub(super) fn key(&self) -> ObjectKey {
+    pub(crate) fn key(&self) -> ObjectKey {
         ObjectKey::new(&SPENT_LOGINS, "", expiry_ordered_name(self.expires, self.id))
     }
 
-    pub(super) fn consume_op(&self, backend: &Backend) -> Result<Op, Box<Status>> {
+    pub(crate) fn consume_op(&self, backend: &Backend) -> Result<Op, Box<Status>> {
         let key = self.key();
         let object = SpentLogin {
             api_version: SPENT_LOGINS.api_version(),
@@ -178,7 +163,7 @@ async fn cleanup_ops(backend: &Backend, kind: &KindName) -> Result<Vec<Op>, Box<
 }
 
 /// Returns the name of the user that `external_user` would log in as, without changing anything.
-pub(super) async fn preview_user(
+pub(crate) async fn preview_user(
     backend: &Backend,
     settings: &OidcIssuer,
     external_user: &ExternalUser,
@@ -341,4 +326,25 @@ async fn provision_user(
 async fn get_stored(backend: &Backend, kind: &KindName, name: &str) -> Result<Option<StoredObject>, Box<Status>> {
     let key = ObjectKey::new(kind, "", name);
     backend.objects.get(&key).await.map_err(|e| registry_error(&e))
+}
+
+/// Returns operations that require the user to be unchanged and enabled, and the provider session to be active.
+pub(crate) async fn require_valid_user(
+    backend: &Backend,
+    logged_in: &AuthenticatedUser,
+) -> Result<Vec<Op>, LoginError> {
+    let key = ObjectKey::new(&USERS, "", &logged_in.user);
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let missing = || rejected(format!("the user {:?} was deleted or disabled", logged_in.user));
+    let stored = stored.ok_or_else(missing)?;
+    let user: User = serde_json::from_slice(&stored.value).map_err(|_| missing())?;
+    if user.metadata.uid != logged_in.uid || user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
+        return Err(missing());
+    }
+    let user = Op::Require {
+        key,
+        revision: stored.revision,
+    };
+    let session = require_active_session(backend, &logged_in.session).await?;
+    Ok(session.into_iter().chain([user]).collect())
 }

@@ -1,19 +1,17 @@
 //! Registry of identity providers: those in the server's configuration file, and the IdentityProvider objects, which
 //! every server watches.
 
-use super::Oidc;
 use super::provider::Provider;
 use super::settings::OidcIssuer;
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::error::GatewayError;
-use crate::kinds;
+use crate::error::ProviderConfigError;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
 use hanse_api::resources::IdentityProvider;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectEvent, ObjectKey, Page, StoredObject};
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -21,13 +19,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of IdentityProvider objects.
-pub(crate) const MAX_PROVIDERS: usize = 32;
+pub const MAX_PROVIDERS: usize = 32;
 
 /// Providers built from objects, by name, with the revision of each object.
 type LoadedProviders = BTreeMap<String, (i64, Arc<Provider>)>;
 
 /// The current set of identity providers.
-pub(super) struct ProviderRegistry {
+pub(crate) struct ProviderRegistry {
     external_url: String,
     clock: SharedClock,
     /// Providers from the configuration file.
@@ -36,7 +34,7 @@ pub(super) struct ProviderRegistry {
 }
 
 impl ProviderRegistry {
-    pub(super) fn new(configured: Vec<Arc<Provider>>, external_url: &str, clock: &SharedClock) -> Self {
+    pub(crate) fn new(configured: Vec<Arc<Provider>>, external_url: &str, clock: &SharedClock) -> Self {
         Self {
             external_url: external_url.to_owned(),
             clock: Arc::clone(clock),
@@ -45,12 +43,12 @@ impl ProviderRegistry {
         }
     }
 
-    pub(super) fn all(&self) -> Arc<[Arc<Provider>]> {
+    pub(crate) fn all(&self) -> Arc<[Arc<Provider>]> {
         Arc::clone(&self.all.read())
     }
 
     /// Returns the provider from the configuration file that has this ID or issuer.
-    pub(super) fn find_configured(&self, id: &str, issuer: &str) -> Option<&OidcIssuer> {
+    pub(crate) fn find_configured(&self, id: &str, issuer: &str) -> Option<&OidcIssuer> {
         let same = |p: &&OidcIssuer| p.id == id || p.issuer == issuer;
         self.configured.iter().map(|p| &p.settings).find(same)
     }
@@ -83,7 +81,7 @@ impl ProviderRegistry {
             Box::new(Status::new(Reason::InternalError, message))
         };
         let names = IDENTITY_PROVIDERS;
-        let kind = kinds::find(names.group, names.version, names.plural);
+        let kind = backend.registry.find(names.group, names.version, names.plural);
         let kind = kind.ok_or_else(|| unusable("its kind is not registered".into()))?;
         let object = backend.present(kind, Backend::parse(stored)?)?;
         let object: IdentityProvider = serde_json::from_value(object).map_err(|error| unusable(error.to_string()))?;
@@ -94,11 +92,11 @@ impl ProviderRegistry {
         );
         let clock = Arc::clone(&self.clock);
         let provider = Provider::new((&object).into(), secret, ca.as_deref(), &self.external_url, clock);
-        provider.map_err(|error: GatewayError| unusable(error_chain(&error)))
+        provider.map_err(|error: ProviderConfigError| unusable(error_chain(&error)))
     }
 
     /// Returns the named provider. For an object, it is built from the latest stored version, without cached metadata.
-    pub(super) async fn get_uncached(
+    pub(crate) async fn get_uncached(
         &self,
         backend: &Backend,
         name: &str,
@@ -141,28 +139,15 @@ impl ProviderRegistry {
     }
 }
 
-/// Spawns the background watch on IdentityProvider objects.
-pub(crate) fn watch_providers(oidc: &Arc<Oidc>, backend: &Backend, supervisor: &Supervisor) {
-    let shutdown = supervisor.shutdown_token().phase(Phase::Drain);
-    let task = run(Arc::clone(oidc), backend.clone());
-    supervisor.spawn(TaskKind::BestEffort, "identity providers", async move {
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            () = task => {}
-        }
-        Ok(())
-    });
-}
-
-async fn run(oidc: Arc<Oidc>, backend: Backend) {
-    let registry = &oidc.registry;
+/// Keeps `registry` up to date with the IdentityProvider objects. Never returns.
+pub(crate) async fn watch_objects(registry: &ProviderRegistry, backend: &Backend) {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
     let mut current = LoadedProviders::new();
     loop {
         match backend.objects.watch(&IDENTITY_PROVIDERS, None, 0).await {
             Ok(mut changes) => loop {
                 // Load first, to cover objects that existed before the watch or changed between two watches.
-                match registry.load(&backend, &current).await {
+                match registry.load(backend, &current).await {
                     Ok(loaded) => {
                         registry.replace(&loaded);
                         current = loaded;

@@ -3,16 +3,16 @@
 //! Every credential from a login refers to its session, and can be created only while the session is active. When a
 //! provider ends a session at any server, all its credentials are revoked, including those of logins in flight.
 
-use super::people::{AuthenticatedUser, LoginError};
-use super::provider::ProviderError;
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::keys::{new_meta, stored_json};
-use hanse_api::Timestamp;
+use super::provisioning::AuthenticatedUser;
+use crate::error::LoginError;
 use hanse_api::kinds::{ACCESS_KEYS, KindName, LOGIN_SESSIONS, OIDC_GRANTS};
 use hanse_api::resources::{LoginSession, LoginSessionSpec};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::{Backend, new_meta, stored_json};
+use hanse_apiserver::errors::registry_error;
+use hanse_auth::authn::id_token::{ProviderError, decode_session, session_key};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,26 +37,22 @@ pub(crate) fn session_name(issuer: &str, sid: &str) -> String {
 
 /// A login that is about to be committed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PendingLogin<'a> {
+pub(crate) struct PendingLogin<'a> {
     /// Unique ID of the login.
-    pub(super) id: &'a str,
+    pub(crate) id: &'a str,
     /// Store revision at the start of the login.
-    pub(super) start_revision: i64,
+    pub(crate) start_revision: i64,
     /// Lifetime of the keys that it creates.
-    pub(super) key_ttl: Duration,
+    pub(crate) key_ttl: Duration,
 }
 
 /// Target of a logout: one session, or all sessions of an identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct LogoutTarget {
+pub(crate) struct LogoutTarget {
     /// Name of the identity. Empty if the provider did not send a subject.
-    pub(super) identity: String,
+    pub(crate) identity: String,
     /// Name of the session. Empty means all sessions of the identity.
-    pub(super) session: String,
-}
-
-fn session_key(name: &str) -> ObjectKey {
-    ObjectKey::new(&LOGIN_SESSIONS, "", name)
+    pub(crate) session: String,
 }
 
 fn session_ended_error() -> LoginError {
@@ -72,14 +68,6 @@ fn conflict_error() -> Box<Status> {
         )
         .retry_after(1),
     )
-}
-
-fn decode(stored: &StoredObject) -> Result<LoginSessionSpec, Box<Status>> {
-    let session: Result<LoginSession, _> = serde_json::from_slice(&stored.value);
-    session.map(|session| session.spec).map_err(|_| {
-        let message = format!("the stored login session {:?} cannot be read", stored.name);
-        Box::new(Status::new(Reason::InternalError, message))
-    })
 }
 
 fn upsert_op(
@@ -108,7 +96,7 @@ fn upsert_op(
 
 /// Returns the operations that start or extend a session in the login's transaction. Fails if the provider has ended
 /// the session, or has logged the user out since the login started.
-pub(super) async fn start_session_ops(
+pub(crate) async fn start_session_ops(
     backend: &Backend,
     login: PendingLogin<'_>,
     identity: &str,
@@ -131,7 +119,7 @@ pub(super) async fn start_session_ops(
         ended: None,
         expires: now.plus(login.key_ttl).plus(PENDING_CODE_ALLOWANCE),
     };
-    if let Some(old) = stored.as_ref().map(decode).transpose()? {
+    if let Some(old) = stored.as_ref().map(decode_session).transpose()? {
         if old.ended.is_some() || old.identity != identity {
             return Err(session_ended_error());
         }
@@ -144,14 +132,14 @@ pub(super) async fn start_session_ops(
 }
 
 /// Returns an operation that requires the session to be active, or `None` if the login has no session.
-pub(super) async fn require_active_session(backend: &Backend, name: &str) -> Result<Option<Op>, LoginError> {
+pub(crate) async fn require_active_session(backend: &Backend, name: &str) -> Result<Option<Op>, LoginError> {
     if name.is_empty() {
         return Ok(None);
     }
     let key = session_key(name);
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let stored = stored.ok_or_else(session_ended_error)?;
-    let session = decode(&stored)?;
+    let session = decode_session(&stored)?;
     if session.ended.is_some() || session.expires <= backend.clock.wall() {
         return Err(session_ended_error());
     }
@@ -163,19 +151,19 @@ pub(super) async fn require_active_session(backend: &Backend, name: &str) -> Res
 
 /// Returns true if the session exists and has not ended. It reads local state, so that unauthenticated requests cannot
 /// load the leader.
-pub(super) async fn is_active_session(backend: &Backend, name: &str) -> Result<bool, Box<Status>> {
+pub(crate) async fn is_active_session(backend: &Backend, name: &str) -> Result<bool, Box<Status>> {
     let stored = backend
         .objects
         .get_local(&session_key(name))
         .await
         .map_err(|e| registry_error(&e))?;
-    let session = stored.as_ref().map(decode).transpose()?;
+    let session = stored.as_ref().map(decode_session).transpose()?;
     Ok(session.is_some_and(|session| session.ended.is_none()))
 }
 
 /// Ends sessions and deletes the access keys and OIDC grants that derive from them. Returns the number of deleted
 /// objects.
-pub(super) async fn end_sessions(backend: &Backend, target: &LogoutTarget) -> Result<usize, Box<Status>> {
+pub(crate) async fn end_sessions(backend: &Backend, target: &LogoutTarget) -> Result<usize, Box<Status>> {
     let mut ended = BTreeSet::new();
     if target.session.is_empty() {
         // Mark the identity first, so that a login in flight cannot start a session that the scan below misses.
@@ -201,7 +189,7 @@ async fn mark_ended(backend: &Backend, name: &str, identity: &str) -> Result<(),
             .await
             .map_err(|e| registry_error(&e))?;
         let now = backend.clock.wall();
-        let mut spec = stored.as_ref().map(decode).transpose()?.unwrap_or_default();
+        let mut spec = stored.as_ref().map(decode_session).transpose()?.unwrap_or_default();
         if spec.identity.is_empty() {
             identity.clone_into(&mut spec.identity);
         }
@@ -237,7 +225,7 @@ async fn for_each_object(
 async fn active_sessions(backend: &Backend, identity: &str) -> Result<Vec<String>, Box<Status>> {
     let mut names = Vec::new();
     let visit = |stored: &StoredObject| {
-        if decode(stored).is_ok_and(|session| session.identity == identity && session.ended.is_none()) {
+        if decode_session(stored).is_ok_and(|session| session.identity == identity && session.ended.is_none()) {
             names.push(stored.name.clone());
         }
     };
@@ -287,19 +275,6 @@ async fn delete_derived(backend: &Backend, kind: &KindName, ended: &BTreeSet<Str
         }
     }
     Err(conflict_error())
-}
-
-/// Returns when a session, or all sessions of an identity, ended according to local state.
-pub(crate) async fn ended_at(objects: &Objects, name: &str) -> Result<Option<Timestamp>, Box<Status>> {
-    let stored = objects
-        .get_local(&session_key(name))
-        .await
-        .map_err(|e| registry_error(&e))?;
-    Ok(stored
-        .as_ref()
-        .map(decode)
-        .transpose()?
-        .and_then(|session| session.ended))
 }
 
 #[cfg(test)]

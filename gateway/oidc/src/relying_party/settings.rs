@@ -91,7 +91,7 @@ impl From<&IdentityProvider> for OidcIssuer {
 }
 
 /// Returns the IdentityProvider field that corresponds to a key of the configuration file.
-pub(crate) fn api_field_for(key: &str) -> &'static str {
+pub fn api_field_for(key: &str) -> &'static str {
     match key {
         "id" => "metadata.name",
         "issuer" => "spec.issuerUrl",
@@ -102,19 +102,23 @@ pub(crate) fn api_field_for(key: &str) -> &'static str {
     }
 }
 
-pub(crate) fn default_scopes() -> Vec<String> {
+/// Returns the scopes that are requested by default.
+pub fn default_scopes() -> Vec<String> {
     ["profile", "email", "groups"].map(str::to_owned).into()
 }
 
-pub(crate) fn default_username_claim() -> String {
+/// Returns the claim that names the user by default.
+pub fn default_username_claim() -> String {
     "preferred_username".into()
 }
 
-pub(crate) fn default_groups_claim() -> String {
+/// Returns the claim that lists the groups by default.
+pub fn default_groups_claim() -> String {
     "groups".into()
 }
 
-pub(crate) fn match_all() -> Vec<String> {
+/// Returns the patterns that match everything.
+pub fn match_all() -> Vec<String> {
     vec!["*".into()]
 }
 

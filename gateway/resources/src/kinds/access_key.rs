@@ -1,18 +1,23 @@
 //! Access keys, as two kinds: all keys for administrators, and each caller's own keys.
 //!
-//! Keys are created in [`crate::apiserver::keys`], the only place that handles their secrets. Here they are read,
-//! disabled, renamed and deleted. Hashes are never returned.
+//! Keys are created in [`crate::kinds::access_key::create`], the only place that handles their secrets. Here they are
+//! read, disabled, renamed and deleted. Hashes are never returned.
 
-use super::{Caller, Column, Kind, Subresource, cell, check, column, wide_column};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::keys::SECRET_FIELDS;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
+pub(crate) mod create;
+pub(crate) mod rotate;
+
+use crate::admission::KindHooks;
+use crate::context::Context;
 use async_trait::async_trait;
+use create::SECRET_FIELDS;
 use hanse_api::access::{ObjectAccess, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, STORAGE_ACCESS_KEYS};
 use hanse_api::resources::{AccessKey, AccessKeySpec, AccessKeyStatus};
 use hanse_api::status::Cause;
+use hanse_apiserver::hooks::Caller;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
+use hanse_apiserver::object;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
 
@@ -47,7 +52,6 @@ fn is_owned_by(caller: &Principal, key: &Value) -> bool {
     .is(caller)
 }
 
-#[async_trait]
 impl Kind for AccessKeys {
     fn names(&self) -> &'static KindName {
         match self {
@@ -87,7 +91,7 @@ impl Kind for AccessKeys {
 
     fn verbs(&self) -> &'static [&'static str] {
         match self {
-            Self::All => super::ALL_VERBS,
+            Self::All => hanse_apiserver::kind::ALL_VERBS,
             Self::Own => &["create", "delete", "get", "list", "patch", "update"],
         }
     }
@@ -186,8 +190,11 @@ impl Kind for AccessKeys {
         }));
         errors
     }
+}
 
-    async fn decorate(&self, backend: &Backend, _caller: Caller<'_>, objects: &mut [Value]) {
+#[async_trait]
+impl KindHooks for AccessKeys {
+    async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
         for object in objects {
             let previous_expiry = &object["spec"][SECRET_FIELDS[1]]["expires"];
             let mut status = json!({});
@@ -195,7 +202,7 @@ impl Kind for AccessKeys {
                 status["previousExpires"] = previous_expiry.clone();
             }
             // Omit the last activity if it is unavailable, rather than fail the read.
-            if let Ok(Some(last)) = backend.activity.last_use(object::name(object)).await {
+            if let Ok(Some(last)) = context.activity.last_use(object::name(object)).await {
                 status["lastActivity"] = last.to_string().into();
             }
             object["status"] = status;

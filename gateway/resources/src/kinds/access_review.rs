@@ -1,16 +1,16 @@
 //! Subject and access reviews, evaluated by the management API's authorizer.
 
-use super::backend::{Backend, registry_error};
-use super::special::SpecialRequest;
-use crate::authz;
+use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::access::{self, Action, Decision, GROUP_ADMINS, Owner, Principal, Target};
 use hanse_api::kinds::USERS;
 use hanse_api::resources::User;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::errors::registry_error;
 use serde_json::{Value, json};
 
 /// Handles a review.
-pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
     let (info, principal) = (request.info, request.principal);
     let spec = || {
         let mut body = request.json()?;
@@ -18,14 +18,14 @@ pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Re
     };
     match info.resource.as_str() {
         "selfsubjectreviews" => Ok(self_review(principal)),
-        "selfsubjectaccessreviews" => Ok(access_review(backend, &info.group, principal, spec()?).await),
+        "selfsubjectaccessreviews" => Ok(access_review(context, &info.group, principal, spec()?).await),
         "selfsubjectrulesreviews" => {
             let spec = spec()?;
             let namespace = spec["namespace"].as_str().unwrap_or_default();
-            Ok(rules_review(backend, principal, namespace).await)
+            Ok(rules_review(context, principal, namespace).await)
         }
-        "whocanreviews" => who_can(backend, spec()?).await,
-        _ => subject_review(backend, &info.group, &spec()?).await,
+        "whocanreviews" => who_can(context, spec()?).await,
+        _ => subject_review(context, &info.group, &spec()?).await,
     }
 }
 
@@ -37,8 +37,8 @@ fn self_review(principal: &Principal) -> Value {
     })
 }
 
-async fn rules_review(backend: &Backend, principal: &Principal, namespace: &str) -> Value {
-    let roles = authz::roles_in(backend, principal, namespace).await;
+async fn rules_review(context: &Context, principal: &Principal, namespace: &str) -> Value {
+    let roles = context.authorizer.roles_in(principal, namespace).await;
     let (mut resource_rules, mut path_rules) = (Vec::new(), Vec::new());
     for rule in access::rules(principal, namespace, &roles) {
         if rule.non_resource_urls.is_empty() {
@@ -62,13 +62,13 @@ async fn rules_review(backend: &Backend, principal: &Principal, namespace: &str)
     })
 }
 
-async fn access_review(backend: &Backend, group: &str, principal: &Principal, spec: Value) -> Value {
-    let decision = evaluate(backend, principal, &spec).await;
+async fn access_review(context: &Context, group: &str, principal: &Principal, spec: Value) -> Value {
+    let decision = evaluate(context, principal, &spec).await;
     review_response("SelfSubjectAccessReview", group, spec, &decision)
 }
 
 /// Reviews another user's access. A known user keeps their own groups in addition to those in `spec`.
-async fn subject_review(backend: &Backend, group: &str, spec: &Value) -> Result<Value, Box<Status>> {
+async fn subject_review(context: &Context, group: &str, spec: &Value) -> Result<Value, Box<Status>> {
     let user = spec["user"].as_str().unwrap_or_default();
     let groups = spec["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
     let groups: Vec<String> = groups.iter().filter_map(|g| g.as_str().map(str::to_owned)).collect();
@@ -80,12 +80,17 @@ async fn subject_review(backend: &Backend, group: &str, spec: &Value) -> Result<
         user: user.to_owned(),
         ..Owner::default()
     };
-    let mut principal = backend.rbac.principal_of(&owner).await.unwrap_or_else(|_| Principal {
-        user: user.to_owned(),
-        ..Principal::default()
-    });
+    let mut principal = context
+        .authorizer
+        .rbac()
+        .principal_of(&owner)
+        .await
+        .unwrap_or_else(|_| Principal {
+            user: user.to_owned(),
+            ..Principal::default()
+        });
     principal.groups.extend(groups);
-    let decision = evaluate(backend, &principal, spec).await;
+    let decision = evaluate(context, &principal, spec).await;
     Ok(review_response("SubjectAccessReview", group, spec.clone(), &decision))
 }
 
@@ -100,7 +105,7 @@ fn review_response(kind: &str, group: &str, spec: Value, decision: &Decision) ->
 }
 
 /// Decides the action that a review describes. Access to a tenant cluster is the verb `use` on its object.
-async fn evaluate(backend: &Backend, principal: &Principal, spec: &Value) -> Decision {
+async fn evaluate(context: &Context, principal: &Principal, spec: &Value) -> Decision {
     let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
     let non_empty = |pointer: &str| Some(text(pointer)).filter(|t| !t.is_empty());
     let path = text("/nonResourceAttributes/path");
@@ -116,24 +121,24 @@ async fn evaluate(backend: &Backend, principal: &Principal, spec: &Value) -> Dec
     } else {
         (text("/nonResourceAttributes/verb"), Target::Path(path))
     };
-    authz::decision(backend, principal, &Action { verb }, &target).await
+    context.authorizer.decision(principal, &Action { verb }, &target).await
 }
 
 /// Returns every user and team that is allowed the action, with the reason.
-async fn who_can(backend: &Backend, spec: Value) -> Result<Value, Box<Status>> {
+async fn who_can(context: &Context, spec: Value) -> Result<Value, Box<Status>> {
     if attributes(&spec).is_none() {
         let message = "a review needs spec.resourceAttributes or spec.nonResourceAttributes";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
     }
-    let rbac = backend.rbac.snapshot().await?;
+    let rbac = context.authorizer.rbac().snapshot().await?;
     let mut allowed = Vec::new();
     for name in rbac.team_names() {
-        let decision = evaluate(backend, &rbac.team_principal(name), &spec).await;
+        let decision = evaluate(context, &rbac.team_principal(name), &spec).await;
         if decision.allowed {
             allowed.push(json!({ "kind": "Team", "name": name, "reason": decision.reason }));
         }
     }
-    let mut pages = backend.objects.pager(&USERS, None).local();
+    let mut pages = context.backend.objects.pager(&USERS, None).local();
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             // Undecodable and disabled users have no permissions.
@@ -143,7 +148,7 @@ async fn who_can(backend: &Backend, spec: Value) -> Result<Value, Box<Status>> {
             if user.spec.disabled {
                 continue;
             }
-            let decision = evaluate(backend, &rbac.user_principal(user), &spec).await;
+            let decision = evaluate(context, &rbac.user_principal(user), &spec).await;
             if decision.allowed {
                 allowed.push(json!({ "kind": "User", "name": stored.name, "reason": decision.reason }));
             }

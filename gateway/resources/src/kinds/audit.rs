@@ -2,8 +2,8 @@
 //! administrators can read them, unless a role grants access.
 
 use super::read_only::ReadOnly;
-use super::{cell, column, wide_column};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, AUDIT_SINKS};
+use hanse_apiserver::kind::{cell, column, wide_column};
 use serde_json::Value;
 
 pub(super) static EVENTS: ReadOnly = ReadOnly {

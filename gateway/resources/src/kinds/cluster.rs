@@ -1,22 +1,23 @@
 //! Connected clusters.
 
+pub(crate) mod agent_revocation;
+
 use super::grants::admit_grants;
-use super::{Column, DeletePlan, Kind, Subresource, cell, check, column, wide_column};
-use crate::apiserver::agents;
-use crate::apiserver::backend::Backend;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::access::changes_grants;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::cluster;
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
+use hanse_apiserver::object;
 use serde_json::{Value, json};
 
 pub(super) struct Clusters;
 
-#[async_trait]
 impl Kind for Clusters {
     fn names(&self) -> &'static KindName {
         &CLUSTERS
@@ -121,7 +122,10 @@ impl Kind for Clusters {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, cluster::validate)
     }
+}
 
+#[async_trait]
+impl KindHooks for Clusters {
     /// Changing the owner or access list controls who may use the cluster and read its keys, so it needs extra
     /// permissions.
     async fn admit_change(
@@ -150,7 +154,7 @@ impl Kind for Clusters {
             .await?;
         // Revoke the agent, because a new cluster may reuse the name.
         Ok(DeletePlan {
-            guards: vec![agents::revocation_op(backend, name).await?],
+            guards: vec![agent_revocation::revocation_op(backend, name).await?],
             ..DeletePlan::default()
         })
     }

@@ -1,17 +1,16 @@
 //! ClusterAccess: grants direct access to connected clusters.
 
-use super::{Column, Kind, cell, check, column, wide_column};
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ACCESSES, CLUSTERS, KindName};
 use hanse_api::resources::{ClusterAccessSpec, cluster_access};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
 use serde_json::{Value, json};
 
 pub(super) struct ClusterAccesses;
 
-#[async_trait]
 impl Kind for ClusterAccesses {
     fn names(&self) -> &'static KindName {
         &CLUSTER_ACCESSES
@@ -66,7 +65,10 @@ impl Kind for ClusterAccesses {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, cluster_access::validate)
     }
+}
 
+#[async_trait]
+impl KindHooks for ClusterAccesses {
     /// Granting access to a cluster requires `bind` on that cluster.
     async fn admit_change(
         &self,

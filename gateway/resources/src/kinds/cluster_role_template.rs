@@ -1,19 +1,18 @@
 //! ClusterRoleTemplate: roles that administrators define.
 
-use super::{Column, Kind, cell, check, column, wide_column};
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{ClusterRoleTemplate, ClusterRoleTemplateSpec};
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
+use hanse_apiserver::object;
 use serde_json::{Value, json};
 
 pub(super) struct ClusterRoleTemplates;
 
-#[async_trait]
 impl Kind for ClusterRoleTemplates {
     fn names(&self) -> &'static KindName {
         &CLUSTER_ROLE_TEMPLATES
@@ -68,7 +67,10 @@ impl Kind for ClusterRoleTemplates {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |_: &ClusterRoleTemplate| Vec::new())
     }
+}
 
+#[async_trait]
+impl KindHooks for ClusterRoleTemplates {
     /// Prevents escalation: without the `escalate` permission, a role may contain only permissions that the caller has.
     async fn admit_change(
         &self,

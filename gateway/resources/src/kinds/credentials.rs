@@ -1,10 +1,8 @@
 //! Credentials for one tenant cluster or connected cluster. They are created on request, shown once and stored as
 //! hashes. They never grant more than the caller has.
 
-use super::backend::{Backend, registry_error};
-use super::keys::{self, KeyResource, MAX_KEY_TTL};
-use super::{object, unknown_path};
-use crate::authz;
+use super::access_key::create::{self, KeyResource, MAX_KEY_TTL};
+use crate::context::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::{Principal, Target};
@@ -12,6 +10,9 @@ use hanse_api::kinds::{CLUSTERS, LOFT_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{PROJECT_NAMESPACE_PREFIX, project_of_namespace};
 use hanse_api::resources::Cluster;
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::{registry_error, unknown_path};
+use hanse_apiserver::object;
 use hanse_state::objects::ObjectKey;
 use http::Uri;
 use http::header::{HOST, HeaderMap};
@@ -25,7 +26,7 @@ const INSTANCE_KEY_TTL: i64 = 30 * 24 * 3600;
 
 /// The tenant cluster that credentials are issued for.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct TenantRef<'a> {
+pub(crate) struct TenantRef<'a> {
     project: &'a str,
     namespace: &'a str,
     name: &'a str,
@@ -33,7 +34,7 @@ pub(super) struct TenantRef<'a> {
 
 impl<'a> TenantRef<'a> {
     /// Fails with 404 if `namespace` is not a project namespace.
-    pub(super) fn new(namespace: &'a str, name: &'a str) -> Result<Self, Box<Status>> {
+    pub(crate) fn new(namespace: &'a str, name: &'a str) -> Result<Self, Box<Status>> {
         let project = project_of_namespace(namespace).ok_or_else(unknown_path)?;
         Ok(Self {
             project,
@@ -44,9 +45,12 @@ impl<'a> TenantRef<'a> {
 
     /// Fails unless the caller may use the tenant cluster. A scoped key cannot create keys, because they could outlive
     /// it.
-    pub(super) async fn authorize(&self, backend: &Backend, principal: &Principal) -> Result<(), Box<Status>> {
+    pub(crate) async fn authorize(&self, context: &Context, principal: &Principal) -> Result<(), Box<Status>> {
         let (project, name) = (self.project, self.name);
-        authz::authorize(backend, principal, &["use"], &Target::Tenant { project, name }).await?;
+        context
+            .authorizer
+            .authorize(principal, &["use"], &Target::Tenant { project, name })
+            .await?;
         if principal.scope.is_everything() {
             return Ok(());
         }
@@ -72,7 +76,7 @@ impl<'a> TenantRef<'a> {
     /// Creates an access key for the caller, scoped to this tenant cluster.
     async fn create_key(
         &self,
-        backend: &Backend,
+        context: &Context,
         principal: &Principal,
         (purpose, ttl, roles): (&str, i64, &[&str]),
     ) -> Result<Value, Box<Status>> {
@@ -82,7 +86,7 @@ impl<'a> TenantRef<'a> {
             "ttl": ttl,
             "scope": { "roles": roles, "virtualClusters": [{ "project": self.project, "virtualCluster": self.name }] },
         }});
-        let mut created = keys::create_key(backend, principal, KeyResource::Owned, &request).await?;
+        let mut created = create::create_key(context, principal, KeyResource::Owned, &request).await?;
         Ok(created["spec"]["key"].take())
     }
 }
@@ -102,7 +106,7 @@ fn invalid_spec(field: &str, message: String) -> Box<Status> {
 }
 
 /// Returns the base URL by which the client reached this server.
-pub(super) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> Result<String, Box<Status>> {
+pub(crate) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> Result<String, Box<Status>> {
     let authority = headers.get(HOST).and_then(|h| h.to_str().ok());
     let authority = authority
         .or_else(|| uri.authority().map(Authority::as_str))
@@ -155,23 +159,23 @@ fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) ->
 }
 
 /// Returns a kubeconfig that authenticates as the caller, for this tenant cluster only.
-pub(super) async fn kubeconfig(
-    backend: &Backend,
+pub(crate) async fn kubeconfig(
+    context: &Context,
     principal: &Principal,
     tenant: TenantRef<'_>,
     address: &str,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
-    tenant.ensure_exists(backend).await?;
+    tenant.ensure_exists(&context.backend).await?;
     let (ttl, server) = parse_kubeconfig_spec(&tenant, address, &request["spec"])?;
-    let key = tenant.create_key(backend, principal, ("kubeconfig", ttl, &[])).await?;
+    let key = tenant.create_key(context, principal, ("kubeconfig", ttl, &[])).await?;
     let name = format!("hanse_{}_{}", tenant.project, tenant.name);
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{ "name": name, "cluster": {
             "server": server,
-            "certificate-authority-data": STANDARD.encode(&backend.ca_pem),
+            "certificate-authority-data": STANDARD.encode(context.ca_pem.as_bytes()),
         }}],
         "users": [{ "name": name, "user": { "token": key } }],
         "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
@@ -188,14 +192,14 @@ pub(super) async fn kubeconfig(
 }
 
 /// Returns an access key for a tenant cluster's own components.
-pub(super) async fn instance_key(
-    backend: &Backend,
+pub(crate) async fn instance_key(
+    context: &Context,
     principal: &Principal,
     tenant: TenantRef<'_>,
 ) -> Result<Value, Box<Status>> {
-    tenant.ensure_exists(backend).await?;
+    tenant.ensure_exists(&context.backend).await?;
     let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
-    let key = tenant.create_key(backend, principal, params).await?;
+    let key = tenant.create_key(context, principal, params).await?;
     Ok(json!({
         "kind": "VirtualClusterAccessKey",
         "apiVersion": "management.loft.sh/v1",
@@ -205,8 +209,8 @@ pub(super) async fn instance_key(
 }
 
 /// Returns the one-time token and the settings that an agent needs to enrol for a connected cluster.
-pub(super) async fn cluster_key(backend: &Backend, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
-    let mut created = keys::create_enrolment_token(backend, cluster, &json!({})).await?;
+pub(crate) async fn cluster_key(context: &Context, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
+    let mut created = create::create_enrolment_token(context, cluster, &json!({})).await?;
     Ok(json!({
         "kind": "ClusterAccessKey",
         "apiVersion": "management.loft.sh/v1",
@@ -214,13 +218,13 @@ pub(super) async fn cluster_key(backend: &Backend, cluster: &str, address: &str)
         "accessKey": created["status"]["token"].take(),
         "loftHost": address,
         "insecure": false,
-        "caCert": STANDARD.encode(&backend.ca_pem),
+        "caCert": STANDARD.encode(context.ca_pem.as_bytes()),
     }))
 }
 
 /// Returns the installation's settings for an agent. They contain no secrets.
-pub(super) async fn agent_config(backend: &Backend, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
-    let stored_cluster: Cluster = super::special::get_typed(backend, &CLUSTERS, cluster).await?;
+pub(crate) async fn agent_config(context: &Context, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
+    let stored_cluster: Cluster = hanse_apiserver::backend::get_typed(&context.backend, &CLUSTERS, cluster).await?;
     Ok(json!({
         "kind": "ClusterAgentConfig",
         "apiVersion": "management.loft.sh/v1",
@@ -228,7 +232,7 @@ pub(super) async fn agent_config(backend: &Backend, cluster: &str, address: &str
         "cluster": stored_cluster.metadata.name,
         "loftHost": address,
         "projectNamespacePrefix": PROJECT_NAMESPACE_PREFIX,
-        "tokenCaCert": STANDARD.encode(&backend.ca_pem),
+        "tokenCaCert": STANDARD.encode(context.ca_pem.as_bytes()),
         "analyticsSpec": {},
         "authenticateVersionEndpoint": false,
     }))

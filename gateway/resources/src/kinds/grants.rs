@@ -1,11 +1,11 @@
 //! Defaulting and admission of an object's owner and access list.
 
-use crate::apiserver::object::{self, member_mut, meta_str};
-use crate::authz::AuthzContext;
+use crate::admission::AuthzContext;
 use hanse_api::access::{GROUP_TEAM_PREFIX, ObjectAccess, Principal, changes_grants};
 use hanse_api::kinds::{KindName, TEAMS, USERS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::Status;
+use hanse_apiserver::object::{self, member_mut, meta_str};
 use serde_json::{Map, Value, json};
 
 /// Makes the caller the owner of a new object that has none. vCluster Platform clients omit the owner and rely on this

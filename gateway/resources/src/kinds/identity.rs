@@ -3,19 +3,18 @@
 //! The first login creates one if the provider allows just-in-time users. Otherwise, or to link an existing user, an
 //! administrator creates it.
 
-use super::{Column, Kind, cell, check, column};
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
-use crate::oidc::identity_name;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::kinds::{IDENTITIES, KindName, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, identity};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, cell, check, column};
+use hanse_auth::authn::id_token::identity_name;
 use serde_json::{Value, json};
 
 pub(super) struct Identities;
 
-#[async_trait]
 impl Kind for Identities {
     fn names(&self) -> &'static KindName {
         &IDENTITIES
@@ -80,7 +79,10 @@ impl Kind for Identities {
             errors
         })
     }
+}
 
+#[async_trait]
+impl KindHooks for Identities {
     /// Linking an account to a user allows logging in as that user, so it requires `impersonate`.
     async fn admit_change(
         &self,

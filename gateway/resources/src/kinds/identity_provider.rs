@@ -1,20 +1,21 @@
-//! Identity providers that are configured through the API. Every server watches them ([`crate::oidc`]). A provider can
-//! assert any identity, so only administrators may write one.
+//! Identity providers that are configured through the API. Every server watches them ([`hanse_oidc`]). A
+//! provider can assert any identity, so only administrators may write one.
 
 use super::oidc::redact_last_applied;
-use super::{Column, Kind, Subresource, cell, check, column, wide_column};
-use crate::apiserver::backend::registry_error;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
-use crate::oidc::{
-    MAX_PROVIDERS, OidcIssuer, api_field_for, default_groups_claim, default_scopes, default_username_claim, match_all,
-};
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{IDENTITY_PROVIDERS, KindName};
 use hanse_api::resources::{IdentityProvider, IdentityProviderSpec, identity_provider};
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
+use hanse_apiserver::object;
+use hanse_oidc::relying_party::registry::MAX_PROVIDERS;
+use hanse_oidc::relying_party::settings::{
+    OidcIssuer, api_field_for, default_groups_claim, default_scopes, default_username_claim, match_all,
+};
 use hanse_runtime::pki::load_certs;
 use hanse_state::objects::Page;
 use serde_json::{Value, json};
@@ -49,7 +50,6 @@ fn apply_defaults(object: &mut Value) {
     redact_last_applied(object);
 }
 
-#[async_trait]
 impl Kind for IdentityProviders {
     fn names(&self) -> &'static KindName {
         &IDENTITY_PROVIDERS
@@ -147,7 +147,10 @@ impl Kind for IdentityProviders {
             errors
         })
     }
+}
 
+#[async_trait]
+impl KindHooks for IdentityProviders {
     /// Requires an administrator and a unique issuer, because an ID token identifies its provider only by issuer.
     async fn admit_change(
         &self,
@@ -174,9 +177,7 @@ impl Kind for IdentityProviders {
             )))
         };
         let configured_id = authz_context
-            .backend
             .oidc
-            .as_ref()
             .and_then(|oidc| oidc.configured_provider_id(name, issuer));
         if let Some(id) = configured_id {
             let field = if id == name { "metadata.name" } else { "spec.issuerUrl" };

@@ -1,19 +1,23 @@
 //! Read-only resources that describe the installation. Their objects are computed for each request.
 
-use super::backend::Backend;
-use super::special::SpecialRequest;
-use crate::kinds::{announcement, config, feature, license};
+mod announcement;
+mod config;
+mod feature;
+mod license;
+
+use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::kinds::LOFT_GROUP;
 use hanse_api::status::Status;
 use serde_json::{Value, json};
 
 /// Handles a get or list.
-pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
     let info = request.info;
     let (kind, items) = match info.resource.as_str() {
         "features" => ("Feature", feature::all()),
-        "licenses" => ("License", license::all(backend).await?),
-        "configs" => ("Config", config::all(backend)),
+        "licenses" => ("License", license::all(context).await?),
+        "configs" => ("Config", config::all(context)),
         _ => ("Announcement", announcement::all()),
     };
     let version = format!("{LOFT_GROUP}/v1");

@@ -1,11 +1,12 @@
 //! The `members` subresource of projects and connected clusters.
 
-use super::backend::{Backend, registry_error};
-use super::special::get_typed;
+use crate::context::Context;
 use hanse_api::access::ObjectAccess;
 use hanse_api::kinds::{CLUSTERS, PROJECTS, USERS};
 use hanse_api::resources::{Cluster, EntityInfo, Project, User};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::get_typed;
+use hanse_apiserver::errors::registry_error;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -36,11 +37,11 @@ impl Members {
     }
 
     /// Converts the members into the API response.
-    async fn to_json(&self, backend: &Backend, kind: &str, name: &str) -> Result<Value, Box<Status>> {
-        let rbac = backend.rbac.snapshot().await?;
+    async fn to_json(&self, context: &Context, kind: &str, name: &str) -> Result<Value, Box<Status>> {
+        let rbac = context.authorizer.rbac().snapshot().await?;
         let mut users = Vec::with_capacity(self.users.len());
         for user in &self.users {
-            let stored = get_typed::<User>(backend, &USERS, user).await;
+            let stored = get_typed::<User>(&context.backend, &USERS, user).await;
             let spec = stored.map(|u| u.spec).unwrap_or_default();
             let info = EntityInfo {
                 name: user.clone(),
@@ -59,21 +60,21 @@ impl Members {
 }
 
 /// Returns a project's members and its owner. Global administrators are not included.
-pub(super) async fn of_project(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn of_project(context: &Context, name: &str) -> Result<Value, Box<Status>> {
     let mut members = Members::default();
-    members.add_project(&get_typed(backend, &PROJECTS, name).await?);
-    members.to_json(backend, "ProjectMembers", name).await
+    members.add_project(&get_typed(&context.backend, &PROJECTS, name).await?);
+    members.to_json(context, "ProjectMembers", name).await
 }
 
 /// Returns the owner and access list of a connected cluster, plus the members of every project that may use it.
-pub(super) async fn of_cluster(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let cluster: Cluster = get_typed(backend, &CLUSTERS, name).await?;
+pub(crate) async fn of_cluster(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+    let cluster: Cluster = get_typed(&context.backend, &CLUSTERS, name).await?;
     let mut members = Members::default();
     members.add_owner(cluster.spec.other.get("owner"));
     let (users, teams) = ObjectAccess::listed_subjects(cluster.spec.other.get("access"));
     members.users.extend(users);
     members.teams.extend(teams);
-    let mut pages = backend.objects.pager(&PROJECTS, None);
+    let mut pages = context.backend.objects.pager(&PROJECTS, None);
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             match serde_json::from_slice::<Project>(&stored.value) {
@@ -83,5 +84,5 @@ pub(super) async fn of_cluster(backend: &Backend, name: &str) -> Result<Value, B
             }
         }
     }
-    members.to_json(backend, "ClusterMembers", name).await
+    members.to_json(context, "ClusterMembers", name).await
 }

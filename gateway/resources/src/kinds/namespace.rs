@@ -1,10 +1,11 @@
 //! Read-only core namespaces, derived from projects. kubectl looks up a namespace before it creates an object in it.
 
-use super::{Column, Kind, READ_VERBS, cell, column};
-use crate::apiserver::object;
+use crate::admission::KindHooks;
 use hanse_api::kinds::{KindName, PROJECTS};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::{Column, Kind, READ_VERBS, cell, column};
+use hanse_apiserver::object;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
 
@@ -91,6 +92,8 @@ impl Kind for Namespaces {
         Vec::new()
     }
 }
+
+impl KindHooks for Namespaces {}
 
 #[cfg(test)]
 mod tests {

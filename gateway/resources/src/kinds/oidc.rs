@@ -2,14 +2,15 @@
 //! clients) and signing keys, which administrators can read and delete. A deleted key is replaced when one is next
 //! needed.
 
-use super::{Column, Kind, cell, check, column, typed, wide_column};
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
+use crate::admission::KindHooks;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS};
 use hanse_api::resources::oidc::{MAX_REDIRECT_URI_LEN, is_client_secret, validate_client};
 use hanse_api::resources::{OidcClient, OidcClientSpec, OidcGrantSpec, OidcKeySpec};
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
+use hanse_apiserver::object;
 use hanse_runtime::pki::sha256_hex;
 use openidconnect::url::{Host, Url};
 use serde_json::{Value, json};
@@ -173,6 +174,8 @@ impl Kind for Clients {
     }
 }
 
+impl KindHooks for Clients {}
+
 /// A kind that the server creates, and that administrators can read and delete.
 pub(super) struct ServerManagedKind {
     names: &'static KindName,
@@ -250,6 +253,8 @@ impl Kind for ServerManagedKind {
         typed::<Value>(object).err().into_iter().collect()
     }
 }
+
+impl KindHooks for ServerManagedKind {}
 
 #[cfg(test)]
 mod tests {

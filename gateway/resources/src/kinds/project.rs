@@ -2,17 +2,23 @@
 //! garbage collector deletes its contents first. An empty project is deleted immediately, in a transaction that
 //! requires it to be empty.
 
+pub(crate) mod contents;
+pub(crate) mod subresources;
+
+use super::deletion_protection::check_deletion_protection;
 use super::grants::admit_owner;
-use super::{Column, DeletePlan, Kind, Subresource, cell, check, check_deletion_protection, contents, wide_column};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::project;
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, wide_column};
+use hanse_apiserver::object;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -23,7 +29,6 @@ const TERMINATING_CAUSE: &str = "NamespaceTerminating";
 
 pub(super) struct Projects;
 
-#[async_trait]
 impl Kind for Projects {
     fn names(&self) -> &'static KindName {
         &PROJECTS
@@ -110,7 +115,10 @@ impl Kind for Projects {
         }
         errors
     }
+}
 
+#[async_trait]
+impl KindHooks for Projects {
     /// Project administrators may change the members, display name and description. Any other field, such as the
     /// allowed clusters, requires `update` on `projects/<field>`.
     async fn admit_change(

@@ -1,8 +1,9 @@
 //! Kinds that only the server writes and clients can only read.
 
-use super::{Column, Kind, READ_VERBS};
+use crate::admission::KindHooks;
 use hanse_api::kinds::KindName;
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::{Column, Kind, READ_VERBS};
 use serde_json::Value;
 
 /// Definition of a read-only kind.
@@ -56,3 +57,5 @@ impl Kind for ReadOnly {
         Vec::new()
     }
 }
+
+impl KindHooks for ReadOnly {}

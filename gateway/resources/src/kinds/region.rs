@@ -1,19 +1,19 @@
 //! Regions.
 
-use super::{Column, DeletePlan, Kind, Subresource, cell, check, column};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, REGIONS};
 use hanse_api::resources::region;
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column};
+use hanse_apiserver::object;
 use serde_json::{Value, json};
 
 pub(super) struct Regions;
 
-#[async_trait]
 impl Kind for Regions {
     fn names(&self) -> &'static KindName {
         &REGIONS
@@ -61,7 +61,10 @@ impl Kind for Regions {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, region::validate)
     }
+}
 
+#[async_trait]
+impl KindHooks for Regions {
     async fn admit_delete(
         &self,
         backend: &Backend,

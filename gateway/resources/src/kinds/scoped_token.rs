@@ -1,12 +1,12 @@
 //! Scoped tokens, which carry a subset of the caller's permissions. They are created on request and never stored.
 
-use super::super::backend::Backend;
-use super::{invalid, scope_error};
-use crate::authn::{Identity, SCOPED_TOKEN_PREFIX, ScopedToken};
-use crate::oidc::{Sealed as _, seal};
+use super::access_key::create::{invalid, scope_error};
 use hanse_api::access::Scope;
 use hanse_api::kinds::SCOPED_TOKENS;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_auth::authn::{Identity, SCOPED_TOKEN_PREFIX, ScopedToken};
+use hanse_auth::sealed::{Sealed as _, seal};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -40,11 +40,7 @@ fn parse_spec(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
 }
 
 /// Creates a token for a caller who authenticated with an unscoped access key.
-pub(in crate::apiserver) fn create(
-    backend: &Backend,
-    caller: &Identity,
-    request: &Value,
-) -> Result<Value, Box<Status>> {
+pub(crate) fn create(backend: &Backend, caller: &Identity, request: &Value) -> Result<Value, Box<Status>> {
     let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
     if caller.impersonation.is_some() {
         return Err(forbidden("tokens cannot be created while impersonating"));

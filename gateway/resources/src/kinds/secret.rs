@@ -1,18 +1,19 @@
-//! Project secrets and shared secrets: named values that are stored sealed ([`crate::apiserver::sealed`]).
+//! Project secrets and shared secrets: named values that are stored sealed
+//! ([`Kind::secret_field`]).
 
 use super::grants::{admit_grants, default_owner, keep_owner};
 use super::project::require_active_project;
-use super::{Column, Kind, cell, check, column, wide_column};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::object::meta_str;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{ProjectSecret, SecretSpec, secret};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
+use hanse_apiserver::object::meta_str;
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
@@ -41,7 +42,6 @@ const COLUMNS: &[Column] = &[
     wide_column("Display Name", "Human-readable name"),
 ];
 
-#[async_trait]
 impl Kind for Secrets {
     fn names(&self) -> &'static KindName {
         self.names
@@ -109,7 +109,10 @@ impl Kind for Secrets {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |object: &ProjectSecret| secret::validate(&object.spec))
     }
+}
 
+#[async_trait]
+impl KindHooks for Secrets {
     async fn admit_change(
         &self,
         authz_context: AuthzContext<'_>,

@@ -1,26 +1,27 @@
 //! The `Self` resource, which describes the caller.
 
-use super::backend::Backend;
+use super::access_key::create::invalid;
 use super::credentials::request_base_url;
-use super::keys::invalid;
-use super::special::{SpecialRequest, get_typed};
-use crate::authn::Identity;
+use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Principal};
 use hanse_api::kinds::USERS;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
 use hanse_api::resources::{EntityInfo, User};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::get_typed;
+use hanse_auth::authn::Identity;
 use serde_json::{Value, json};
 
 /// Describes the caller, or the owner of the access key in `spec.accessKey`. Services use the latter to authenticate
 /// their own clients.
-pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
     let body = request.json()?;
     let other_key = body["spec"]["accessKey"].as_str().filter(|key| !key.is_empty());
     let status = match other_key {
-        None => status(backend, request, request.identity, request.principal).await?,
+        None => status(context, request, request.identity, request.principal).await?,
         Some(key) => {
-            let identity = request
+            let identity = context
                 .authenticator
                 .authenticate_key_text(key)
                 .await
@@ -33,7 +34,7 @@ pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Re
                     ),
                     _ => error,
                 })?;
-            status(backend, request, &identity, &identity.principal).await?
+            status(context, request, &identity, &identity.principal).await?
         }
     };
     Ok(json!({
@@ -42,12 +43,12 @@ pub(super) async fn serve(backend: &Backend, request: &SpecialRequest<'_>) -> Re
 }
 
 async fn status(
-    backend: &Backend,
+    context: &Context,
     request: &SpecialRequest<'_>,
     identity: &Identity,
     principal: &Principal,
 ) -> Result<Value, Box<Status>> {
-    let rbac = backend.rbac.snapshot().await?;
+    let rbac = context.authorizer.rbac().snapshot().await?;
     let mut status = json!({
         "subject": principal.user,
         "uid": principal.uid,
@@ -56,7 +57,7 @@ async fn status(
         "accessKeyType": if identity.kind.is_empty() { "User" } else { &identity.kind },
         "projectNamespacePrefix": PROJECT_NAMESPACE_PREFIX,
         // Identical on all servers, and unique to the installation.
-        "instanceID": backend.ca_sha256.get(..32).unwrap_or_default(),
+        "instanceID": context.ca_sha256.get(..32).unwrap_or_default(),
         "loftHost": request_base_url(request.headers, request.uri)?,
     });
     if !principal.scope.is_everything() {
@@ -65,7 +66,7 @@ async fn status(
     if let Some(team) = principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
         status["team"] = json!(rbac.entity(team));
     } else {
-        let user: User = get_typed(backend, &USERS, &principal.user).await?;
+        let user: User = get_typed(&context.backend, &USERS, &principal.user).await?;
         let teams: Vec<EntityInfo> = principal.teams().map(|t| rbac.entity(t)).collect();
         status["user"] = json!({
             "name": user.metadata.name, "username": user.spec.username, "displayName": user.spec.display_name,

@@ -1,19 +1,22 @@
 //! Servers. Their addresses are stored, and their status is queried on each read. Deleting a server removes it from the
 //! installation.
 
-use super::{Caller, Column, Kind, Subresource, cell, column, wide_column};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::apiserver::servers;
+pub(crate) mod subresources;
+
+use crate::admission::KindHooks;
+use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, SERVERS};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::hooks::Caller;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
+use hanse_apiserver::object;
 use serde_json::Value;
 
 pub(super) struct Servers;
 
-#[async_trait]
 impl Kind for Servers {
     fn names(&self) -> &'static KindName {
         &SERVERS
@@ -80,25 +83,30 @@ impl Kind for Servers {
     fn validate(&self, _object: &Value) -> Vec<Cause> {
         Vec::new()
     }
+}
 
-    async fn custom_delete(&self, backend: &Backend, object: &Value) -> Result<bool, Box<Status>> {
+#[async_trait]
+impl KindHooks for Servers {
+    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
         let id = object.pointer("/spec/id").and_then(Value::as_u64).unwrap_or_default();
         let name = object::name(object);
-        backend
+        context
+            .backend
             .objects
             .record_start()
             .await
             .map_err(|error| registry_error(&error))?;
-        let removed = backend.cluster_status.remove(&backend.objects, name, id).await;
-        removed.map_err(|error| servers::membership_error(&format!("server {name:?} cannot be removed"), &error))?;
+        let removed = context.cluster_status.remove(&context.backend.objects, name, id).await;
+        removed
+            .map_err(|error| subresources::membership_error(&format!("server {name:?} cannot be removed"), &error))?;
         Ok(true)
     }
 
-    async fn decorate(&self, backend: &Backend, _caller: Caller<'_>, objects: &mut [Value]) {
+    async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
         if objects.is_empty() {
             return;
         }
-        let live = backend.cluster_status.servers().await;
+        let live = context.cluster_status.servers().await;
         for object in objects {
             let name = object::name(object);
             let status = live

@@ -5,24 +5,27 @@ use super::cluster::Clusters;
 use super::cluster_access::ClusterAccesses;
 use super::cluster_role_template::ClusterRoleTemplates;
 use super::project::Projects;
+use super::secret;
 use super::team::Teams;
 use super::user::Users;
 use super::virtual_cluster_instance::VirtualClusterInstances;
-use super::{Caller, Column, DeletePlan, Kind, secret};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{self, KindName, STORAGE_GROUP};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::{Caller, DeletePlan};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::Value;
 
 /// Alias of a kind in the storage group.
 pub(super) struct StorageAlias {
     names: &'static KindName,
-    inner: &'static dyn Kind,
+    inner: &'static dyn KindHooks,
 }
 
 const fn in_storage_group(names: &KindName) -> KindName {
@@ -65,7 +68,6 @@ pub(super) static VIRTUAL_CLUSTER_INSTANCES: StorageAlias = StorageAlias {
     inner: &VirtualClusterInstances,
 };
 
-#[async_trait]
 impl Kind for StorageAlias {
     fn names(&self) -> &'static KindName {
         self.names
@@ -142,7 +144,10 @@ impl Kind for StorageAlias {
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
         self.inner.validate_update(old, new)
     }
+}
 
+#[async_trait]
+impl KindHooks for StorageAlias {
     async fn admit_change(
         &self,
         authz_context: AuthzContext<'_>,
@@ -165,11 +170,11 @@ impl Kind for StorageAlias {
         self.inner.admit_delete(backend, authz_context, object).await
     }
 
-    async fn custom_delete(&self, backend: &Backend, object: &Value) -> Result<bool, Box<Status>> {
-        self.inner.custom_delete(backend, object).await
+    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+        self.inner.custom_delete(context, object).await
     }
 
-    async fn decorate(&self, backend: &Backend, caller: Caller<'_>, objects: &mut [Value]) {
-        self.inner.decorate(backend, caller, objects).await;
+    async fn decorate(&self, context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
+        self.inner.decorate(context, caller, objects).await;
     }
 }

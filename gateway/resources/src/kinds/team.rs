@@ -2,19 +2,18 @@
 
 use super::grants::admit_subject_grants;
 use super::user::{added, admit_role_bindings};
-use super::{Column, Kind, Subresource, cell, check, column, wide_column};
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, TEAMS};
 use hanse_api::resources::{TeamSpec, user};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
+use hanse_apiserver::object;
 use serde_json::{Value, json};
 
 pub(super) struct Teams;
 
-#[async_trait]
 impl Kind for Teams {
     fn names(&self) -> &'static KindName {
         &TEAMS
@@ -89,7 +88,10 @@ impl Kind for Teams {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, user::validate_team)
     }
+}
 
+#[async_trait]
+impl KindHooks for Teams {
     /// New members gain the team's permissions, so adding them requires membership or the `bind` permission on the
     /// team.
     async fn admit_change(

@@ -1,21 +1,26 @@
 //! Users. Every user may read their own object, which the `vcluster` CLI does at login.
 
+mod clusters;
+mod permissions;
+mod profile;
+pub(crate) mod subresources;
+
 use super::grants::admit_subject_grants;
-use super::{Caller, Column, Kind, Subresource, cell, check, column};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, USERS};
-use hanse_api::resources::user::MANAGEMENT_ADMIN;
-use hanse_api::resources::{UserSpec, UserStatus, user};
+use hanse_api::resources::user::{self, MANAGEMENT_ADMIN};
+use hanse_api::resources::{UserSpec, UserStatus};
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::hooks::Caller;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column};
+use hanse_apiserver::object;
 use serde_json::{Value, json};
 
 pub(super) struct Users;
 
-#[async_trait]
 impl Kind for Users {
     fn names(&self) -> &'static KindName {
         &USERS
@@ -109,7 +114,10 @@ impl Kind for Users {
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, user::validate_user)
     }
+}
 
+#[async_trait]
+impl KindHooks for Users {
     /// Prevents escalation: callers may assign only groups that they belong to, and roles that they may bind.
     async fn admit_change(
         &self,
@@ -131,8 +139,8 @@ impl Kind for Users {
         admit_role_bindings(authz_context, old, new).await
     }
 
-    async fn decorate(&self, backend: &Backend, _caller: Caller<'_>, objects: &mut [Value]) {
-        let Ok(rbac) = backend.rbac.snapshot().await else {
+    async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
+        let Ok(rbac) = context.authorizer.rbac().snapshot().await else {
             return;
         };
         for object in objects {

@@ -1,26 +1,27 @@
 //! Tenant clusters.
 
+use super::deletion_protection::check_deletion_protection;
 use super::grants::{admit_grants, default_owner, keep_owner};
 use super::project::require_active_project;
-use super::{
-    Caller, Column, DeletePlan, Kind, Subresource, cell, check, check_deletion_protection, column, typed, wide_column,
-};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::object;
-use crate::apiserver::schema::KindSchemas;
-use crate::authz::{AuthzContext, RoleCache};
+use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::{Action, Principal, Target, decide};
 use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance as rules;
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::{Caller, DeletePlan};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, typed, wide_column};
+use hanse_apiserver::object;
+use hanse_auth::authz::roles::RoleCache;
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
 
 pub(super) struct VirtualClusterInstances;
 
-#[async_trait]
 impl Kind for VirtualClusterInstances {
     fn names(&self) -> &'static KindName {
         &VIRTUAL_CLUSTER_INSTANCES
@@ -160,7 +161,10 @@ impl Kind for VirtualClusterInstances {
             (_, Err(error)) => vec![error],
         }
     }
+}
 
+#[async_trait]
+impl KindHooks for VirtualClusterInstances {
     /// Owners and project administrators control access to a tenant cluster. Members may create one for themselves or
     /// their teams, and must use a template if the project requires it.
     async fn admit_change(
@@ -193,11 +197,11 @@ impl Kind for VirtualClusterInstances {
         Ok(DeletePlan::default())
     }
 
-    async fn decorate(&self, backend: &Backend, caller: Caller<'_>, objects: &mut [Value]) {
+    async fn decorate(&self, context: &Context, caller: Caller<'_>, objects: &mut [Value]) {
         if !caller.extended {
             return;
         }
-        let mut roles = RoleCache::new(backend, caller.principal);
+        let mut roles = RoleCache::new(&context.authorizer, caller.principal);
         for object in objects {
             let (name, namespace) = (
                 object::name(object).to_owned(),

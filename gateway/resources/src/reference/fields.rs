@@ -1,8 +1,7 @@
 //! Renders the table of a kind's fields.
 
 use super::{table_cell, with_defaults};
-use crate::apiserver::schema;
-use crate::kinds::Kind;
+use hanse_apiserver::kind::{Kind, schema};
 use serde_json::{Value, json};
 
 /// Placeholders for values that vary by request.

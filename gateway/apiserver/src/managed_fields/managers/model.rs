@@ -2,8 +2,8 @@
 //! object is a flat map from paths to values and each manager owns a set of paths.
 
 use super::*;
-use crate::apiserver::schema::compile;
 use crate::fuzzing::cases;
+use crate::kind::schema::compile;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 

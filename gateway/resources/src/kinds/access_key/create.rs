@@ -1,15 +1,8 @@
 //! Creation of secrets that are shown only once: access keys, agent enrolment tokens and server join tokens. Only their
 //! hashes are stored.
 
-pub(super) mod rotate;
-pub(super) mod scoped;
-
-use super::backend::{Backend, registry_error};
-use super::object;
-use super::special::get_typed;
-use crate::authn::activity::MIN_IDLE_TIMEOUT;
-use crate::authn::{LOGIN_KEY_TYPE, RESET_KEY_TYPE, access_key, enrolment_token};
-use crate::authz::AuthzContext;
+use crate::admission::AuthzContext;
+use crate::context::Context;
 use hanse_api::Timestamp;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Owner, Principal, SCOPE_ROLES, Scope};
 use hanse_api::kinds::{
@@ -22,6 +15,12 @@ use hanse_api::resources::{
     AccessKey, AccessKeySpec, Cluster, EnrolmentToken, EnrolmentTokenSpec, JoinToken, JoinTokenSpec, Team, User,
 };
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::{Backend, get_typed, new_meta, stored_json};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object;
+use hanse_auth::authn::activity::MIN_IDLE_TIMEOUT;
+use hanse_auth::authn::keys::new_id;
+use hanse_auth::authn::{RESET_KEY_TYPE, access_key, enrolment_token};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
@@ -31,9 +30,9 @@ use std::time::Duration;
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
 const MAX_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Maximum TTL of an access key, in seconds.
-pub(super) const MAX_KEY_TTL: i64 = 10 * 365 * 24 * 3600;
+pub(crate) const MAX_KEY_TTL: i64 = 10 * 365 * 24 * 3600;
 
-pub(super) fn invalid(kind: &str, name: &str, field: &str, message: String) -> Box<Status> {
+pub(crate) fn invalid(kind: &str, name: &str, field: &str, message: String) -> Box<Status> {
     let cause = Cause {
         reason: "FieldValueInvalid".into(),
         message,
@@ -42,14 +41,9 @@ pub(super) fn invalid(kind: &str, name: &str, field: &str, message: String) -> B
     Box::new(Status::invalid(LOFT_GROUP, kind, name, vec![cause]))
 }
 
-/// Generates a public ID. It is lower case, so that it is a valid object name.
-fn new_id(backend: &Backend) -> String {
-    backend.rng.uuid().replace('-', "").chars().take(12).collect()
-}
-
 /// The API resource through which an access key is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum KeyResource {
+pub(crate) enum KeyResource {
     /// `ownedaccesskeys`: created by its owner, or by a member of the owning team.
     Owned,
     /// `accesskeys`: created by an administrator of keys.
@@ -60,7 +54,7 @@ pub(super) enum KeyResource {
 
 impl KeyResource {
     /// Returns the variant for a resource name.
-    pub(super) fn from_plural(plural: &str) -> Self {
+    pub(crate) fn from_plural(plural: &str) -> Self {
         match plural {
             "ownedaccesskeys" => Self::Owned,
             "resetaccesskeys" => Self::Reset,
@@ -68,7 +62,7 @@ impl KeyResource {
         }
     }
 
-    const fn names(self) -> &'static KindName {
+    pub(super) const fn names(self) -> &'static KindName {
         match self {
             Self::Owned => &OWNED_ACCESS_KEYS,
             Self::Administered => &STORAGE_ACCESS_KEYS,
@@ -268,7 +262,7 @@ fn requested_ttl(spec: &Value) -> Result<(Option<Duration>, i64), (&'static str,
 }
 
 /// Validates a scope. Unknown fields are errors, because they would not restrict anything.
-fn scope_error(scope: &Value) -> Option<String> {
+pub(crate) fn scope_error(scope: &Value) -> Option<String> {
     let Some(parts) = scope.as_object() else {
         return (!scope.is_null()).then(|| "Invalid value: must be an object".to_owned());
     };
@@ -298,20 +292,12 @@ fn scope_error(scope: &Value) -> Option<String> {
     ))
 }
 
-/// Returns the metadata for a new object.
-pub(crate) fn new_meta(backend: &Backend, name: &str) -> ObjectMeta {
-    ObjectMeta {
-        name: name.to_owned(),
-        uid: backend.rng.uuid(),
-        generation: 1,
-        creation_timestamp: Some(backend.clock.wall()),
-        ..ObjectMeta::default()
-    }
-}
-
 /// Fails unless the caller is the key's owner or may impersonate the owner. Holding a key is equivalent to being its
 /// owner.
-async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &AccessKeySpec) -> Result<(), Box<Status>> {
+pub(crate) async fn authorize_as_owner(
+    authz_context: AuthzContext<'_>,
+    key: &AccessKeySpec,
+) -> Result<(), Box<Status>> {
     let owner = Owner {
         user: key.user.clone(),
         team: key.team.clone(),
@@ -327,86 +313,48 @@ async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &AccessKeySpec
 }
 
 /// Creates an access key. The response is the only place where its secret ever appears.
-pub(super) async fn create_key(
-    backend: &Backend,
+pub(crate) async fn create_key(
+    context: &Context,
     principal: &Principal,
     resource: KeyResource,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
-    let mut key = build_key(backend, principal, resource, request)?;
+    let mut key = build_key(&context.backend, principal, resource, request)?;
     let AccessKeySpec { user, team, .. } = &key.spec;
     if team.is_empty() {
-        get_typed::<User>(backend, &USERS, user).await?;
+        get_typed::<User>(&context.backend, &USERS, user).await?;
     } else {
-        get_typed::<Team>(backend, &TEAMS, team).await?;
+        get_typed::<Team>(&context.backend, &TEAMS, team).await?;
     }
     if resource != KeyResource::Owned {
-        authorize_as_owner(AuthzContext { backend, principal }, &key.spec).await?;
+        authorize_as_owner(AuthzContext::new(context, principal), &key.spec).await?;
     }
-    let (name, secret) = (key.metadata.name.clone(), backend.rng.token());
+    let (name, secret) = (key.metadata.name.clone(), context.backend.rng.token());
     key.spec.secret_sha256 = sha256_hex(secret.as_bytes());
     let op = Op::Create {
         key: ObjectKey::new(&ACCESS_KEYS, "", &name),
         value: stored_json(&key)?,
     };
-    commit_new(backend, op, resource.names().plural, &name).await?;
+    commit_new(&context.backend, op, resource.names().plural, &name).await?;
     let mut created = redacted(&key, resource);
     // A dry run creates no key, so it must not return something that looks like one.
-    if !backend.objects.is_dry_run() {
+    if !context.backend.objects.is_dry_run() {
         created["spec"]["key"] = access_key(&name, &secret).into();
     }
     Ok(created)
-}
-
-/// Returns the operation that creates a login key for a user, and the key itself. The key ends with `session`, the
-/// user's session at the identity provider.
-pub(crate) fn login_key(
-    backend: &Backend,
-    (user, session): (&str, &str),
-    display_name: &str,
-    ttl: Duration,
-) -> Result<(Op, String), Box<Status>> {
-    let (id, secret) = (new_id(backend), backend.rng.token());
-    let key = AccessKey {
-        api_version: ACCESS_KEYS.api_version(),
-        kind: ACCESS_KEYS.kind.into(),
-        metadata: new_meta(backend, &id),
-        spec: AccessKeySpec {
-            display_name: display_name.to_owned(),
-            user: user.to_owned(),
-            kind: LOGIN_KEY_TYPE.into(),
-            secret_sha256: sha256_hex(secret.as_bytes()),
-            session: session.to_owned(),
-            expires: Some(backend.clock.wall().plus(ttl)),
-            ..AccessKeySpec::default()
-        },
-        status: (),
-    };
-    let op = Op::Create {
-        key: ObjectKey::new(&ACCESS_KEYS, "", &id),
-        value: stored_json(&key)?,
-    };
-    Ok((op, access_key(&id, &secret)))
 }
 
 /// Fields of a stored key that are never returned to clients.
 pub(crate) const SECRET_FIELDS: [&str; 2] = ["secretSha256", "previousSecret"];
 
 /// Returns a key without its secret fields.
-fn redacted(key: &AccessKey, resource: KeyResource) -> Value {
+pub(crate) fn redacted(key: &AccessKey, resource: KeyResource) -> Value {
     let mut spec = serde_json::to_value(&key.spec).unwrap_or_default();
     if let Some(spec) = spec.as_object_mut() {
         spec.retain(|field, _| !SECRET_FIELDS.contains(&field.as_str()));
     }
     let names = resource.names();
     json!({ "kind": names.kind, "apiVersion": names.api_version(), "metadata": key.metadata, "spec": spec })
-}
-
-/// Encodes an object for storage.
-pub(crate) fn stored_json(object: &impl serde::Serialize) -> Result<bytes::Bytes, Box<Status>> {
-    serde_json::to_vec(object)
-        .map(Into::into)
-        .map_err(|e| Box::new(Status::new(Reason::InternalError, format!("cannot encode object: {e}"))))
 }
 
 async fn commit_new(backend: &Backend, op: Op, plural: &str, name: &str) -> Result<(), Box<Status>> {
@@ -427,7 +375,7 @@ struct OneTimeToken {
 
 impl OneTimeToken {
     /// Generates a token with the TTL from `request`. `kind` and `subject` identify it in errors.
-    fn new(backend: &Backend, kind: &str, subject: &str, request: &Value) -> Result<Self, Box<Status>> {
+    fn new(context: &Context, kind: &str, subject: &str, request: &Value) -> Result<Self, Box<Status>> {
         let ttl = match request["spec"]["ttlSeconds"].as_i64() {
             None | Some(0) => TOKEN_TTL,
             Some(seconds) if seconds > 0 && seconds.unsigned_abs() <= MAX_TOKEN_TTL.as_secs() => {
@@ -441,13 +389,13 @@ impl OneTimeToken {
                 return Err(invalid(kind, subject, "spec.ttlSeconds", message));
             }
         };
-        let (id, secret) = (new_id(backend), backend.rng.token());
-        let plain_text = match backend.objects.is_dry_run() {
+        let (id, secret) = (new_id(&context.backend), context.backend.rng.token());
+        let plain_text = match context.backend.objects.is_dry_run() {
             true => String::new(),
-            false => enrolment_token(&id, &secret, &backend.ca_sha256),
+            false => enrolment_token(&id, &secret, &context.ca_sha256),
         };
         Ok(Self {
-            expires: backend.clock.wall().plus(ttl),
+            expires: context.backend.clock.wall().plus(ttl),
             secret_sha256: sha256_hex(secret.as_bytes()),
             plain_text,
             id,
@@ -456,23 +404,23 @@ impl OneTimeToken {
 }
 
 /// Creates a one-time token with which the agent of `cluster` obtains its certificate.
-pub(super) async fn create_enrolment_token(
-    backend: &Backend,
+pub(crate) async fn create_enrolment_token(
+    context: &Context,
     cluster: &str,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
-    let stored_cluster: Cluster = get_typed(backend, &CLUSTERS, cluster).await?;
+    let stored_cluster: Cluster = get_typed(&context.backend, &CLUSTERS, cluster).await?;
     if stored_cluster.metadata.deletion_timestamp.is_some() {
         return Err(Box::new(Status::new(
             Reason::Conflict,
             format!("cluster {cluster:?} is being deleted; no agent can be enrolled"),
         )));
     }
-    let one_time = OneTimeToken::new(backend, "EnrolmentToken", cluster, request)?;
+    let one_time = OneTimeToken::new(context, "EnrolmentToken", cluster, request)?;
     let token = EnrolmentToken {
         api_version: ENROLMENT_TOKENS.api_version(),
         kind: ENROLMENT_TOKENS.kind.into(),
-        metadata: new_meta(backend, &one_time.id),
+        metadata: new_meta(&context.backend, &one_time.id),
         spec: EnrolmentTokenSpec {
             cluster: cluster.to_owned(),
             secret_sha256: one_time.secret_sha256,
@@ -485,7 +433,7 @@ pub(super) async fn create_enrolment_token(
         key: ObjectKey::new(&ENROLMENT_TOKENS, "", &one_time.id),
         value: stored_json(&token)?,
     };
-    commit_new(backend, op, "enrolmenttokens", &one_time.id).await?;
+    commit_new(&context.backend, op, "enrolmenttokens", &one_time.id).await?;
     Ok(json!({
         "kind": "EnrolmentToken",
         "apiVersion": "management.loft.sh/v1",
@@ -496,8 +444,8 @@ pub(super) async fn create_enrolment_token(
 
 /// Creates a one-time token with which a server joins `region`, which may be a new region. The request must already be
 /// authorized.
-pub(super) async fn create_join_token(
-    backend: &Backend,
+pub(crate) async fn create_join_token(
+    context: &Context,
     principal: &Principal,
     region: &str,
     request: &Value,
@@ -510,11 +458,11 @@ pub(super) async fn create_join_token(
             format!("Invalid value: {region:?}: {reason}"),
         ));
     }
-    let one_time = OneTimeToken::new(backend, "JoinToken", region, request)?;
+    let one_time = OneTimeToken::new(context, "JoinToken", region, request)?;
     let token = JoinToken {
         api_version: JOIN_TOKENS.api_version(),
         kind: JOIN_TOKENS.kind.into(),
-        metadata: new_meta(backend, &one_time.id),
+        metadata: new_meta(&context.backend, &one_time.id),
         spec: JoinTokenSpec {
             region: region.to_owned(),
             secret_sha256: one_time.secret_sha256,
@@ -527,7 +475,7 @@ pub(super) async fn create_join_token(
         key: ObjectKey::new(&JOIN_TOKENS, "", &one_time.id),
         value: stored_json(&token)?,
     };
-    commit_new(backend, op, "jointokens", &one_time.id).await?;
+    commit_new(&context.backend, op, "jointokens", &one_time.id).await?;
     tracing::info!(user = principal.user, region, token = one_time.id, "created join token");
     Ok(json!({
         "kind": "JoinToken",

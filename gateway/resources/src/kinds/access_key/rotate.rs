@@ -1,14 +1,16 @@
 //! Access key rotation. The old secret stays valid for a grace period, so that clients can switch to the new one.
 
-use super::{KeyResource, SECRET_FIELDS, authorize_as_owner, invalid, redacted, stored_json};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::object;
-use crate::authn::{RESET_KEY_TYPE, access_key};
-use crate::authz::AuthzContext;
+use super::create::{KeyResource, SECRET_FIELDS, authorize_as_owner, invalid, redacted};
+use crate::admission::AuthzContext;
+use crate::context::Context;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::resources::{AccessKey, PreviousSecret};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::stored_json;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object;
+use hanse_auth::authn::{RESET_KEY_TYPE, access_key};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::Value;
@@ -19,7 +21,7 @@ const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(3600);
 /// Maximum grace period.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Request field with the grace period in seconds.
-pub(in crate::apiserver) const GRACE_PERIOD_FIELD: &str = "gracePeriodSeconds";
+pub(crate) const GRACE_PERIOD_FIELD: &str = "gracePeriodSeconds";
 
 fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) -> Result<Duration, Box<Status>> {
     let value = &request["spec"][GRACE_PERIOD_FIELD];
@@ -43,8 +45,8 @@ fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) ->
 
 /// Gives the key `name` a new secret and returns it. The old secret stays valid for the grace period; any earlier one
 /// is invalidated immediately.
-pub(in crate::apiserver) async fn rotate(
-    backend: &Backend,
+pub(crate) async fn rotate(
+    context: &Context,
     principal: &Principal,
     (resource, name): (KeyResource, &str),
     request: &Value,
@@ -52,8 +54,8 @@ pub(in crate::apiserver) async fn rotate(
     let grace_period = requested_grace_period(resource, name, request)?;
     let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
     let object_key = ObjectKey::new(&ACCESS_KEYS, "", name);
-    let stored = backend.objects.get(&object_key).await.map_err(|e| registry_error(&e))?;
-    let stored = stored.ok_or_else(missing)?;
+    let stored = context.backend.objects.get(&object_key).await;
+    let stored = stored.map_err(|e| registry_error(&e))?.ok_or_else(missing)?;
     let mut key: AccessKey = serde_json::from_slice(&stored.value).map_err(|error| {
         tracing::error!(%error, name, "cannot decode stored access key");
         Box::new(Status::new(
@@ -70,15 +72,15 @@ pub(in crate::apiserver) async fn rotate(
         KeyResource::Owned if !owner.is(principal) => return Err(missing()),
         KeyResource::Owned => {}
         KeyResource::Administered | KeyResource::Reset => {
-            authorize_as_owner(AuthzContext { backend, principal }, &key.spec).await?
+            authorize_as_owner(AuthzContext::new(context, principal), &key.spec).await?
         }
     }
-    let now = backend.clock.wall();
+    let now = context.backend.clock.wall();
     if key.spec.disabled || key.spec.kind == RESET_KEY_TYPE || key.spec.expires.is_some_and(|end| end <= now) {
         let message = format!("access key {name:?} is disabled, expired or single-use; create a new one");
         return Err(Box::new(Status::new(Reason::Conflict, message)));
     }
-    let secret = backend.rng.token();
+    let secret = context.backend.rng.token();
     let old = std::mem::replace(&mut key.spec.secret_sha256, sha256_hex(secret.as_bytes()));
     key.spec.previous_secret = (!grace_period.is_zero()).then(|| PreviousSecret {
         sha256: old,
@@ -91,7 +93,7 @@ pub(in crate::apiserver) async fn rotate(
         value: stored_json(&key)?,
         expected: stored.revision,
     };
-    match backend.objects.commit(vec![op]).await {
+    match context.backend.objects.commit(vec![op]).await {
         Ok(revision) => key.metadata.resource_version = revision.to_string(),
         Err(ObjectError::PreconditionFailed { .. }) => {
             return Err(Box::new(Status::conflict(
@@ -103,7 +105,7 @@ pub(in crate::apiserver) async fn rotate(
         Err(error) => return Err(registry_error(&error)),
     }
     let mut response = redacted(&key, resource);
-    if !backend.objects.is_dry_run() {
+    if !context.backend.objects.is_dry_run() {
         response["spec"]["key"] = access_key(name, &secret).into();
     }
     if let Some(old) = &key.spec.previous_secret {

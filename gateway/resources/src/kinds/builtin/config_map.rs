@@ -1,12 +1,12 @@
 //! ConfigMaps.
 
 use super::secret::{count, too_long, validate_immutable, validate_key};
-use super::{BuiltinKind, BuiltinTraits, core, invalid};
-use crate::apiserver::messages::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
-use crate::kinds::column;
+use super::{BuiltinKind, core, invalid};
 use hanse_api::kinds::KindName;
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::{BuiltinTraits, column};
+use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
 use serde_json::{Value, json};
 
 const DATA: &str = "data";
@@ -26,7 +26,7 @@ static MESSAGE: Message = message(&[
     ),
 ]);
 
-pub(in crate::kinds) static CONFIG_MAPS: BuiltinKind = BuiltinKind {
+pub(crate) static CONFIG_MAPS: BuiltinKind = BuiltinKind {
     names: &NAMES,
     singular: "configmap",
     short_names: &["cm"],
@@ -78,7 +78,7 @@ fn faults(old: Option<&Value>, map: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::tests::create;
+    use crate::kinds::builtin::tests::create;
 
     #[test]
     fn keys_are_unique_and_total_size_is_limited() {

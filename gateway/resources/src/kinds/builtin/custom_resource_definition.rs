@@ -1,13 +1,14 @@
 //! Read-only CustomResourceDefinitions for Hanse's own kinds. The kinds are built in, but GitOps controllers, Terraform
 //! and client generators discover kinds and schemas through CRDs.
 
-use crate::apiserver::backend::Backend;
-use crate::apiserver::made::VirtualStorage;
-use crate::apiserver::schema::{self, KindSchemas};
-use crate::kinds::{Column, KINDS, Kind, READ_VERBS, cell, column};
+use crate::admission::KindHooks;
+use crate::kinds::REGISTRY;
 use async_trait::async_trait;
 use hanse_api::kinds::KindName;
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::kind::schema::{self, KindSchemas};
+use hanse_apiserver::kind::{Column, Kind, READ_VERBS, VirtualStorage, cell, column};
+use hanse_state::objects::Objects;
 use serde_json::{Value, json};
 
 const NAMES: KindName = KindName {
@@ -18,9 +19,8 @@ const NAMES: KindName = KindName {
     namespaced: false,
 };
 
-pub(in crate::kinds) struct Definitions;
+pub(crate) struct Definitions;
 
-#[async_trait]
 impl Kind for Definitions {
     fn names(&self) -> &'static KindName {
         &NAMES
@@ -72,9 +72,11 @@ impl Kind for Definitions {
     }
 }
 
+impl KindHooks for Definitions {}
+
 #[async_trait]
 impl VirtualStorage for Definitions {
-    async fn list(&self, _backend: &Backend, _namespace: &str) -> Result<Vec<Value>, Box<Status>> {
+    async fn list(&self, _objects: &Objects, _namespace: &str) -> Result<Vec<Value>, Box<Status>> {
         Ok(all())
     }
 
@@ -87,7 +89,8 @@ impl VirtualStorage for Definitions {
 
 fn all() -> Vec<Value> {
     // Built-in kinds have no CRD, as in Kubernetes.
-    let custom_kinds = KINDS
+    let custom_kinds = REGISTRY
+        .kinds
         .iter()
         .copied()
         .filter(|kind| !kind.names().group.is_empty() && !kind.names().group.ends_with(".k8s.io"));

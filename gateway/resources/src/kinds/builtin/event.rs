@@ -1,13 +1,13 @@
 //! Events, served as both `v1` and `events.k8s.io/v1` and stored as `v1`. They are deleted an hour after they were last
 //! observed, by the `expiry` controller.
 
-use super::{BuiltinKind, BuiltinTraits, Conversion, field_error, invalid, required};
-use crate::apiserver::messages::{FieldType, METADATA, Message, atomic, embedded, field, message};
-use crate::apiserver::object::{as_map, meta_str};
-use crate::kinds::{Column, cell, column, wide_column};
+use super::{BuiltinKind, Conversion, field_error, invalid, required};
 use hanse_api::kinds::{EVENTS, KindName};
 use hanse_api::name::qualified_name_errors;
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::{BuiltinTraits, Column, cell, column, wide_column};
+use hanse_apiserver::object::{as_map, meta_str};
+use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, atomic, embedded, field, message};
 use serde_json::{Value, json};
 
 const EVENTS_API_NAMES: KindName = KindName {
@@ -131,7 +131,7 @@ const COLUMNS: &[Column] = &[
     wide_column("Count", "Number of occurrences"),
 ];
 
-pub(in crate::kinds) static CORE_EVENTS: BuiltinKind = BuiltinKind {
+pub(crate) static CORE_EVENTS: BuiltinKind = BuiltinKind {
     names: &EVENTS,
     singular: "event",
     short_names: &["ev"],
@@ -169,7 +169,7 @@ pub(in crate::kinds) static CORE_EVENTS: BuiltinKind = BuiltinKind {
     conversion: None,
 };
 
-pub(in crate::kinds) static EVENTS_API_EVENTS: BuiltinKind = BuiltinKind {
+pub(crate) static EVENTS_API_EVENTS: BuiltinKind = BuiltinKind {
     names: &EVENTS_API_NAMES,
     singular: "event",
     short_names: &["ev"],
@@ -342,8 +342,8 @@ fn validate_events_api(old: Option<&Value>, event: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::Kind;
-    use crate::kinds::native::tests::create;
+    use crate::kinds::builtin::tests::create;
+    use hanse_apiserver::kind::Kind;
 
     #[test]
     fn both_versions_convert_to_the_same_event() {

@@ -1,11 +1,11 @@
 //! Leases, which controllers use for leader election. Region coordinators use a separate kind that clients cannot
 //! write.
 
-use super::{BuiltinKind, BuiltinTraits, core, field_error};
-use crate::apiserver::messages::{FieldType, METADATA, Message, embedded, explicit, message};
-use crate::kinds::{cell, column};
+use super::{BuiltinKind, core, field_error};
 use hanse_api::kinds::KindName;
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::{BuiltinTraits, cell, column};
+use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, embedded, explicit, message};
 use serde_json::{Value, json};
 
 /// Names of the Lease kind.
@@ -47,7 +47,7 @@ static MESSAGE: Message = message(&[
     embedded(2, "spec", &SPEC, "Holder and duration of the lease."),
 ]);
 
-pub(in crate::kinds) static LEASE: BuiltinKind = BuiltinKind {
+pub(crate) static LEASE: BuiltinKind = BuiltinKind {
     names: &LEASES,
     singular: "lease",
     short_names: &[],
@@ -88,7 +88,7 @@ fn faults(_old: Option<&Value>, lease: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::tests::create;
+    use crate::kinds::builtin::tests::create;
 
     #[test]
     fn duration_and_transitions_have_lower_bounds() {

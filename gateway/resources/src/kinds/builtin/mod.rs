@@ -2,48 +2,33 @@
 //! controllers elect leaders with leases.
 //!
 //! They behave as in kube-apiserver, and live in project namespaces and in the installation's namespace. Permissions
-//! are defined only by Hanse's own kinds; the RBAC kinds are a read-only view of them ([`roles`]).
+//! are defined only by Hanse's own kinds; the RBAC kinds are a read-only view of them ([`rbac`]).
 //!
 //! See docs/design/0027-core-kinds.md for the rationale.
 
-pub(super) mod config_map;
-pub(super) mod definitions;
-pub(super) mod event;
-pub(super) mod lease;
+pub(crate) mod config_map;
+pub(crate) mod custom_resource_definition;
+pub(crate) mod event;
+pub(crate) mod lease;
 mod quota;
-pub(super) mod roles;
-pub(super) mod secret;
-pub(super) mod service_account;
-
-pub(crate) use lease::LEASES;
+pub(crate) mod rbac;
+pub(crate) mod secret;
+pub(crate) mod service_account;
 
 use super::project::require_active_project;
-use super::{Column, Kind};
-use crate::apiserver::backend::Backend;
-use crate::apiserver::messages::Message;
-use crate::apiserver::object::{as_map, finalizers, meta_str, name};
-use crate::authz::AuthzContext;
+use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE};
 use hanse_api::name::check_subdomain;
 use hanse_api::ownership::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::kind::{BuiltinTraits, Column, Kind};
+use hanse_apiserver::object::{as_map, finalizers, meta_str, name};
+use hanse_apiserver::protobuf::descriptors::Message;
 use hanse_state::objects::Op;
 use serde_json::Value;
-
-/// Properties in which a built-in kind differs from custom resources.
-#[derive(Debug)]
-pub(crate) struct BuiltinTraits {
-    /// Descriptor of the object's fields, which replace `spec` and `status`.
-    pub(crate) message: &'static Message,
-    /// True if an update may omit the `resourceVersion`.
-    pub(crate) allows_unconditional_update: bool,
-    /// True if an update creates a missing object.
-    pub(crate) allows_create_on_update: bool,
-    /// Fields that field selectors support, besides the name and namespace.
-    pub(crate) selectable_fields: &'static [&'static str],
-}
 
 /// A built-in kind whose objects are stored.
 pub(super) struct BuiltinKind {
@@ -163,7 +148,6 @@ impl BuiltinKind {
     }
 }
 
-#[async_trait]
 impl Kind for BuiltinKind {
     fn names(&self) -> &'static KindName {
         self.names
@@ -249,7 +233,10 @@ impl Kind for BuiltinKind {
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
         self.check(Some(old), new)
     }
+}
 
+#[async_trait]
+impl KindHooks for BuiltinKind {
     /// Enforces the namespace's quota when an object grows.
     async fn admit_change(
         &self,

@@ -5,10 +5,11 @@
 //! was created since the count, like Kubernetes' quota admission, and the request that loses counts again.
 
 use super::BuiltinKind;
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::object::{meta_str, name};
-use crate::kinds::Kind;
 use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::kind::Kind;
+use hanse_apiserver::object::{meta_str, name};
 use hanse_state::objects::Op;
 use serde_json::Value;
 
@@ -129,7 +130,7 @@ pub(super) async fn admit_growth(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::config_map::CONFIG_MAPS;
+    use crate::kinds::builtin::config_map::CONFIG_MAPS;
 
     #[test]
     fn preconditions_are_added_only_near_a_limit() {

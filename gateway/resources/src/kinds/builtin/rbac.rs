@@ -4,11 +4,7 @@
 //! They are never stored, so they cannot become a second, hidden source of permissions. Permissions come from the roles
 //! of users and teams, project members and ClusterRoleTemplates.
 
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::made::VirtualStorage;
-use crate::apiserver::messages::{FieldType, METADATA, Message, field, message};
-use crate::kinds::native::BuiltinTraits;
-use crate::kinds::{Column, Kind, cell, column, wide_column};
+use crate::admission::KindHooks;
 use async_trait::async_trait;
 use hanse_api::access::{
     self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, ObjectAccess, PROJECT_ADMIN, PROJECT_USER,
@@ -19,6 +15,10 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{ClusterRoleTemplate, Project, Team, User};
 use hanse_api::status::{Cause, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::kind::{BuiltinTraits, Column, Kind, VirtualStorage, cell, column, wide_column};
+use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, field, message};
+use hanse_state::objects::Objects;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -100,7 +100,7 @@ enum RbacResource {
     RoleBindings,
 }
 
-pub(in crate::kinds) struct Rbac {
+pub(crate) struct Rbac {
     names: &'static KindName,
     singular: &'static str,
     description: &'static str,
@@ -117,7 +117,7 @@ const fn native(message: &'static Message) -> BuiltinTraits {
     }
 }
 
-pub(in crate::kinds) static CLUSTER_ROLES: Rbac = Rbac {
+pub(crate) static CLUSTER_ROLES: Rbac = Rbac {
     names: &CLUSTER_ROLE_NAMES,
     singular: "clusterrole",
     description: "A role of the management API in Kubernetes' format: a ClusterRoleTemplate or a built-in role. It is \
@@ -126,7 +126,7 @@ pub(in crate::kinds) static CLUSTER_ROLES: Rbac = Rbac {
     resource: RbacResource::ClusterRoles,
 };
 
-pub(in crate::kinds) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
+pub(crate) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
     names: &CLUSTER_ROLE_BINDING_NAMES,
     singular: "clusterrolebinding",
     description: "The users and teams that have a global role, derived from their `clusterRoles`. It is computed, not stored.",
@@ -134,7 +134,7 @@ pub(in crate::kinds) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
     resource: RbacResource::ClusterRoleBindings,
 };
 
-pub(in crate::kinds) static ROLES: Rbac = Rbac {
+pub(crate) static ROLES: Rbac = Rbac {
     names: &ROLE_NAMES,
     singular: "role",
     description: "Always empty. Projects have no roles of their own; role bindings grant cluster roles to their members.",
@@ -142,7 +142,7 @@ pub(in crate::kinds) static ROLES: Rbac = Rbac {
     resource: RbacResource::Roles,
 };
 
-pub(in crate::kinds) static ROLE_BINDINGS: Rbac = Rbac {
+pub(crate) static ROLE_BINDINGS: Rbac = Rbac {
     names: &ROLE_BINDING_NAMES,
     singular: "rolebinding",
     description: "The subjects that have a role in a project, derived from its owner and `members`. It is computed, not \
@@ -151,7 +151,6 @@ pub(in crate::kinds) static ROLE_BINDINGS: Rbac = Rbac {
     resource: RbacResource::RoleBindings,
 };
 
-#[async_trait]
 impl Kind for Rbac {
     fn names(&self) -> &'static KindName {
         self.names
@@ -206,16 +205,18 @@ impl Kind for Rbac {
     }
 }
 
+impl KindHooks for Rbac {}
+
 #[async_trait]
 impl VirtualStorage for Rbac {
-    async fn list(&self, backend: &Backend, namespace: &str) -> Result<Vec<Value>, Box<Status>> {
+    async fn list(&self, objects: &Objects, namespace: &str) -> Result<Vec<Value>, Box<Status>> {
         match self.resource {
-            RbacResource::ClusterRoles => cluster_roles(backend).await,
-            RbacResource::ClusterRoleBindings => cluster_bindings(backend).await,
+            RbacResource::ClusterRoles => cluster_roles(objects).await,
+            RbacResource::ClusterRoleBindings => cluster_bindings(objects).await,
             RbacResource::Roles => Ok(Vec::new()),
             RbacResource::RoleBindings => {
                 let mut all = Vec::new();
-                for project in list_all::<Project>(backend, &PROJECTS).await? {
+                for project in list_all::<Project>(objects, &PROJECTS).await? {
                     let name = project.metadata.name.as_str();
                     if namespace.is_empty() || project_of_namespace(namespace) == Some(name) {
                         all.extend(project_bindings(&project));
@@ -228,9 +229,9 @@ impl VirtualStorage for Rbac {
 }
 
 /// Lists all objects of a kind from the local replica.
-async fn list_all<T: DeserializeOwned>(backend: &Backend, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
+async fn list_all<T: DeserializeOwned>(store: &Objects, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
     let mut objects = Vec::new();
-    let mut pages = backend.objects.pager(kind, None).local();
+    let mut pages = store.pager(kind, None).local();
     while let Some(list) = pages.next().await.map_err(|error| registry_error(&error))? {
         for stored in &list.items {
             match serde_json::from_slice(&stored.value) {
@@ -249,7 +250,7 @@ fn role(name: &str, rules: &[PolicyRule]) -> Value {
     json!({ "metadata": { "name": name }, "rules": rules })
 }
 
-async fn cluster_roles(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
+async fn cluster_roles(objects: &Objects) -> Result<Vec<Value>, Box<Status>> {
     let everything = [
         PolicyRule::new(&["*"], &["*"], &["*"]),
         PolicyRule {
@@ -272,7 +273,7 @@ async fn cluster_roles(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
             role(PROJECT_VIEWER, &project_rules(ProjectRole::Viewer)),
         ),
     ]);
-    for template in list_all::<ClusterRoleTemplate>(backend, &CLUSTER_ROLE_TEMPLATES).await? {
+    for template in list_all::<ClusterRoleTemplate>(objects, &CLUSTER_ROLE_TEMPLATES).await? {
         let is_terminating = template.metadata.deletion_timestamp.is_some();
         let name = template.metadata.name;
         // The other templates are roles inside tenant clusters.
@@ -320,10 +321,10 @@ fn binding(role: &str, subjects: &[Value]) -> Value {
     })
 }
 
-async fn cluster_bindings(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
+async fn cluster_bindings(objects: &Objects) -> Result<Vec<Value>, Box<Status>> {
     let admins = (MANAGEMENT_ADMIN.to_owned(), vec![subject("Group", GROUP_ADMINS)]);
     let mut by_role = BTreeMap::from([admins]);
-    for user in list_all::<User>(backend, &USERS).await? {
+    for user in list_all::<User>(objects, &USERS).await? {
         for role in user.spec.cluster_roles {
             by_role
                 .entry(role.name)
@@ -331,7 +332,7 @@ async fn cluster_bindings(backend: &Backend) -> Result<Vec<Value>, Box<Status>> 
                 .push(subject("User", &user.metadata.name));
         }
     }
-    for team_object in list_all::<Team>(backend, &TEAMS).await? {
+    for team_object in list_all::<Team>(objects, &TEAMS).await? {
         for role in team_object.spec.cluster_roles {
             by_role
                 .entry(role.name)

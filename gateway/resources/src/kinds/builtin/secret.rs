@@ -1,14 +1,14 @@
 //! Core Secrets. Their data is stored sealed, and `stringData` is a write-only alternative to `data`.
 
-use super::{BuiltinKind, BuiltinTraits, core, field_error, forbidden, invalid, required};
-use crate::apiserver::messages::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
-use crate::apiserver::object::{as_map, member_mut};
-use crate::kinds::{Column, cell, column};
+use super::{BuiltinKind, core, field_error, forbidden, invalid, required};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::KindName;
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
+use hanse_apiserver::kind::{BuiltinTraits, Column, cell, column};
+use hanse_apiserver::object::{as_map, member_mut};
+use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, decode_base64, explicit, field, message};
 use serde_json::{Map, Value, json};
 
 const DATA: &str = "data";
@@ -44,7 +44,7 @@ static MESSAGE: Message = message(&[
     ),
 ]);
 
-pub(in crate::kinds) static SECRETS: BuiltinKind = BuiltinKind {
+pub(crate) static SECRETS: BuiltinKind = BuiltinKind {
     names: &NAMES,
     singular: "secret",
     short_names: &[],
@@ -201,8 +201,8 @@ fn validate_for_type(secret_type: &str, secret: &Value) -> Vec<Cause> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::Kind;
-    use crate::kinds::native::tests::create;
+    use crate::kinds::builtin::tests::create;
+    use hanse_apiserver::kind::Kind;
 
     #[test]
     fn string_data_is_encoded_and_overrides_data() {

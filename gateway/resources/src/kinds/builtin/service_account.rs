@@ -2,9 +2,10 @@
 //! authenticate.
 
 use super::event::OBJECT_REFERENCE;
-use super::{BuiltinKind, BuiltinTraits, core};
-use crate::apiserver::messages::{FieldType, METADATA, Message, atomic, explicit, field, message};
+use super::{BuiltinKind, core};
 use hanse_api::kinds::KindName;
+use hanse_apiserver::kind::BuiltinTraits;
+use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, atomic, explicit, field, message};
 use serde_json::{Value, json};
 
 const NAMES: KindName = core("ServiceAccount", "serviceaccounts");
@@ -37,7 +38,7 @@ static MESSAGE: Message = message(&[
     ),
 ]);
 
-pub(in crate::kinds) static SERVICE_ACCOUNTS: BuiltinKind = BuiltinKind {
+pub(crate) static SERVICE_ACCOUNTS: BuiltinKind = BuiltinKind {
     names: &NAMES,
     singular: "serviceaccount",
     short_names: &["sa"],
@@ -68,7 +69,7 @@ pub(in crate::kinds) static SERVICE_ACCOUNTS: BuiltinKind = BuiltinKind {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::native::tests::create;
+    use crate::kinds::builtin::tests::create;
 
     #[test]
     fn secret_references_keep_only_their_name() {

@@ -4,11 +4,11 @@
 //! Each server closes the agent's sessions as soon as it applies the change. A new enrolment token admits an agent with
 //! a new key.
 
-use super::backend::{Backend, registry_error};
-use super::special::get_typed;
 use hanse_api::kinds::{AGENT_KEYS, CLUSTERS};
 use hanse_api::resources::{AgentKey, Cluster, agent_key};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> Result<Op
         }
         None => None,
     };
-    let value = super::keys::stored_json(&agent_key(current, cluster, None, backend.clock.wall()))?;
+    let value = hanse_apiserver::backend::stored_json(&agent_key(current, cluster, None, backend.clock.wall()))?;
     Ok(match stored {
         Some(stored) => Op::Update {
             key,
@@ -41,7 +41,7 @@ pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> Result<Op
 }
 
 /// Revokes the agent of `cluster`.
-pub(super) async fn revoke(backend: &Backend, cluster: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn revoke(backend: &Backend, cluster: &str) -> Result<Value, Box<Status>> {
     get_typed::<Cluster>(backend, &CLUSTERS, cluster).await?;
     let mut attempts = 0;
     loop {

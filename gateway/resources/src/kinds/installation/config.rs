@@ -1,13 +1,13 @@
 //! The read-only Config resource that vCluster Platform clients expect. The real configuration, including its secrets,
 //! is in each server's `server.toml`, which operators can keep under version control.
 
-use crate::apiserver::backend::Backend;
+use crate::context::Context;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
 use serde_json::{Value, json};
 
 /// Returns the single Config object.
-pub(crate) fn all(backend: &Backend) -> Vec<Value> {
-    let (host, auth) = match &backend.oidc {
+pub(crate) fn all(context: &Context) -> Vec<Value> {
+    let (host, auth) = match &context.oidc {
         Some(oidc) => (oidc.external_url(), oidc.summary()),
         None => ("", json!({ "password": { "disabled": true } })),
     };

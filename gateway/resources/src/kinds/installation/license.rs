@@ -2,9 +2,10 @@
 //! operators, never reported.
 
 use super::feature;
-use crate::apiserver::backend::{Backend, registry_error};
+use crate::context::Context;
 use hanse_api::kinds::{CLUSTERS, KindName, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::Status;
+use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::Page;
 use serde_json::{Value, json};
 
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 const COUNTED_KINDS: [&KindName; 3] = [&CLUSTERS, &USERS, &VIRTUAL_CLUSTER_INSTANCES];
 
 /// Returns the single License object.
-pub(crate) async fn all(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
+pub(crate) async fn all(context: &Context) -> Result<Vec<Value>, Box<Status>> {
     let mut usage = json!({});
     for kind in COUNTED_KINDS {
         let page = Page {
@@ -20,7 +21,8 @@ pub(crate) async fn all(backend: &Backend) -> Result<Vec<Value>, Box<Status>> {
             local: true,
             ..Page::default()
         };
-        let list = backend
+        let list = context
+            .backend
             .objects
             .list(kind, None, page)
             .await

@@ -1,13 +1,17 @@
 //! The contents of projects, and their effect on project deletion.
 
-use super::native::LEASES;
-use super::{DeletePlan, KINDS, Kind, check_deletion_protection};
-use crate::apiserver::backend::{Backend, registry_error};
-use crate::apiserver::object;
-use crate::authz::AuthzContext;
+use crate::admission::AuthzContext;
+use crate::kinds::REGISTRY;
+use crate::kinds::builtin::lease::LEASES;
+use crate::kinds::deletion_protection::check_deletion_protection;
 use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::Kind;
+use hanse_apiserver::object;
 use hanse_state::objects::{Op, Page};
 use std::sync::LazyLock;
 
@@ -17,7 +21,7 @@ const MAX_NAMES_IN_WARNING: usize = 5;
 /// Kinds that projects can contain, without aliases.
 pub(crate) static PROJECT_KINDS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::new(|| {
     let mut contents: Vec<&'static dyn Kind> = Vec::new();
-    for kind in KINDS.iter().copied() {
+    for kind in REGISTRY.kinds.iter().copied() {
         let is_duplicate = contents.iter().any(|k| k.stored_as() == kind.stored_as());
         if kind.names().namespaced && kind.verbs().contains(&"delete") && !kind.is_alias() && !is_duplicate {
             contents.push(kind);

@@ -1,30 +1,30 @@
 //! Administrative subresources of regions and servers: join tokens and peer address changes. Removing a server is part
 //! of the Server kind.
 
-use super::backend::{Backend, registry_error};
-use super::keys::{create_join_token, invalid};
-use super::method_not_allowed;
-use super::special::get_typed;
-use crate::authz::AuthzContext;
-use crate::parts::MembershipError;
-use crate::proxy::path::RequestInfo;
+use crate::cluster_status::MembershipError;
+use crate::context::Context;
+use crate::kinds::access_key::create::{create_join_token, invalid};
 use hanse_api::access::Principal;
 use hanse_api::kinds::SERVERS;
 use hanse_api::resources::Server;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::get_typed;
+use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authz::is_admin;
 use hanse_state::objects::ObjectError;
 use serde_json::{Value, json};
 
 /// Returns true if this module handles the request.
-pub(super) fn handles(info: &RequestInfo) -> bool {
+pub(crate) fn handles(info: &RequestInfo) -> bool {
     let resource = (info.resource.as_str(), info.subresource.as_str());
     let is_handled = matches!(resource, ("regions", "jointoken") | ("servers", "move"));
     is_handled && info.group == SERVERS.group && info.version == SERVERS.version && !info.name.is_empty()
 }
 
 /// Handles the request. It is for administrators only, because control over membership gives control over everything.
-pub(super) async fn serve(
-    backend: &Backend,
+pub(crate) async fn serve(
+    context: &Context,
     principal: &Principal,
     info: &RequestInfo,
     request: &Value,
@@ -32,7 +32,7 @@ pub(super) async fn serve(
     if info.verb != "create" {
         return Err(method_not_allowed());
     }
-    if !(AuthzContext { backend, principal }).is_admin() {
+    if !is_admin(principal) {
         let message = format!(
             "only administrators can change server membership, and user {:?} is not an administrator",
             principal.user
@@ -40,18 +40,18 @@ pub(super) async fn serve(
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
     match info.resource.as_str() {
-        "regions" => create_join_token(backend, principal, &info.name, request).await,
-        _ => update_peer_address(backend, principal, &info.name, request).await,
+        "regions" => create_join_token(context, principal, &info.name, request).await,
+        _ => update_peer_address(context, principal, &info.name, request).await,
     }
 }
 
 async fn update_peer_address(
-    backend: &Backend,
+    context: &Context,
     principal: &Principal,
     name: &str,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
-    let server: Server = get_typed(backend, &SERVERS, name).await?;
+    let server: Server = get_typed(&context.backend, &SERVERS, name).await?;
     let address = request["spec"]["raft"].as_str().unwrap_or_default();
     let is_address = address
         .rsplit_once(':')
@@ -60,13 +60,14 @@ async fn update_peer_address(
         let message = format!("Invalid value: {address:?}: must be of the form host:port");
         return Err(invalid("Server", name, "spec.raft", message));
     }
-    if !backend.objects.is_dry_run() {
-        backend
+    if !context.backend.objects.is_dry_run() {
+        context
+            .backend
             .objects
             .record_start()
             .await
             .map_err(|error| registry_error(&error))?;
-        let result = backend
+        let result = context
             .cluster_status
             .update_peer_address(server.spec.id, address)
             .await;

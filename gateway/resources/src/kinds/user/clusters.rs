@@ -1,23 +1,25 @@
 //! The `clusters` and `object-permissions` subresources of users and teams: the connected clusters that they may use,
 //! and the objects that grant them access by name.
 
-use super::backend::{Backend, registry_error};
-use super::special::SpecialRequest;
-use crate::authz::{KINDS_WITH_ACCESS_RULES, decision, object_access};
+use crate::context::Context;
+use crate::request::SpecialRequest;
 use hanse_api::access::{Action, Owner, Principal, Target};
 use hanse_api::kinds::{CLUSTERS, STORAGE_GROUP, USERS};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_auth::authz::roles::{KINDS_WITH_ACCESS_RULES, object_access};
 use serde_json::{Value, json};
 
 /// Returns the principal of the user or team that the request is about.
-async fn subject(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Principal, Box<Status>> {
+async fn subject(context: &Context, request: &SpecialRequest<'_>) -> Result<Principal, Box<Status>> {
     let name = request.info.name.clone();
     let mut owner = Owner::default();
     match request.info.resource == USERS.plural {
         true => owner.user = name,
         false => owner.team = name,
     }
-    backend.rbac.principal_of(&owner).await
+    context.authorizer.rbac().principal_of(&owner).await
 }
 
 fn build_response(request: &SpecialRequest<'_>, kind: &str, field: &str, items: Vec<Value>) -> Value {
@@ -33,10 +35,10 @@ fn build_response(request: &SpecialRequest<'_>, kind: &str, field: &str, items: 
 }
 
 /// Returns the connected clusters that the subject may use and the caller may get.
-pub(super) async fn clusters(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
-    let principal = subject(backend, request).await?;
+pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let principal = subject(context, request).await?;
     let mut items = Vec::new();
-    let mut pages = backend.objects.pager(&CLUSTERS, None).local();
+    let mut pages = context.backend.objects.pager(&CLUSTERS, None).local();
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             let name = stored.name.as_str();
@@ -48,10 +50,16 @@ pub(super) async fn clusters(backend: &Backend, request: &SpecialRequest<'_>) ->
                 name: Some(name),
             };
             let (use_action, get_action) = (Action { verb: "use" }, Action { verb: "get" });
-            if decision(backend, &principal, &use_action, &Target::Cluster { name })
+            if context
+                .authorizer
+                .decision(&principal, &use_action, &Target::Cluster { name })
                 .await
                 .allowed
-                && decision(backend, request.principal, &get_action, &object).await.allowed
+                && context
+                    .authorizer
+                    .decision(request.principal, &get_action, &object)
+                    .await
+                    .allowed
             {
                 let mut cluster = Backend::parse(stored)?;
                 cluster["apiVersion"] = format!("{STORAGE_GROUP}/v1").into();
@@ -63,11 +71,11 @@ pub(super) async fn clusters(backend: &Backend, request: &SpecialRequest<'_>) ->
 }
 
 /// Returns the objects whose owner or access list names the subject, with the verbs that this grants.
-pub(super) async fn object_permissions(backend: &Backend, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
-    let principal = subject(backend, request).await?;
+pub(crate) async fn object_permissions(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let principal = subject(context, request).await?;
     let mut items = Vec::new();
     for kind in KINDS_WITH_ACCESS_RULES {
-        let mut pages = backend.objects.pager(kind, None).local();
+        let mut pages = context.backend.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
                 let spec = &Backend::parse(stored)?["spec"];

@@ -1,15 +1,9 @@
 //! `users/permissions` and `teams/permissions`: all permissions of a user or team and their sources, in the format of
 //! vCluster Platform.
 
-use super::backend::{Backend, registry_error};
-use super::list::{ListScope, collect};
-use super::object;
-use super::options::ListOptions;
-use super::special::get_typed;
-use crate::authz::membership;
-use crate::directory::RbacSnapshot;
-use crate::kinds::{self, Caller};
-use crate::query::Query;
+use crate::context::Context;
+use crate::kinds::REGISTRY;
+use crate::kinds::dispatch::api_server;
 use hanse_api::access::{
     GROUP_ADMINS, Membership, ObjectAccess, PolicyRule, Principal, ProjectRole, Roles, Subject, Target, tenant_roles,
 };
@@ -18,6 +12,14 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{Project, Team, TeamSpec, User};
 use hanse_api::status::Status;
+use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::handlers::list::{ListScope, collect};
+use hanse_apiserver::hooks::Caller;
+use hanse_apiserver::object;
+use hanse_apiserver::options::ListOptions;
+use hanse_apiserver::query::Query;
+use hanse_auth::rbac_cache::RbacSnapshot;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -32,16 +34,16 @@ fn assigned_via(user: &str, team: &str, owner: bool) -> Value {
 }
 
 /// Returns the permissions of a user.
-pub(super) async fn of_user(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let user: User = get_typed(backend, &USERS, name).await?;
-    let rbac = backend.rbac.snapshot().await?;
+pub(crate) async fn of_user(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+    let user: User = get_typed(&context.backend, &USERS, name).await?;
+    let rbac = context.authorizer.rbac().snapshot().await?;
     let direct_roles: Vec<String> = user.spec.cluster_roles.iter().map(|role| role.name.clone()).collect();
     let principal = rbac.user_principal(user);
     let teams: Vec<Value> = principal
         .teams()
         .map(|team| json!({ "name": team, "displayName": rbac.entity(team).display_name }))
         .collect();
-    let mut response = common_permissions(backend, &rbac, &principal, &direct_roles).await?;
+    let mut response = common_permissions(context, &rbac, &principal, &direct_roles).await?;
     response["kind"] = "UserPermissions".into();
     response["metadata"] = json!({ "name": name });
     response["teamMemberships"] = teams.into();
@@ -49,13 +51,13 @@ pub(super) async fn of_user(backend: &Backend, name: &str) -> Result<Value, Box<
 }
 
 /// Returns the permissions that a team grants its members, and those members.
-pub(super) async fn of_team(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
-    let team: Team = get_typed(backend, &TEAMS, name).await?;
-    let rbac = backend.rbac.snapshot().await?;
-    let mut response = common_permissions(backend, &rbac, &rbac.team_principal(name), &[]).await?;
+pub(crate) async fn of_team(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+    let team: Team = get_typed(&context.backend, &TEAMS, name).await?;
+    let rbac = context.authorizer.rbac().snapshot().await?;
+    let mut response = common_permissions(context, &rbac, &rbac.team_principal(name), &[]).await?;
     response["kind"] = "TeamPermissions".into();
     response["metadata"] = json!({ "name": name });
-    response["members"] = members(backend, &team.spec).await?.into();
+    response["members"] = members(&context.backend, &team.spec).await?.into();
     Ok(response)
 }
 
@@ -78,13 +80,13 @@ async fn members(backend: &Backend, team: &TeamSpec) -> Result<Vec<Value>, Box<S
 
 /// Builds the fields common to users and teams. `direct_roles` are the roles assigned to the user directly.
 async fn common_permissions(
-    backend: &Backend,
+    context: &Context,
     rbac: &RbacSnapshot,
     principal: &Principal,
     direct_roles: &[String],
 ) -> Result<Value, Box<Status>> {
     let (cluster_roles, management_roles) = management_roles(rbac, principal, direct_roles);
-    let projects = memberships(backend, principal).await?;
+    let projects = memberships(context, principal).await?;
     Ok(json!({
         "apiVersion": "management.loft.sh/v1",
         "clusterRoles": cluster_roles,
@@ -92,7 +94,7 @@ async fn common_permissions(
         "projectMemberships": projects.iter().flat_map(|entry| entry.to_json(principal)).collect::<Vec<Value>>(),
         "managementRoles": management_roles,
         "clusterAccessRoles": cluster_access_roles(rbac, principal),
-        "virtualClusterRoles": tenant_cluster_roles(backend, principal, &projects).await?,
+        "virtualClusterRoles": tenant_cluster_roles(context, principal, &projects).await?,
     }))
 }
 
@@ -188,16 +190,19 @@ impl ProjectMembership {
 }
 
 /// Returns the projects in which the principal has a role.
-async fn memberships(backend: &Backend, principal: &Principal) -> Result<Vec<ProjectMembership>, Box<Status>> {
+async fn memberships(context: &Context, principal: &Principal) -> Result<Vec<ProjectMembership>, Box<Status>> {
     let mut projects = Vec::new();
-    let mut pages = backend.objects.pager(&PROJECTS, None).local();
+    let mut pages = context.backend.objects.pager(&PROJECTS, None).local();
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             let Ok(project) = serde_json::from_slice::<Project>(&stored.value) else {
                 // An undecodable project grants no permissions.
                 continue;
             };
-            let membership = membership(backend, principal, &stored.name, &project.spec).await;
+            let membership = context
+                .authorizer
+                .membership(principal, &stored.name, &project.spec)
+                .await;
             if membership.is_member() {
                 let owner = json!({ "owner": project.spec.other.get("owner") });
                 projects.push(ProjectMembership {
@@ -214,11 +219,11 @@ async fn memberships(backend: &Backend, principal: &Principal) -> Result<Vec<Pro
 /// Returns the tenant clusters that the principal may use, with the roles inside them. Empty for administrators, whose
 /// management role covers all of them.
 async fn tenant_cluster_roles(
-    backend: &Backend,
+    context: &Context,
     principal: &Principal,
     projects: &[ProjectMembership],
 ) -> Result<Vec<Value>, Box<Status>> {
-    let kind = kinds::find(
+    let kind = REGISTRY.find(
         VIRTUAL_CLUSTER_INSTANCES.group,
         VIRTUAL_CLUSTER_INSTANCES.version,
         VIRTUAL_CLUSTER_INSTANCES.plural,
@@ -235,10 +240,10 @@ async fn tenant_cluster_roles(
         extended: false,
     };
     let visible = collect(
-        backend,
+        &api_server(context),
         kind,
         scope,
-        &ListOptions::read(&Query::default(), false)?,
+        &ListOptions::read(&Query::default(), false, &[])?,
         caller,
     )
     .await?;

@@ -1,15 +1,17 @@
 //! The `profile` and `signout` subresources of users: display fields, password changes and ending sessions.
 
-use super::backend::{Backend, registry_error};
-use super::keys::invalid;
-use super::object;
-use super::special::{SpecialRequest, get_typed};
-use crate::authn::sessions;
-use crate::authz::AuthzContext;
-use crate::passwords::reset::{PasswordSetter, change_password};
+use crate::admission::AuthzContext;
+use crate::context::Context;
+use crate::kinds::access_key::create::invalid;
+use crate::request::SpecialRequest;
 use hanse_api::kinds::USERS;
 use hanse_api::resources::User;
 use hanse_api::status::Status;
+use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object;
+use hanse_auth::authn::sessions;
+use hanse_auth::passwords::reset::{PasswordSetter, change_password};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
@@ -24,7 +26,7 @@ const MAX_DATA_LEN: usize = 64 * 1024;
 const MAX_TEXT_LEN: usize = 256;
 
 /// Returns a user's profile.
-pub(super) async fn profile(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn profile(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
     let user: User = get_typed(backend, &USERS, name).await?;
     let mut profile = json!({
         "kind": "UserProfile", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
@@ -78,20 +80,14 @@ fn parse_changes(name: &str, body: &Value) -> Result<Vec<(&'static str, String)>
 }
 
 /// Updates a user's profile and, if one is given, the password.
-pub(super) async fn update_profile(
-    backend: &Backend,
+pub(crate) async fn update_profile(
+    context: &Context,
     request: &SpecialRequest<'_>,
     name: &str,
 ) -> Result<Value, Box<Status>> {
     let body = request.json()?;
     let changes = parse_changes(name, &body)?;
-    let (authz_context, user_name) = (
-        AuthzContext {
-            backend,
-            principal: request.principal,
-        },
-        ("", Some(name)),
-    );
+    let (authz_context, user_name) = (AuthzContext::new(context, request.principal), ("", Some(name)));
     if changes.iter().any(|(field, _)| *field == "email") {
         // OIDC clients of Hanse may identify users by email address, so users must not be able to claim an arbitrary
         // one.
@@ -109,12 +105,20 @@ pub(super) async fn update_profile(
             key: &request.identity.key,
             is_self,
         };
-        change_password(backend, setter, name, (secret("currentPassword"), password)).await?;
+        change_password(
+            &context.backend,
+            &context.passwords,
+            setter,
+            name,
+            (secret("currentPassword"), password),
+        )
+        .await?;
     }
     if !changes.is_empty() {
         let key = ObjectKey::new(&USERS, "", name);
         let missing = || Box::new(Status::not_found(USERS.group, USERS.plural, name));
-        let stored = backend
+        let stored = context
+            .backend
             .objects
             .get(&key)
             .await
@@ -136,9 +140,9 @@ pub(super) async fn update_profile(
             value: user.to_string().into(),
             expected: stored.revision,
         };
-        commit(backend, op, name).await?;
+        commit(&context.backend, op, name).await?;
     }
-    profile(backend, name).await
+    profile(&context.backend, name).await
 }
 
 async fn commit(backend: &Backend, op: Op, name: &str) -> Result<(), Box<Status>> {
@@ -150,7 +154,7 @@ async fn commit(backend: &Backend, op: Op, name: &str) -> Result<(), Box<Status>
 }
 
 /// Ends all sessions of a user, including the current one unless `spec.keepCurrentSession` is set.
-pub(super) async fn sign_out(
+pub(crate) async fn sign_out(
     backend: &Backend,
     request: &SpecialRequest<'_>,
     name: &str,

@@ -4,13 +4,13 @@
 //! Unknown fields are reported according to `fieldValidation` but are not pruned, because they may belong to a later
 //! version.
 
-use crate::kinds::{KINDS, Kind};
+use super::Kind;
 use hanse_api::meta::IGNORED_FIELD_NOTE;
+use parking_lot::RwLock;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 /// Name of the `metadata` schema in OpenAPI documents, as in Kubernetes.
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -20,7 +20,7 @@ const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Compiled schema of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum SchemaNode {
+pub enum SchemaNode {
     /// Any value.
     Any,
     /// A string, number or boolean.
@@ -37,41 +37,13 @@ pub(crate) enum SchemaNode {
 
 /// Identity of a list's items (`x-kubernetes-list-type`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ListType {
+pub enum ListType {
     /// Items have no identity. The list is one value.
     Atomic,
     /// Items are identified by their value.
     Set,
     /// Items are identified by these fields.
     Keys(Vec<String>),
-}
-
-/// Schemas of a kind's `spec` and `status`.
-#[derive(Clone, Debug)]
-pub(crate) struct KindSchemas {
-    /// Schema of `spec`.
-    pub(crate) spec: Value,
-    /// Schema of `status`.
-    pub(crate) status: Value,
-}
-
-impl Default for KindSchemas {
-    fn default() -> Self {
-        Self {
-            spec: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
-            status: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
-        }
-    }
-}
-
-impl KindSchemas {
-    /// Generates the schemas from the Rust types.
-    pub(crate) fn of<Spec: JsonSchema, Status: JsonSchema>() -> Self {
-        Self {
-            spec: json_schema::<Spec>(),
-            status: json_schema::<Status>(),
-        }
-    }
 }
 
 impl KindSchemas {
@@ -93,33 +65,26 @@ impl KindSchemas {
 
 /// The schema of one kind.
 #[derive(Debug)]
-pub(crate) struct Schema {
+pub struct Schema {
     /// JSON schema for OpenAPI, without the group, version and kind extension.
-    pub(crate) json: Value,
+    pub json: Value,
     /// Compiled schema.
-    pub(crate) root: SchemaNode,
+    pub root: SchemaNode,
     /// Fields of `spec` that are stored but ignored.
     pub(crate) ignored_fields: Vec<String>,
 }
 
-static SCHEMAS: LazyLock<BTreeMap<(&'static str, &'static str), Schema>> = LazyLock::new(|| {
-    let schema = |kind: &&'static dyn Kind| {
-        let names = kind.names();
-        ((names.group, names.plural), build(*kind))
-    };
-    KINDS.iter().map(schema).collect()
-});
-
-/// Returns the schema of a registered kind.
-pub(crate) fn for_kind(kind: &dyn Kind) -> &'static Schema {
-    static UNKNOWN: LazyLock<Schema> = LazyLock::new(|| Schema {
-        json: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
-        root: SchemaNode::Any,
-        ignored_fields: Vec::new(),
-    });
+/// Returns the schema of a kind. It is built on first use and kept for the life of the process, like the kind itself.
+pub fn for_kind(kind: &dyn Kind) -> &'static Schema {
+    static SCHEMAS: RwLock<BTreeMap<(&str, &str), &Schema>> = RwLock::new(BTreeMap::new());
+    let key = (kind.names().group, kind.names().plural);
+    if let Some(schema) = SCHEMAS.read().get(&key) {
+        return schema;
+    }
     SCHEMAS
-        .get(&(kind.names().group, kind.names().plural))
-        .unwrap_or(&UNKNOWN)
+        .write()
+        .entry(key)
+        .or_insert_with(|| Box::leak(Box::new(build(kind))))
 }
 
 fn build(kind: &dyn Kind) -> Schema {
@@ -254,7 +219,7 @@ pub(crate) fn compile(schema: &Value) -> SchemaNode {
 }
 
 /// Returns the sorted paths of the fields in `value` that the schema does not define.
-pub(crate) fn unknown_fields(root: &SchemaNode, value: &Value) -> Vec<String> {
+pub fn unknown_fields(root: &SchemaNode, value: &Value) -> Vec<String> {
     let mut unknown = Vec::new();
     collect_unknown(root, value, "", &mut unknown);
     unknown.sort();
@@ -390,13 +355,41 @@ fn managed_fields() -> Value {
     })
 }
 
+/// Schemas of a kind's `spec` and `status`.
+#[derive(Clone, Debug)]
+pub struct KindSchemas {
+    /// Schema of `spec`.
+    pub spec: Value,
+    /// Schema of `status`.
+    pub status: Value,
+}
+
+impl Default for KindSchemas {
+    fn default() -> Self {
+        Self {
+            spec: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
+            status: json!({ "type": "object", PRESERVE_UNKNOWN: true }),
+        }
+    }
+}
+
+impl KindSchemas {
+    /// Generates the schemas from the Rust types.
+    pub fn of<Spec: JsonSchema, Status: JsonSchema>() -> Self {
+        Self {
+            spec: json_schema::<Spec>(),
+            status: json_schema::<Status>(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinds::find;
+    use crate::testing;
 
     fn project() -> &'static Schema {
-        for_kind(find("management.loft.sh", "v1", "projects").unwrap())
+        for_kind(&testing::PROJECT)
     }
 
     #[test]
@@ -412,7 +405,7 @@ mod tests {
             spec["properties"]["quotas"][PRESERVE_UNKNOWN], true,
             "unknown fields are preserved"
         );
-        let vci = for_kind(find("management.loft.sh", "v1", "virtualclusterinstances").unwrap());
+        let vci = for_kind(&testing::TENANT_CLUSTER);
         let status = &vci.json["properties"]["status"]["properties"];
         assert!(status["phase"]["enum"].as_array().unwrap().contains(&json!("Sleeping")));
         assert_eq!(status["conditions"]["x-kubernetes-list-map-keys"], json!(["type"]));

@@ -3,12 +3,12 @@
 //! Every value that a caller controls is truncated. Query values are redacted, except for parameters that are known to
 //! contain no secrets.
 
-use super::policy::{AuditLevel, AuditStage};
 use super::{AuditContext, UserInfo};
-use crate::proxy::path::RequestInfo;
+use crate::policy::{AuditLevel, AuditStage};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::status::Status;
+use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::mvcc::MAX_EVENT_BYTES;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Map, Value, json};
@@ -132,7 +132,7 @@ pub(crate) fn build_text(context: &AuditContext, details: &EventDetails<'_>, now
 }
 
 /// A request or response body, or the reason why it is omitted.
-pub(crate) type RecordedBody = Result<Value, String>;
+pub type RecordedBody = Result<Value, String>;
 
 /// Event field for the request body.
 pub(crate) const REQUEST_FIELD: &str = "requestObject";
@@ -325,7 +325,14 @@ fn truncate(text: &str, limit: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::context::Destination;
+    use hanse_apiserver::registry::KindRegistry;
     use http::Request;
+
+    static REGISTRY: KindRegistry = KindRegistry {
+        kinds: Vec::new(),
+        special: &[],
+    };
 
     fn test_context(uri: &str) -> AuditContext {
         let request = Request::builder()
@@ -336,6 +343,8 @@ mod tests {
         AuditContext::new(
             "id".into(),
             &request,
+            Destination::Server,
+            &REGISTRY,
             "127.0.0.1".parse().unwrap(),
             Timestamp::from_millis(1_700_000_000_123),
         )

@@ -1,0 +1,75 @@
+//! The steps of a request that differ between kinds and need I/O: admission, custom deletion and computed fields.
+
+use crate::kind::Kind;
+use async_trait::async_trait;
+use hanse_api::access::Principal;
+use hanse_api::status::Status;
+use hanse_state::objects::Op;
+use serde_json::Value;
+
+/// The caller, as seen by a kind's hooks.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller<'a> {
+    /// The verified identity.
+    pub principal: &'a Principal,
+    /// True if the client requested computed fields (`?extended=true`).
+    pub extended: bool,
+}
+
+/// Conditions and side effects of deleting an object.
+#[derive(Debug, Default)]
+pub struct DeletePlan {
+    /// Preconditions and writes that are committed with the deletion. If one fails, the plan is computed again.
+    pub guards: Vec<Op>,
+    /// Finalizer to add, for cleanup that must precede the deletion.
+    pub finalizer: Option<&'static str>,
+    /// Warning for the client.
+    pub warning: Option<String>,
+}
+
+/// Callbacks from the handlers to the owner of the kinds, which has the dependencies that they need.
+#[async_trait]
+pub trait Hooks: Send + Sync {
+    /// Admits a create or update that `principal` is authorized to make. `old` is `None` for a create.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the change is rejected.
+    async fn admit_change(
+        &self,
+        kind: &dyn Kind,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>>;
+
+    /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
+    /// this is called again.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the object may not be created.
+    async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> Result<Vec<Op>, Box<Status>>;
+
+    /// Decides how the object is deleted. `principal` is `None` when the system itself deletes.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the object may not be deleted.
+    async fn admit_delete(
+        &self,
+        kind: &dyn Kind,
+        principal: Option<&Principal>,
+        object: &Value,
+    ) -> Result<DeletePlan, Box<Status>>;
+
+    /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the deletion fails.
+    async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> Result<bool, Box<Status>>;
+
+    /// Adds computed fields to objects before they are returned.
+    async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]);
+}

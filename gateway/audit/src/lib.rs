@@ -1,0 +1,23 @@
+//! The gateway's side of the audit log: records who did what, and from where.
+//!
+//! - `context` holds the audit state of one request. Its `event` builds `audit.k8s.io/v1` events that contain no
+//!   secrets. Its `writer` adds the event of a change to the transaction that makes the change, so handlers cannot
+//!   forget to audit a write.
+//! - `recorder` records requests that change nothing: denials, failed logins, sessions and sensitive reads.
+//! - `aggregator` combines repeated denials.
+//! - `retention` removes the oldest events by count and age.
+//! - `policy` holds the rules that raise or lower the default level of detail.
+//! - `sinks` export the log to files, syslog and webhooks.
+//! - `settings` is the configuration.
+//!
+//! The store chains the events (`hanse_api::audit`). See docs/design/0014-audit-log.md for the design.
+
+pub mod aggregator;
+pub mod context;
+pub mod policy;
+pub mod recorder;
+pub mod retention;
+pub mod settings;
+pub mod sinks;
+#[cfg(test)]
+mod testing;

@@ -1,0 +1,125 @@
+//! Authorization. The [`Authorizer`] gathers the inputs for [`hanse_api::access::decide`], which makes the decision.
+//!
+//! - `roles`: loads a principal's roles.
+//! - `impersonation`: who may act as whom.
+//! - `cluster_access`: access to tenant and connected clusters, and the identity that their API servers see.
+//! - `long_running`: authorizes proxied requests, and re-authorizes any request for as long as it runs.
+//! - `object_filter`: lists and watches that show only what the caller may get.
+
+mod cluster_access;
+mod impersonation;
+pub mod long_running;
+mod object_filter;
+pub mod roles;
+
+use crate::authn::Authenticator;
+use crate::permission_changes::PermissionChanges;
+use crate::rbac_cache::RbacCache;
+use crate::subject_index::SubjectIndex;
+use hanse_api::access::{Action, Decision, GROUP_ADMINS, Principal, Target, decide};
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_runtime::clock::SharedClock;
+use hanse_state::objects::Objects;
+use roles::roles_for;
+
+/// Makes all access decisions of the gateway. It reads the local replica, so it works without a quorum.
+pub struct Authorizer {
+    objects: Objects,
+    clock: SharedClock,
+    rbac: RbacCache,
+    subject_index: SubjectIndex,
+    /// Revalidates credentials and resolves impersonated users.
+    authenticator: Authenticator,
+    changes: PermissionChanges,
+}
+
+impl Authorizer {
+    /// Creates an authorizer. `changes` wakes the long-running requests that it has authorized.
+    pub fn new(
+        backend: &Backend,
+        authenticator: Authenticator,
+        rbac: RbacCache,
+        subject_index: SubjectIndex,
+        changes: PermissionChanges,
+    ) -> Self {
+        Self {
+            objects: backend.objects.clone(),
+            clock: backend.clock.clone(),
+            rbac,
+            subject_index,
+            authenticator,
+            changes,
+        }
+    }
+
+    /// Returns the cache of teams and roles.
+    pub const fn rbac(&self) -> &RbacCache {
+        &self.rbac
+    }
+
+    /// Returns a subscription to the changes that may affect permissions.
+    pub fn permission_changes(&self) -> PermissionChanges {
+        self.changes.clone()
+    }
+
+    /// Checks that `principal` is allowed every verb in `verbs` on `target`.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if a verb is denied.
+    pub async fn authorize(
+        &self,
+        principal: &Principal,
+        verbs: &[&str],
+        target: &Target<'_>,
+    ) -> Result<(), Box<Status>> {
+        for verb in verbs {
+            let decision = self.decision(principal, &Action { verb }, target).await;
+            if !decision.allowed {
+                tracing::info!(user = principal.user, verb, ?target, reason = decision.reason, "denied");
+                return Err(forbidden(principal, verb, target));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the decision for one action, with its reason.
+    pub async fn decision(&self, principal: &Principal, action: &Action<'_>, target: &Target<'_>) -> Decision {
+        let roles = roles_for(self, principal, target).await;
+        decide(principal, action, target, &roles)
+    }
+}
+
+/// Returns true if `principal` is an administrator with an unrestricted scope.
+pub fn is_admin(principal: &Principal) -> bool {
+    principal.is_in(GROUP_ADMINS) && principal.scope.is_everything()
+}
+
+/// Returns the 403 error for a denied action, with Kubernetes' wording.
+pub fn forbidden(principal: &Principal, verb: &str, target: &Target<'_>) -> Box<Status> {
+    let user = &principal.user;
+    let message = match target {
+        Target::Resource {
+            group,
+            resource,
+            subresource,
+            namespace,
+            name,
+        } => {
+            let resource = subresource.map_or_else(|| (*resource).to_owned(), |sub| format!("{resource}/{sub}"));
+            let scope = namespace.map_or_else(
+                || "at the cluster scope".to_owned(),
+                |n| format!("in the namespace {n:?}"),
+            );
+            let prefix = name.map_or_else(String::new, |n| format!("{resource}.{group} {n:?} is forbidden: "));
+            format!("{prefix}User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}")
+        }
+        Target::Path(path) => format!("User {user:?} cannot {verb} path {path:?}"),
+        Target::Tenant { project, name } => {
+            format!("User {user:?} cannot {verb} in tenant cluster {name:?} of project {project:?}")
+        }
+        Target::Cluster { name } => format!("User {user:?} cannot {verb} in connected cluster {name:?}"),
+    };
+    Box::new(Status::new(Reason::Forbidden, message))
+}

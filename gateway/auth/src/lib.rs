@@ -1,0 +1,20 @@
+//! Authentication and authorization for the gateway.
+//!
+//! - `authn`: turns access keys, scoped tokens and ID tokens into an identity.
+//! - `authz`: the `Authorizer`, which makes every access decision, including impersonation, the identity inside a
+//!   cluster, filtered lists and the re-authorization of long-running requests.
+//! - `rbac_cache`, `subject_index`, `permission_changes`: the caches and watches behind both.
+//! - `passwords`: password hashing, verification and reset; `throttle`: rate limits for failed logins.
+//! - `sealed`: encrypted, expiring values that clients carry; `metrics`: login metrics.
+
+pub mod authn;
+pub mod authz;
+pub mod metrics;
+pub mod passwords;
+pub mod permission_changes;
+pub mod rbac_cache;
+pub mod sealed;
+pub mod subject_index;
+#[cfg(test)]
+mod testing;
+pub mod throttle;

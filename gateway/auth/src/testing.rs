@@ -1,0 +1,20 @@
+//! Fixtures for unit tests.
+
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+use hanse_state::objects::Objects;
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use std::sync::Arc;
+
+/// Returns an empty in-memory object registry.
+pub(crate) fn objects() -> Objects {
+    let deps = LocalStoreDeps {
+        writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+        clock: SystemClock::shared(),
+        rng: SystemRng::shared(),
+        supervisor: Supervisor::default(),
+    };
+    Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap())
+}

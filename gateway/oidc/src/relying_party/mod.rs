@@ -1,0 +1,15 @@
+//! Hanse as a relying party of identity providers.
+//!
+//! - `settings`, `registry`: configuration of the providers.
+//! - `provider`, `http`: requests to a provider and verification of its tokens.
+//! - `claims`, `provisioning`: claim mapping and user provisioning.
+//! - `sessions`, `logout_token`: sessions, and the tokens that end them.
+
+pub(crate) mod claims;
+mod http;
+pub(crate) mod logout_token;
+pub(crate) mod provider;
+pub(crate) mod provisioning;
+pub mod registry;
+pub(crate) mod sessions;
+pub mod settings;

@@ -1,0 +1,150 @@
+//! Admission: the hooks that a kind may implement, and the permission checks that they can make.
+
+use crate::context::Context;
+use async_trait::async_trait;
+use hanse_api::access::{Owner, PolicyRule, Principal, Target};
+use hanse_api::kinds::KindName;
+use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::{Caller, DeletePlan};
+use hanse_apiserver::kind::Kind;
+use hanse_auth::authz::roles::RoleCache;
+use hanse_auth::authz::{self, Authorizer};
+use hanse_oidc::config::Oidc;
+use hanse_state::objects::Op;
+use serde_json::Value;
+
+/// The steps of a request for one kind that need I/O. By default, everything is admitted unchanged.
+#[async_trait]
+pub(crate) trait KindHooks: Kind {
+    /// Rejects a create or update by which the caller would gain or grant permissions that the caller lacks. The write
+    /// itself is already authorized.
+    async fn admit_change(
+        &self,
+        _authz_context: AuthzContext<'_>,
+        _old: Option<&Value>,
+        _new: &Value,
+    ) -> Result<(), Box<Status>> {
+        Ok(())
+    }
+
+    /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
+    /// this is called again.
+    async fn admit_create(&self, _backend: &Backend, _object: &Value) -> Result<Vec<Op>, Box<Status>> {
+        Ok(Vec::new())
+    }
+
+    /// Decides whether and how the object may be deleted. The authorization context is `None` when the system itself
+    /// deletes.
+    async fn admit_delete(
+        &self,
+        _backend: &Backend,
+        _authz_context: Option<AuthzContext<'_>>,
+        _object: &Value,
+    ) -> Result<DeletePlan, Box<Status>> {
+        Ok(DeletePlan::default())
+    }
+
+    /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
+    async fn custom_delete(&self, _context: &Context, _object: &Value) -> Result<bool, Box<Status>> {
+        Ok(false)
+    }
+
+    /// Adds computed fields to objects before they are returned.
+    async fn decorate(&self, _context: &Context, _caller: Caller<'_>, _objects: &mut [Value]) {}
+}
+
+/// Authorization context for admission checks: the requesting principal, and access to its other permissions.
+#[derive(Clone, Copy)]
+pub(crate) struct AuthzContext<'a> {
+    pub(crate) backend: &'a Backend,
+    authorizer: &'a Authorizer,
+    pub(crate) oidc: Option<&'a Oidc>,
+    pub(crate) principal: &'a Principal,
+}
+
+impl<'a> AuthzContext<'a> {
+    pub(crate) fn new(context: &'a Context, principal: &'a Principal) -> Self {
+        Self {
+            backend: &context.backend,
+            authorizer: &context.authorizer,
+            oidc: context.oidc.as_deref(),
+            principal,
+        }
+    }
+
+    /// Fails with 403 unless the caller is allowed `verb` on an object of `kind`, or on its `subresource`.
+    pub(crate) async fn require(
+        &self,
+        verb: &str,
+        kind: &KindName,
+        subresource: Option<&str>,
+        (namespace, name): (&str, Option<&str>),
+    ) -> Result<(), Box<Status>> {
+        let target = Target::Resource {
+            group: kind.group,
+            resource: kind.plural,
+            subresource,
+            namespace: Some(namespace).filter(|n| !n.is_empty()),
+            name,
+        };
+        self.authorizer.authorize(self.principal, &[verb], &target).await
+    }
+
+    /// Returns true if `owner` already has a role in `project`.
+    pub(crate) async fn has_member(&self, project: Option<&str>, owner: &Owner) -> bool {
+        // If both a user and a team were accepted, the membership of one could make the other an owner.
+        let is_unambiguous = owner.user.is_empty() || owner.team.is_empty();
+        let (Some(project), true, Ok(principal)) = (
+            project,
+            is_unambiguous,
+            self.authorizer.rbac().principal_of(owner).await,
+        ) else {
+            return false;
+        };
+        let mut roles = RoleCache::new(self.authorizer, &principal);
+        !roles.membership(project).await.roles.is_empty()
+    }
+
+    /// Returns true if the caller's management roles cover all of `rule`.
+    pub(crate) async fn covers_rule(&self, rule: &PolicyRule) -> bool {
+        if !self.principal.scope.is_everything() {
+            return false;
+        }
+        let roles = RoleCache::new(self.authorizer, self.principal).management().await;
+        let allows = |verb: &str, target: &Target<'_>| roles.iter().any(|r| r.allows(verb, target));
+        let names: Vec<Option<&str>> = match rule.resource_names.as_slice() {
+            [] => vec![None],
+            names => names.iter().map(|n| Some(n.as_str())).collect(),
+        };
+        rule.verbs.iter().all(|verb| {
+            let on_resources = rule.api_groups.iter().all(|group| {
+                rule.resources.iter().all(|resource| {
+                    let (resource, subresource) = resource
+                        .split_once('/')
+                        .map_or((resource.as_str(), None), |(r, s)| (r, Some(s)));
+                    names.iter().all(|name| {
+                        let target = Target::Resource {
+                            group,
+                            resource,
+                            subresource,
+                            namespace: None,
+                            name: *name,
+                        };
+                        allows(verb, &target)
+                    })
+                })
+            });
+            on_resources
+                && rule
+                    .non_resource_urls
+                    .iter()
+                    .all(|url| allows(verb, &Target::Path(url)))
+        })
+    }
+
+    /// Returns true if the caller is an administrator with an unrestricted scope.
+    pub(crate) fn is_admin(&self) -> bool {
+        authz::is_admin(self.principal)
+    }
+}

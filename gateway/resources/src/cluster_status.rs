@@ -1,0 +1,37 @@
+//! The interface to the live status and the membership of the servers. The `server` crate implements it.
+
+use async_trait::async_trait;
+use hanse_api::resources::Server;
+use hanse_state::StoreError;
+use hanse_state::objects::Objects;
+
+/// Error from a membership change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MembershipError {
+    /// The change was rejected for the given reason.
+    Rejected(String),
+    /// The store failed. The change may or may not have been applied.
+    Store(StoreError),
+}
+
+/// Status and membership of the installation's servers.
+#[async_trait]
+pub trait ClusterStatus: Send + Sync + 'static {
+    /// Returns all servers with their status. An unreachable server is listed with `online: false`.
+    async fn servers(&self) -> Vec<Server>;
+    /// Returns true if this server started recently and is waiting for agents that are connected to other servers.
+    /// Until then it is not ready, because a load balancer would send it requests for tenants that it cannot reach.
+    fn is_awaiting_agents(&self) -> bool;
+    /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the removal is rejected or the store fails.
+    async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError>;
+    /// Changes the peer address (`host:port`) of the server with this ID.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the change is rejected or the store fails.
+    async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), MembershipError>;
+}

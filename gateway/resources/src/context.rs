@@ -1,0 +1,56 @@
+//! The dependencies of the kinds and their handlers.
+
+use crate::cluster_status::ClusterStatus;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::server::Caches;
+use hanse_auth::authn::Authenticator;
+use hanse_auth::authn::activity::ActivityTracker;
+use hanse_auth::authz::Authorizer;
+use hanse_auth::passwords::Passwords;
+use hanse_oidc::config::Oidc;
+use hanse_state::objects::AuditAuthor;
+use std::sync::Arc;
+
+/// Everything that the management API needs. Cheap to clone.
+#[derive(Clone)]
+pub struct Context {
+    /// Access to the stored objects.
+    pub backend: Backend,
+    /// Caches of the generic API server.
+    pub caches: Arc<Caches>,
+    /// Makes access decisions.
+    pub authorizer: Arc<Authorizer>,
+    /// Authenticates credentials that a request passes as data.
+    pub authenticator: Arc<Authenticator>,
+    /// Last use of each access key.
+    pub activity: ActivityTracker,
+    /// Verifies and sets passwords.
+    pub passwords: Arc<Passwords>,
+    /// Login configuration, if login is enabled.
+    pub oidc: Option<Arc<Oidc>>,
+    /// Live status of the servers.
+    pub cluster_status: Arc<dyn ClusterStatus>,
+    /// SHA-256 of the installation's CA certificate, for enrolment tokens.
+    pub ca_sha256: Arc<str>,
+    /// The installation's CA certificates in PEM, for kubeconfigs and agents.
+    pub ca_pem: Arc<str>,
+}
+
+impl Context {
+    /// Returns a context whose writes carry audit events from `author`.
+    #[must_use]
+    pub fn with_author(&self, author: Arc<dyn AuditAuthor>) -> Self {
+        Self {
+            backend: self.backend.with_author(author),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a context that discards all writes, for dry runs.
+    pub(crate) fn dry_run(&self) -> Self {
+        Self {
+            backend: self.backend.dry_run(),
+            ..self.clone()
+        }
+    }
+}

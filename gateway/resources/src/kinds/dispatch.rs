@@ -1,0 +1,68 @@
+//! Connects the generic API server to the hooks of each kind.
+
+use super::hooks_of;
+use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
+use async_trait::async_trait;
+use hanse_api::access::Principal;
+use hanse_api::status::Status;
+use hanse_apiserver::errors::unknown_path;
+use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks};
+use hanse_apiserver::kind::Kind;
+use hanse_apiserver::server::ApiServer;
+use hanse_state::objects::Op;
+use serde_json::Value;
+use std::sync::Arc;
+
+/// Returns the API server for the management API.
+pub(crate) fn api_server(context: &Context) -> ApiServer {
+    ApiServer {
+        backend: context.backend.clone(),
+        access: context.authorizer.clone(),
+        hooks: Arc::new(context.clone()),
+        caches: Arc::clone(&context.caches),
+    }
+}
+
+fn hooks(kind: &dyn Kind) -> Result<&'static dyn KindHooks, Box<Status>> {
+    hooks_of(kind.names()).ok_or_else(unknown_path)
+}
+
+#[async_trait]
+impl Hooks for Context {
+    async fn admit_change(
+        &self,
+        kind: &dyn Kind,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        hooks(kind)?
+            .admit_change(AuthzContext::new(self, principal), old, new)
+            .await
+    }
+
+    async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+        hooks(kind)?.admit_create(&self.backend, object).await
+    }
+
+    async fn admit_delete(
+        &self,
+        kind: &dyn Kind,
+        principal: Option<&Principal>,
+        object: &Value,
+    ) -> Result<DeletePlan, Box<Status>> {
+        let authz_context = principal.map(|principal| AuthzContext::new(self, principal));
+        hooks(kind)?.admit_delete(&self.backend, authz_context, object).await
+    }
+
+    async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> Result<bool, Box<Status>> {
+        hooks(kind)?.custom_delete(self, object).await
+    }
+
+    async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]) {
+        if let Some(hooks) = hooks_of(kind.names()) {
+            hooks.decorate(self, caller, objects).await;
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The kinds of the management API. Each module holds everything that is specific to one kind.
+//!
+//! Shared between kinds: `grants` (owners and access lists), `credentials`, `members`, `deletion_protection` and
+//! `read_only`. `special` lists the resources that are not stored, and `dispatch` connects the kinds to the API server.
+
+pub(crate) mod access_key;
+pub(crate) mod access_review;
+mod audit;
+mod builtin;
+pub(crate) mod cluster;
+mod cluster_access;
+mod cluster_role_template;
+pub(crate) mod credentials;
+mod deletion_protection;
+pub(crate) mod dispatch;
+mod grants;
+mod identity;
+mod identity_provider;
+pub(crate) mod installation;
+pub(crate) mod members;
+mod namespace;
+mod oidc;
+pub(crate) mod project;
+mod read_only;
+mod region;
+pub(crate) mod scoped_token;
+mod secret;
+pub(crate) mod self_review;
+pub(crate) mod server;
+pub(crate) mod special;
+mod storage_alias;
+mod team;
+#[cfg(test)]
+mod tests;
+pub(crate) mod user;
+mod virtual_cluster_instance;
+
+use crate::admission::KindHooks;
+use hanse_api::kinds::KindName;
+use hanse_apiserver::kind::Kind;
+use hanse_apiserver::registry::KindRegistry;
+use std::sync::LazyLock;
+
+/// All kinds, in discovery order.
+static KINDS: &[&dyn KindHooks] = &[
+    &namespace::Namespaces,
+    &builtin::secret::SECRETS,
+    &builtin::config_map::CONFIG_MAPS,
+    &builtin::event::CORE_EVENTS,
+    &builtin::event::EVENTS_API_EVENTS,
+    &builtin::service_account::SERVICE_ACCOUNTS,
+    &builtin::lease::LEASE,
+    &builtin::rbac::CLUSTER_ROLES,
+    &builtin::rbac::CLUSTER_ROLE_BINDINGS,
+    &builtin::rbac::ROLES,
+    &builtin::rbac::ROLE_BINDINGS,
+    &builtin::custom_resource_definition::Definitions,
+    &project::Projects,
+    &cluster::Clusters,
+    &virtual_cluster_instance::VirtualClusterInstances,
+    &secret::PROJECT,
+    &secret::SHARED,
+    &user::Users,
+    &team::Teams,
+    &cluster_role_template::ClusterRoleTemplates,
+    &cluster_access::ClusterAccesses,
+    &access_key::AccessKeys::All,
+    &access_key::AccessKeys::Own,
+    &storage_alias::CLUSTER_ACCESSES,
+    &storage_alias::CLUSTER_ROLE_TEMPLATES,
+    &storage_alias::CLUSTERS,
+    &storage_alias::PROJECTS,
+    &storage_alias::SHARED_SECRETS,
+    &storage_alias::TEAMS,
+    &storage_alias::USERS,
+    &storage_alias::VIRTUAL_CLUSTER_INSTANCES,
+    &identity::Identities,
+    &identity_provider::IdentityProviders,
+    &oidc::Clients,
+    &oidc::GRANTS,
+    &oidc::KEYS,
+    &audit::EVENTS,
+    &audit::CHAINS,
+    &audit::SINKS,
+    &region::Regions,
+    &server::Servers,
+];
+
+/// Everything that the management API serves.
+pub static REGISTRY: LazyLock<KindRegistry> = LazyLock::new(|| KindRegistry {
+    kinds: KINDS.iter().map(|&kind| kind as &dyn Kind).collect(),
+    special: special::ALL,
+});
+
+/// Returns the hooks of the kind with these names.
+fn hooks_of(names: &KindName) -> Option<&'static dyn KindHooks> {
+    KINDS.iter().copied().find(|kind| kind.names() == names)
+}

@@ -1,0 +1,141 @@
+//! The list of resources that have no stored objects, for discovery and the API reference.
+
+use hanse_api::kinds::{HANSE_GROUP, LOFT_GROUP};
+use hanse_apiserver::registry::SpecialResource;
+
+const AUTHORIZATION: &str = "authorization.k8s.io";
+
+const AUTHENTICATION: &str = "authentication.k8s.io";
+
+/// Describes a create-only resource, which takes a request and returns a result.
+const fn create_only(
+    group: &'static str,
+    (plural, singular, kind): (&'static str, &'static str, &'static str),
+    description: &'static str,
+    example: &'static str,
+) -> SpecialResource {
+    SpecialResource {
+        group,
+        plural,
+        singular,
+        kind,
+        verbs: &["create"],
+        description,
+        example,
+    }
+}
+
+/// Describes a read-only resource with information about the installation.
+const fn read_only(
+    (plural, singular, kind): (&'static str, &'static str, &'static str),
+    description: &'static str,
+) -> SpecialResource {
+    SpecialResource {
+        group: LOFT_GROUP,
+        plural,
+        singular,
+        kind,
+        verbs: &["get", "list"],
+        description,
+        example: "",
+    }
+}
+
+const SELF_REVIEW: (&str, &str, &str) = (
+    "selfsubjectaccessreviews",
+    "selfsubjectaccessreview",
+    "SelfSubjectAccessReview",
+);
+
+const REVIEW: (&str, &str, &str) = ("subjectaccessreviews", "subjectaccessreview", "SubjectAccessReview");
+
+const SELF_REVIEW_EXAMPLE: &str =
+    r#"{ "resourceAttributes": { "group": "management.loft.sh", "resource": "projects", "verb": "list" } }"#;
+
+const REVIEW_EXAMPLE: &str = r#"{ "user": "ann", "resourceAttributes": { "group": "management.loft.sh", "resource": "projects", "verb": "list" } }"#;
+
+/// All resources without stored objects.
+pub(crate) static ALL: &[SpecialResource] = &[
+    create_only(
+        LOFT_GROUP,
+        ("selves", "self", "Self"),
+        "Describes the caller and the caller's user or team, or the owner of the access key in `spec.accessKey`.",
+        "{}",
+    ),
+    create_only(
+        LOFT_GROUP,
+        ("resetaccesskeys", "resetaccesskey", "ResetAccessKey"),
+        "A one-time code with which a user sets a password at `/login/reset`. It is returned in `spec.key` and is \
+         valid for `spec.ttl` seconds (one hour by default).",
+        r#"{ "user": "ann" }"#,
+    ),
+    create_only(
+        LOFT_GROUP,
+        REVIEW,
+        "Checks whether a user may perform an action in the management API.",
+        REVIEW_EXAMPLE,
+    ),
+    create_only(
+        LOFT_GROUP,
+        SELF_REVIEW,
+        "Checks whether the caller may perform an action in the management API.",
+        SELF_REVIEW_EXAMPLE,
+    ),
+    read_only(
+        ("configs", "config", "Config"),
+        "The installation's configuration, without secrets. To change it, edit the servers' configuration files.",
+    ),
+    read_only(
+        ("features", "feature", "Feature"),
+        "The features of this version, under their vCluster Platform names. All of them are available to all users.",
+    ),
+    read_only(
+        ("licenses", "license", "License"),
+        "The licence and current usage. There is nothing to buy, and no usage is reported.",
+    ),
+    read_only(
+        ("announcements", "announcement", "Announcement"),
+        "Vendor announcements. Always empty, because Hanse does not fetch any.",
+    ),
+    create_only(
+        HANSE_GROUP,
+        ("scopedtokens", "scopedtoken", "ScopedToken"),
+        "A token derived from the caller's access key, returned in `status.token`. It is limited to `spec.scope` \
+         and to `spec.expirationSeconds` (at most one hour). It is not stored, and becomes invalid with the key.",
+        r#"{ "scope": { "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] }, "expirationSeconds": 600 }"#,
+    ),
+    create_only(
+        HANSE_GROUP,
+        ("whocanreviews", "whocanreview", "WhoCanReview"),
+        "Lists the users and teams that may perform an action, each with the rule that allows it.",
+        SELF_REVIEW_EXAMPLE,
+    ),
+    create_only(
+        AUTHORIZATION,
+        SELF_REVIEW,
+        "Checks whether the caller may perform an action (`kubectl auth can-i`).",
+        SELF_REVIEW_EXAMPLE,
+    ),
+    create_only(
+        AUTHORIZATION,
+        REVIEW,
+        "Checks whether a user may perform an action.",
+        REVIEW_EXAMPLE,
+    ),
+    create_only(
+        AUTHORIZATION,
+        (
+            "selfsubjectrulesreviews",
+            "selfsubjectrulesreview",
+            "SelfSubjectRulesReview",
+        ),
+        "Lists the actions that the caller may perform (`kubectl auth can-i --list`).",
+        r#"{ "namespace": "p-default" }"#,
+    ),
+    create_only(
+        AUTHENTICATION,
+        ("selfsubjectreviews", "selfsubjectreview", "SelfSubjectReview"),
+        "Describes the caller (`kubectl auth whoami`).",
+        "{}",
+    ),
+];

@@ -1,0 +1,20 @@
+//! The resources of the management API: every kind, with its validation, admission and subresources.
+//!
+//! - `api`: the entry point, which passes a request to a custom handler or to the generic API server.
+//! - `kinds`: one module per kind, and the registry of all of them.
+//! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive.
+//! - `admission`: the hooks of a kind; `context`, `cluster_status`: their dependencies.
+//! - `cleanup`: the interface to the garbage collector.
+//! - `reference`: generates `docs/api` from the kinds.
+
+mod admission;
+pub mod api;
+pub mod cleanup;
+pub mod cluster_status;
+pub mod context;
+pub mod custom_handlers;
+#[cfg(test)]
+mod fuzzing;
+pub mod kinds;
+pub mod reference;
+pub mod request;

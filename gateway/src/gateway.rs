@@ -1,0 +1,176 @@
+//! The gateway of one server: wires its parts together and starts their background tasks.
+
+use crate::deps::GatewayDeps;
+use crate::error::GatewayError;
+use crate::flow_control::FlowController;
+use crate::gzip::Gzip;
+use crate::listener;
+use crate::metrics::GatewayMetrics;
+use crate::state::GatewayState;
+use hanse_api::ownership::Propagation;
+use hanse_api::status::Status;
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::server::Caches;
+use hanse_audit::recorder::Recorder;
+use hanse_audit::{retention, sinks};
+use hanse_auth::authn::Authenticator;
+use hanse_auth::authn::activity::ActivityTracker;
+use hanse_auth::authn::id_token::IdTokenVerifier;
+use hanse_auth::authz::Authorizer;
+use hanse_auth::metrics::LoginMetrics;
+use hanse_auth::passwords::Passwords;
+use hanse_auth::permission_changes::watch_permissions;
+use hanse_auth::rbac_cache::{LookupCache, RbacCache};
+use hanse_auth::subject_index::SubjectIndex;
+use hanse_auth::throttle::LoginThrottle;
+use hanse_oidc::config::watch_providers;
+use hanse_resources::cleanup;
+use hanse_resources::context::Context;
+use hanse_resources::kinds::REGISTRY;
+use hanse_runtime::shutdown::Phase;
+use hanse_runtime::supervisor::TaskKind;
+use hanse_state::objects::{ObjectKey, Op};
+use parking_lot::Mutex;
+use std::fmt;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+
+/// The gateway of one server. Cheap to clone.
+#[derive(Clone)]
+pub struct Gateway {
+    pub(crate) state: Arc<GatewayState>,
+}
+
+impl fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Gateway(..)")
+    }
+}
+
+impl Gateway {
+    /// Creates a gateway and starts its background tasks, which watch keys, users and projects.
+    pub fn new(deps: GatewayDeps) -> Self {
+        let login_metrics = LoginMetrics::new(&deps.metrics);
+        let context = start_context(&deps, login_metrics.clone());
+        let management_flow = FlowController::new(deps.limits.requests, deps.clock.clone());
+        let shutdown = deps.supervisor.shutdown_token();
+        let adjust_limit = management_flow.clone().adjust_limit(shutdown.phase(Phase::Controllers));
+        deps.supervisor
+            .spawn(TaskKind::Controller, "flow control", adjust_limit);
+        let state = GatewayState {
+            context,
+            hosts: LookupCache::default(),
+            requests: Arc::new(Semaphore::new(deps.limits.requests)),
+            streams: Arc::new(Semaphore::new(deps.limits.streams)),
+            management_flow,
+            proxy_flow: FlowController::new(deps.limits.requests, deps.clock.clone()),
+            gzip: Gzip::default(),
+            metrics: GatewayMetrics::new(&deps.metrics),
+            login_metrics,
+            recorder: start_audit(&deps),
+            throttle: Mutex::new(LoginThrottle::new(deps.limits.logins)),
+            shutdown,
+            deps,
+        };
+        Self { state: Arc::new(state) }
+    }
+
+    /// Serves `listener` until shutdown begins, then lets in-flight requests finish. Build `tls` with
+    /// [`crate::tls_config`].
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if accepting connections fails persistently.
+    pub async fn serve(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>) -> Result<(), GatewayError> {
+        listener::serve(Arc::clone(&self.state), listener, tls).await
+    }
+
+    /// Admits the deletion of a stored object by the system itself, and returns the operations for the caller to
+    /// commit.
+    ///
+    /// The first operation deletes the object, or marks it if it has finalizers. There are none if nothing is left to
+    /// commit. If `revision` is set, the object must still have that revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the object does not exist, has another revision, or may not be deleted.
+    pub async fn prepare_delete(
+        &self,
+        key: &ObjectKey,
+        revision: Option<i64>,
+        policy: Propagation,
+    ) -> Result<Vec<Op>, Box<Status>> {
+        cleanup::prepare_delete(&self.state.context, key, revision, policy).await
+    }
+}
+
+/// Builds the dependencies of the management API, and starts the tasks that keep their caches up to date.
+fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
+    let GatewayDeps {
+        objects,
+        clock,
+        rng,
+        supervisor,
+        ..
+    } = deps;
+    let backend = Backend {
+        objects: objects.clone(),
+        registry: &REGISTRY,
+        clock: clock.clone(),
+        rng: rng.clone(),
+        sealer: deps.sealer.clone(),
+    };
+    let (changes, generation) = watch_permissions(objects, clock, rng, supervisor);
+    let rbac = RbacCache::new(objects.clone(), generation);
+    if let Some(oidc) = &deps.oidc {
+        watch_providers(oidc, &backend, supervisor);
+    }
+    let stop = supervisor.shutdown_token().phase(Phase::Controllers);
+    let subject_index = SubjectIndex::new(&deps.metrics);
+    let index_task = subject_index.clone().run(objects.clone(), clock.clone(), stop.clone());
+    supervisor.spawn(TaskKind::Controller, "subject index", index_task);
+    let activity = ActivityTracker::new(objects.clone());
+    let activity_task = activity.clone().run(clock.clone(), stop);
+    supervisor.spawn(TaskKind::Controller, "access key activity", activity_task);
+
+    let id_tokens = deps.oidc.clone().map(|oidc| oidc as Arc<dyn IdTokenVerifier>);
+    let authenticator = Authenticator::new(&backend, rbac.clone(), activity.clone(), id_tokens);
+    let authorizer = Authorizer::new(&backend, authenticator.clone(), rbac, subject_index.clone(), changes);
+    Context {
+        caches: Arc::new(Caches::new(backend.registry)),
+        backend,
+        authorizer: Arc::new(authorizer),
+        authenticator: Arc::new(authenticator),
+        activity,
+        passwords: Arc::new(Passwords::new(deps.limits.logins, login_metrics, subject_index)),
+        oidc: deps.oidc.clone(),
+        cluster_status: Arc::clone(&deps.cluster_status),
+        ca_sha256: deps.ca_sha256.as_str().into(),
+        ca_pem: deps.ca_pem.as_str().into(),
+    }
+}
+
+/// Starts the audit log writer, the retention task and the sinks.
+fn start_audit(deps: &GatewayDeps) -> Recorder {
+    let GatewayDeps {
+        objects,
+        clock,
+        rng,
+        metrics,
+        supervisor,
+        limits,
+        audit_sinks,
+        ..
+    } = deps;
+    let (recorder, writer) = Recorder::new(objects.clone(), clock.clone(), metrics);
+    let shutdown = supervisor.shutdown_token();
+    // This phase begins after requests have finished and before the store shuts down.
+    let stop = shutdown.phase(Phase::Controllers);
+    supervisor.spawn(TaskKind::Controller, "audit", writer.run(stop.clone()));
+    let sink_names = audit_sinks.names();
+    let retention_task = retention::run(objects.clone(), clock.clone(), limits.audit.clone(), sink_names, stop);
+    supervisor.spawn(TaskKind::Controller, "audit retention", retention_task);
+    sinks::start(audit_sinks, objects, (clock, rng), metrics, supervisor, &shutdown);
+    recorder
+}

@@ -1,0 +1,214 @@
+//! The mount point of the management API: flow control, timeout, audit and compression around [`hanse_resources`].
+
+use super::ops::{self, Probe};
+use crate::flow_control;
+use crate::middleware::{ApiError, Authenticated, request_body};
+use crate::proxy::{self, Upstream, bad_request};
+use crate::route::Route;
+use crate::state::GatewayState;
+use axum::extract::State;
+use futures::FutureExt;
+use hanse_api::access::{Principal, Target};
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::authorization::EndReason;
+use hanse_apiserver::body::{self, Body, Response};
+use hanse_apiserver::errors::{method_not_allowed, unknown_path};
+use hanse_apiserver::handlers::{ApiRequest, WatchTerminator};
+use hanse_apiserver::negotiation::decode_for_audit;
+use hanse_apiserver::query::Query;
+use hanse_apiserver::request_info::{self, RequestInfo};
+use hanse_apiserver::response;
+use hanse_audit::context::{AuditContext, is_sensitive};
+use hanse_auth::authn::Identity;
+use hanse_auth::authz::long_running::{Grant, OwnedTarget};
+use hanse_resources::api;
+use hanse_resources::context::Context;
+use hanse_resources::custom_handlers::issues_credentials;
+use hanse_resources::request::ManagementRequest;
+use hanse_runtime::clock::timeout;
+use http::header::HeaderMap;
+use http::{Method, Request, StatusCode};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Handles a request below `/kubernetes/management`.
+pub(crate) async fn serve(
+    State(state): State<Arc<GatewayState>>,
+    caller: Authenticated,
+    request: axum::extract::Request,
+) -> Result<Response, ApiError> {
+    let Route::Management { rest: path } = caller.route.clone() else {
+        return Err(unknown_path().into());
+    };
+    let request = request.map(request_body);
+    Ok(match logs_target(request.method(), &path) {
+        Some((project, name)) => {
+            proxy::forward(state, caller, Upstream::Logs { project, name }, &path, request).await?
+        }
+        None => serve_api(state, caller, &path, request).await?,
+    })
+}
+
+async fn serve_api(
+    state: Arc<GatewayState>,
+    caller: Authenticated,
+    path: &str,
+    request: Request<Body>,
+) -> Result<Response, Box<Status>> {
+    let Authenticated {
+        audit,
+        identity,
+        principal,
+        in_flight,
+        ..
+    } = caller;
+    let (head, body) = request.into_parts();
+    if proxy::wants_upgrade(&head.headers, head.version)? {
+        return Err(bad_request("the management API does not support protocol upgrades"));
+    }
+    let query = Query::parse(head.uri.query().unwrap_or_default()).map_err(bad_request)?;
+    let info = request_info::parse(path, &head.method, &query).map_err(|error| bad_request(error.0))?;
+    let terminator = watch_terminator(&state, &info, &identity, &principal)?;
+    let cost = flow_control::cost(&info, query.first("limit"));
+    let _seat = state
+        .acquire_seat(&state.management_flow, &identity.principal.user, cost, in_flight)
+        .await?;
+    let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
+    let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit)));
+    let context = audited.as_ref().unwrap_or(&state.context);
+    let work = async {
+        let api = ApiRequest {
+            method: &head.method,
+            info: &info,
+            query: &query,
+            headers: &head.headers,
+            body: capture_body(&state, &audit, &head.headers, body).await?,
+            body_limit: state.deps.limits.body,
+            principal: &principal,
+            terminator,
+        };
+        dispatch(
+            &state,
+            context,
+            ManagementRequest {
+                api,
+                uri: &head.uri,
+                identity: &identity,
+                source: audit.source,
+            },
+        )
+        .await
+    };
+    let limit = state.deps.limits.request;
+    let result = timeout(state.deps.clock.as_ref(), limit, work).await;
+    let response = result.map_err(|_| timed_out(limit))??;
+    if is_sensitive(&info) {
+        // The request is authorized, and no part of the response has been sent yet.
+        state.audit_request_start(&audit).await?;
+    }
+    Ok(state.gzip.compress(&head.headers, response))
+}
+
+fn timed_out(limit: Duration) -> Box<Status> {
+    let seconds = limit.as_secs();
+    let message =
+        format!("the request did not complete within {seconds} s; check whether it took effect before you retry");
+    Box::new(Status::new(Reason::Timeout, message))
+}
+
+/// Serves the version and the health probes, which kubeconfigs reach under this prefix, and passes on everything else.
+async fn dispatch(
+    state: &GatewayState,
+    context: &Context,
+    request: ManagementRequest<'_>,
+) -> Result<Response, Box<Status>> {
+    let ApiRequest {
+        method,
+        info,
+        query,
+        principal,
+        ..
+    } = request.api;
+    let probe = match info.path.trim_end_matches('/') {
+        "/healthz" | "/livez" => Some(Probe::Live),
+        "/readyz" => Some(Probe::Ready),
+        "/version" => None,
+        _ => return api::serve(context, request).await,
+    };
+    context
+        .authorizer
+        .authorize(principal, &[info.verb.as_str()], &Target::Path(&info.path))
+        .await?;
+    if !matches!(*method, Method::GET | Method::HEAD) {
+        return Err(method_not_allowed());
+    }
+    Ok(match probe {
+        // Only the top-level probes report draining.
+        Some(probe) => ops::health(probe, state, false, query),
+        None => response::json(StatusCode::OK, &ops::version_info()),
+    })
+}
+
+/// Returns the project and name of the tenant cluster, if the request reads its control plane logs.
+fn logs_target(method: &Method, path: &str) -> Option<(String, String)> {
+    if method != Method::GET || !path.ends_with("/log") {
+        return None;
+    }
+    let info = request_info::parse(path, method, &Query::default()).ok()?;
+    let kind = VIRTUAL_CLUSTER_INSTANCES;
+    let resource_path = [&info.group, &info.version, &info.resource, &info.subresource].map(String::as_str);
+    let is_log = resource_path == [kind.group, kind.version, kind.plural, "log"] && !info.has_subpath;
+    let project = project_of_namespace(&info.namespace).filter(|_| is_log)?;
+    Some((project.to_owned(), info.name))
+}
+
+/// Returns the request body, and captures it for the audit event if the policy requires that.
+async fn capture_body(
+    state: &GatewayState,
+    audit_context: &AuditContext,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<Body, Box<Status>> {
+    let Some(max_bytes) = audit_context.body_limit(&state.deps.audit_policy) else {
+        return Ok(body);
+    };
+    let bytes = body::read(headers, body, state.deps.limits.body).await?;
+    if !bytes.is_empty() {
+        audit_context.set_request_body(decode_for_audit(headers, &bytes, max_bytes), max_bytes);
+    }
+    Ok(body::full(bytes))
+}
+
+/// Returns a builder for the future that ends a watch early. The future holds the watch's stream permit.
+fn watch_terminator(
+    state: &Arc<GatewayState>,
+    info: &RequestInfo,
+    identity: &Identity,
+    principal: &Principal,
+) -> Result<WatchTerminator, Box<Status>> {
+    if !info.is_resource || info.verb != "watch" {
+        return Ok(Box::new(|_filtered| futures::future::pending().boxed()));
+    }
+    let target = OwnedTarget::Resource {
+        group: info.group.clone(),
+        resource: info.resource.clone(),
+        subresource: String::new(),
+        namespace: info.namespace.clone(),
+        name: info.name.clone(),
+    };
+    let grant = Grant::new(identity.clone(), principal.clone(), &info.verb, target);
+    let (permit, state) = (state.acquire_stream_permit()?, Arc::clone(state));
+    let end = move |filtered: bool| {
+        let end = async move {
+            let _permit = permit;
+            tokio::select! {
+                ending = state.context.authorizer.revoked(grant.filtered(filtered)) => ending,
+                () = state.drain() => EndReason::Terminated,
+            }
+        };
+        end.boxed()
+    };
+    Ok(Box::new(end))
+}

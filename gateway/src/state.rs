@@ -1,0 +1,129 @@
+//! The state that all requests share.
+
+use crate::deps::GatewayDeps;
+use crate::flow_control::{FlowController, FlowPermit};
+use crate::gzip::Gzip;
+use crate::metrics::GatewayMetrics;
+use hanse_api::status::{Reason, Status};
+use hanse_audit::context::AuditContext;
+use hanse_audit::context::writer::AuditWriter;
+use hanse_audit::recorder::Recorder;
+use hanse_auth::metrics::LoginMetrics;
+use hanse_auth::rbac_cache::LookupCache;
+use hanse_auth::throttle::LoginThrottle;
+use hanse_resources::context::Context;
+use hanse_runtime::metrics::GaugeGuard;
+use hanse_runtime::shutdown::{Phase, Shutdown};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// State shared by all requests.
+pub(crate) struct GatewayState {
+    pub(crate) deps: GatewayDeps,
+    /// Dependencies of the management API, including the authenticator and the authorizer.
+    pub(crate) context: Context,
+    /// Cache from a tenant cluster's project and name to its host cluster and its ID.
+    pub(crate) hosts: LookupCache<(String, String)>,
+    /// Limits the number of short requests in flight.
+    pub(crate) requests: Arc<Semaphore>,
+    /// Limits the number of long-running requests.
+    pub(crate) streams: Arc<Semaphore>,
+    /// Flow control for the management API.
+    pub(crate) management_flow: FlowController,
+    /// Flow control for proxied requests, which spend most of their time waiting for the upstream server.
+    pub(crate) proxy_flow: FlowController,
+    pub(crate) gzip: Gzip,
+    pub(crate) metrics: GatewayMetrics,
+    pub(crate) login_metrics: LoginMetrics,
+    pub(crate) recorder: Recorder,
+    pub(crate) throttle: Mutex<LoginThrottle>,
+    pub(crate) shutdown: Shutdown,
+}
+
+/// Permit for one short request. It is shared only because request extensions must be `Clone`.
+#[derive(Clone)]
+pub(crate) struct InFlightPermit {
+    _permit: Arc<OwnedSemaphorePermit>,
+}
+
+/// The permits that a request holds after flow control has admitted it.
+pub(crate) struct Seat {
+    _in_flight: InFlightPermit,
+    _permit: FlowPermit,
+}
+
+/// Permit for one long-running request. Released on drop.
+pub(crate) struct StreamPermit {
+    _permit: OwnedSemaphorePermit,
+    _gauge_guard: GaugeGuard,
+}
+
+impl GatewayState {
+    /// Acquires a permit for a short request, or fails with 429.
+    pub(crate) fn acquire_in_flight_permit(&self) -> Result<InFlightPermit, Box<Status>> {
+        let permit = Arc::clone(&self.requests)
+            .try_acquire_owned()
+            .map_err(|_| self.too_many_requests())?;
+        Ok(InFlightPermit {
+            _permit: Arc::new(permit),
+        })
+    }
+
+    /// Acquires a seat for a request of `caller`. Fails with 429 if the caller has too many requests.
+    pub(crate) async fn acquire_seat(
+        &self,
+        controller: &FlowController,
+        caller: &str,
+        cost: usize,
+        in_flight: InFlightPermit,
+    ) -> Result<Seat, Box<Status>> {
+        let permit = controller.acquire(caller, cost).await;
+        Ok(Seat {
+            _in_flight: in_flight,
+            _permit: permit.ok_or_else(|| self.too_many_requests())?,
+        })
+    }
+
+    /// Acquires a permit for a long-running request, or fails with 429.
+    pub(crate) fn acquire_stream_permit(&self) -> Result<StreamPermit, Box<Status>> {
+        let permit = Arc::clone(&self.streams)
+            .try_acquire_owned()
+            .map_err(|_| self.too_many_requests())?;
+        Ok(StreamPermit {
+            _permit: permit,
+            _gauge_guard: GaugeGuard::new(&self.metrics.streams),
+        })
+    }
+
+    /// Returns a 429 error. The request had no effect.
+    fn too_many_requests(&self) -> Box<Status> {
+        self.metrics.rejected.inc();
+        let message = "this server is handling too many requests; try again later";
+        Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
+    }
+
+    /// Returns a context whose writes are audited as part of this request.
+    pub(crate) fn audited_context(&self, audit_context: Arc<AuditContext>) -> Context {
+        let writer = AuditWriter::new(audit_context, self.deps.clock.clone(), self.deps.audit_policy.clone());
+        self.context.with_author(writer)
+    }
+
+    /// Records the start of an authorized request in the audit log, unless the audit policy omits it.
+    pub(crate) async fn audit_request_start(&self, audit_context: &AuditContext) -> Result<(), Box<Status>> {
+        match audit_context.request_received_event(&self.deps.audit_policy, self.deps.clock.wall()) {
+            Some(event) => self.recorder.record(event).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns true if the server is shutting down.
+    pub(crate) fn is_draining(&self) -> bool {
+        self.shutdown.is_cancelled()
+    }
+
+    /// Completes when long-running requests must end.
+    pub(crate) async fn drain(&self) {
+        self.shutdown.phase(Phase::Drain).cancelled().await;
+    }
+}
