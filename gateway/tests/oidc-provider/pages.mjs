@@ -1,9 +1,8 @@
-// What people see of a login, in a real browser: it goes through the pages as they do, by keyboard, on a phone and at a desk, by day
-// and by night, and looks at each.
+// Checks the login pages in a real browser: by keyboard, at phone and desktop sizes, and in light and dark mode.
 //
-// Its one argument is a JSON file: { browser, hanse, issuer, login, device, frames, shots }. `device` is the short code of a device that
-// waits; `frames` are pages of other sites, { site, shows, text }, each with one address in a frame; `shots` is a folder for pictures,
-// if they are wanted. It ends with 1 and the fault at the first thing that is wrong.
+// The only argument is a JSON file: { browser, hanse, issuer, login, device, frames, shots }. `device` is the user code
+// of a pending device login. `frames` are pages of other sites, { site, shows, text }, each with one URL in a frame.
+// `shots` is an optional directory for screenshots. The script prints the first failure and exits with 1.
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import path from 'node:path';
@@ -13,7 +12,7 @@ const entry = path.join(process.env.HANSE_OIDC_PROVIDER, 'node_modules/playwrigh
 const { chromium } = await import(pathToFileURL(entry).href);
 const config = JSON.parse(readFileSync(process.argv[2], 'utf8'));
 
-// In the page: what somebody with a small screen, weak eyes or a screen reader would stumble over.
+// Runs in the page. Finds problems for users with a small screen, low vision or a screen reader.
 const faults = () => {
   const found = [];
   const say = (wrong, text) => wrong && found.push(text);

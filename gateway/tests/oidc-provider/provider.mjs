@@ -1,11 +1,12 @@
 // A real OpenID provider for tests: oidc-provider with its own pages, over HTTPS on loopback.
 //
-// Its one argument is a JSON file: { cert, key, redirects, secret, accounts, conform }. It prints `listening PORT`, reads
-// commands from standard input, each answered by `done`, and ends with it:
-//   rotate            new signing keys, without the old ones
-//   anonymous         it tells no session ids any more, only who logs out
-//   accounts JSON     what it says of people from now on
-// Clients are told of logouts beside their first redirect URI: `logout told STATUS` comes before the person sees the end of it.
+// The only argument is a JSON file: { cert, key, redirects, secret, accounts, conform }. The script prints
+// `listening PORT`, then reads commands from standard input until it closes, and answers each with `done`:
+//   rotate            replace the signing keys
+//   anonymous         stop sending session IDs, so that a logout names only the user
+//   accounts JSON     replace the users' claims
+// Logouts are sent to an endpoint next to the client's first redirect URI. `logout told STATUS` is printed before the
+// browser sees the logout complete.
 import { generateKeyPairSync, randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import https from 'node:https';
