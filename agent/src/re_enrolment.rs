@@ -73,7 +73,7 @@ impl ReEnrolment {
             // No server was reachable or the response was lost, so retry with the same token.
             Err(error) if error.retryable() => {
                 tracing::warn!(
-                    token = token.id(),
+                    token_id = token.id(),
                     error = error_chain(&error),
                     "enrolment failed; retrying"
                 );
@@ -83,9 +83,9 @@ impl ReEnrolment {
         };
         tried_tokens.insert(token.id().to_owned());
         match renewed {
-            Ok(()) => tracing::info!(cluster = self.config.cluster, token = token.id(), "re-enrolled"),
+            Ok(()) => tracing::info!(cluster = self.config.cluster, token_id = token.id(), "re-enrolled"),
             Err(error) => tracing::error!(
-                token = token.id(),
+                token_id = token.id(),
                 error,
                 "re-enrolment with this token failed; create a new one"
             ),

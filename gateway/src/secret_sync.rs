@@ -94,7 +94,7 @@ impl Subscription {
                     tenant = self.tenant,
                     namespace = self.namespace,
                     secret,
-                    given = data.is_some(),
+                    has_data = data.is_some(),
                     "syncing a project secret to a tenant cluster"
                 );
                 let mut line = serde_json::to_vec(&SecretUpdate { secret, data }).ok()?;

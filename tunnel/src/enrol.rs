@@ -270,7 +270,7 @@ pub(crate) async fn serve(
     let response = match decide(&request, events).await {
         Ok(response) => response,
         Err(rejection) => {
-            tracing::warn!(peer, rejection, "an enrolment was refused");
+            tracing::warn!(peer, reason = rejection, "an enrolment was refused");
             EnrolResponse {
                 refusal: rejection,
                 ..Default::default()

@@ -119,7 +119,7 @@ impl SecretSyncer {
             match cause {
                 // Both are routine.
                 SyncError::WatchClosed | SyncError::EpochChanged => {
-                    tracing::debug!(tenant = self.tenant, %cause, "restarting the secret sync")
+                    tracing::debug!(tenant = self.tenant, reason = %cause, "restarting the secret sync")
                 }
                 cause => {
                     let error = error_chain(&cause);

@@ -279,7 +279,7 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
                 link.draining.store(true, Ordering::Relaxed);
                 tracing::info!(
                     server = link.server,
-                    closes_in_millis = drain.close_in_millis,
+                    close_in_millis = drain.close_in_millis,
                     "the server is draining"
                 );
                 dialer.notify_changed();

@@ -141,7 +141,7 @@ impl LoginHandler<'_> {
         match get_or_create_key(self.backend, self.oidc, now + 1).await {
             Ok(next) => keys.push(next),
             // The next key is not needed yet, so tokens can still be verified while the store is not writable.
-            Err(status) => tracing::warn!(why = status.message, "failed to create the next ID token signing key"),
+            Err(status) => tracing::warn!(error = status.message, "failed to create the next ID token signing key"),
         }
         let to_jwk = |key: &OidcKey| {
             let OidcKeySpec { kid, n, e, .. } = &key.spec;

@@ -55,7 +55,7 @@ impl LoginHandler<'_> {
         match self.log_out(id, &claims).await {
             Ok(()) => logout_response(Ok(())),
             Err(status) => {
-                tracing::warn!(provider = id, why = status.message, "back-channel logout failed");
+                tracing::warn!(provider = id, error = status.message, "back-channel logout failed");
                 logout_response(Err(status.message))
             }
         }

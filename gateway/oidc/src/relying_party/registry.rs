@@ -66,7 +66,7 @@ impl ProviderRegistry {
                 None => all.push(Arc::clone(provider)),
                 Some(other) => tracing::warn!(
                     provider = settings.id,
-                    other = other.settings.id,
+                    conflicts_with = other.settings.id,
                     "ignoring an identity provider: another one has the same name or issuer"
                 ),
             }
@@ -128,7 +128,7 @@ impl ProviderRegistry {
                 None => match self.build_provider(backend, &stored) {
                     Ok(provider) => Arc::new(provider),
                     Err(status) => {
-                        tracing::error!(why = status.message, "ignoring an unusable identity provider");
+                        tracing::error!(error = status.message, "ignoring an unusable identity provider");
                         continue;
                     }
                 },
@@ -154,7 +154,7 @@ pub(crate) async fn watch_objects(registry: &ProviderRegistry, backend: &Backend
                         backoff.reset();
                     }
                     Err(status) => {
-                        tracing::warn!(why = status.message, "failed to load the identity providers");
+                        tracing::warn!(error = status.message, "failed to load the identity providers");
                         break;
                     }
                 }

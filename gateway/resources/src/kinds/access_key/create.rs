@@ -476,7 +476,12 @@ pub(crate) async fn create_join_token(
         value: stored_json(&token)?,
     };
     commit_new(&context.backend, op, "jointokens", &one_time.id).await?;
-    tracing::info!(user = principal.user, region, token = one_time.id, "created join token");
+    tracing::info!(
+        user = principal.user,
+        region,
+        token_id = one_time.id,
+        "created join token"
+    );
     Ok(json!({
         "kind": "JoinToken",
         "apiVersion": JOIN_TOKENS.api_version(),
