@@ -107,7 +107,7 @@ fn start() -> Result<(Hub, Dialer)> {
         credentials: pki.server("s1")?,
         version: "bench".into(),
         settings: settings.clone(),
-        lanes: CpuIsolation::start(clock)?,
+        cpu_isolation: CpuIsolation::start(clock)?,
     };
     let hub = Hub::start(config, deps.clone(), Arc::new(Echo))?;
     let servers = vec![ServerAddress {

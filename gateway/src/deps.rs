@@ -137,7 +137,7 @@ pub struct GatewayDeps {
     /// Runs connections and background tasks.
     pub supervisor: Supervisor,
     /// Lower-priority threads for heavy clients.
-    pub lanes: CpuIsolation,
+    pub cpu_isolation: CpuIsolation,
     /// SHA-256 (hex) of the installation's CA certificate. Enrolment tokens pin it.
     pub ca_sha256: String,
     /// The installation's CA certificates in PEM, for kubeconfigs.

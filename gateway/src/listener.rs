@@ -104,7 +104,7 @@ pub(crate) async fn serve(
             .spawn(TaskKind::Request, "gateway connection", async move {
                 let _permit = permit;
                 let _gauge_guard = GaugeGuard::new(&task_state.metrics.connections);
-                let lane_connection = task_state.deps.lanes.connection();
+                let lane_connection = task_state.deps.cpu_isolation.connection();
                 let serving = serve_connection(
                     Arc::clone(&task_state),
                     router,

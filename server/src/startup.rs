@@ -284,7 +284,7 @@ async fn serve(
         backups: backups(config, context, &secrets.sealer, (node, engine))?,
         metrics: context.metrics.clone(),
         supervisor: context.supervisor.clone(),
-        lanes: context.cpu_isolation.clone(),
+        cpu_isolation: context.cpu_isolation.clone(),
         ca_sha256: fingerprint(&secrets.ca_pem)?,
         ca_pem: secrets.ca_pem.clone(),
         oidc: Some(identity_providers(config, context, &secrets.sealer)?),
@@ -457,7 +457,7 @@ fn start_hub(
         credentials,
         version: VERSION.to_owned(),
         settings: hanse_tunnel::Settings::default(),
-        lanes: context.cpu_isolation.clone(),
+        cpu_isolation: context.cpu_isolation.clone(),
     };
     let deps = TunnelDeps {
         clock: Arc::clone(&context.clock),

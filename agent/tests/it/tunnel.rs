@@ -84,7 +84,7 @@ impl Fixture {
             credentials: pki.server("eu-1").unwrap(),
             version: "test".into(),
             settings: Settings::default(),
-            lanes: CpuIsolation::start(SystemClock::shared()).unwrap(),
+            cpu_isolation: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
         let deps = TunnelDeps {
             clock: SystemClock::shared(),

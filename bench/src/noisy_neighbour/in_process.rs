@@ -118,14 +118,14 @@ pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Te
     let (dir, supervisor) = (tempfile::tempdir().unwrap(), Supervisor::default());
     let mut nodes = start_servers(options, dir.path(), settings, &supervisor).await;
     nodes.sort_by_key(|node| !node.leadership(GroupId::TENANTS).unwrap().borrow().is_local);
-    let lanes = Vec::from_iter(
+    let cpu_isolation = Vec::from_iter(
         nodes
             .iter()
             .map(|_| CpuIsolation::start(SystemClock::shared()).unwrap()),
     );
     let tenant = |name, index: usize| Tenant {
         name,
-        transport: Transport::InProcess(nodes[index].tenants(), lanes[index].clone()),
+        transport: Transport::InProcess(nodes[index].tenants(), cpu_isolation[index].clone()),
     };
     let noisy = (0..options.noisy).map(|n| tenant(format!("noisy-{n}"), options.server_index(n, nodes.len())));
     work(tenant("quiet".to_owned(), 0), noisy.collect()).await;

@@ -55,8 +55,8 @@ impl Tenant {
             ..Default::default()
         };
         let rejection = match self.transport.clone() {
-            Transport::InProcess(store, lanes) => {
-                let (call, access) = (lanes.connection(), Access::tenant(&self.name));
+            Transport::InProcess(store, cpu_isolation) => {
+                let (call, access) = (cpu_isolation.connection(), Access::tenant(&self.name));
                 call.set_caller(&self.name);
                 let work = call.run(async move { store.txn(&access, txn).await });
                 tokio::spawn(work).await.unwrap().err().map(|error| error.status())

@@ -1,6 +1,6 @@
 //! Tests of authentication, authorization and impersonation.
 
-use crate::fixture::{API, Client, DEMO, NoServers, World, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, NoServers, soon, until};
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};
@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 /// Without credentials, every route except the health probes returns 401 for every method, and never redirects.
 #[tokio::test]
 async fn every_route_needs_credentials() {
-    let world = World::start().await;
-    let anonymous = world.client(None);
+    let fixture = Fixture::start().await;
+    let anonymous = fixture.client(None);
     let protected = [
         "/",
         "/metrics",
@@ -57,15 +57,15 @@ async fn every_route_needs_credentials() {
             .text
             .contains("[+]store-leader ok")
     );
-    assert_eq!(world.agent.count(), 0);
+    assert_eq!(fixture.agent.count(), 0);
 }
 
 #[tokio::test]
 async fn server_awaiting_agents_is_live_but_not_ready() {
     let servers = Arc::new(NoServers::default());
     servers.awaits_agents.store(true, Ordering::SeqCst);
-    let world = World::with(|parts| parts.cluster_status = servers.clone()).await;
-    let anonymous = world.client(None);
+    let fixture = Fixture::with(|parts| parts.cluster_status = servers.clone()).await;
+    let anonymous = fixture.client(None);
     for path in ["/healthz", "/livez"] {
         assert_eq!(anonymous.get(path).await.code, 200, "{path}");
     }
@@ -88,7 +88,7 @@ async fn server_awaiting_agents_is_live_but_not_ready() {
 
 #[tokio::test]
 async fn malformed_or_wrong_keys_are_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for token in [
         "",
         " ",
@@ -98,10 +98,10 @@ async fn malformed_or_wrong_keys_are_rejected() {
         "hak1.nobody.admin-secret",
         "hak1.admin.admin-secret.x",
     ] {
-        let client = world.client(Some(token.to_owned()));
+        let client = fixture.client(Some(token.to_owned()));
         client.get(&format!("{API}/projects")).await.fails(401);
     }
-    let review = world.admin().post(&format!("{API}/selves"), &json!({})).await.ok();
+    let review = fixture.admin().post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(review["status"]["user"]["name"], "admin");
     assert_eq!(review["status"]["projectNamespacePrefix"], "p-");
     assert!(!review.to_string().contains("admin-secret"));
@@ -109,18 +109,18 @@ async fn malformed_or_wrong_keys_are_rejected() {
 
 #[tokio::test]
 async fn disabling_a_key_or_user_takes_effect_immediately() {
-    let world = World::start().await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
     let selves = format!("{API}/selves");
     bob.post(&selves, &json!({})).await.ok();
-    world
+    fixture
         .put(&USERS, "", "bob", json!({ "username": "bob", "disabled": true }))
         .await;
     bob.post(&selves, &json!({})).await.fails(401);
-    world.user("bob", &[]).await;
+    fixture.user("bob", &[]).await;
     bob.post(&selves, &json!({})).await.ok();
     let hash = hanse_runtime::pki::sha256_hex(b"bob-secret");
-    world
+    fixture
         .put(
             &ACCESS_KEYS,
             "",
@@ -129,7 +129,7 @@ async fn disabling_a_key_or_user_takes_effect_immediately() {
         )
         .await;
     bob.post(&selves, &json!({})).await.fails(401);
-    world
+    fixture
         .put(
             &ACCESS_KEYS,
             "",
@@ -138,13 +138,13 @@ async fn disabling_a_key_or_user_takes_effect_immediately() {
         )
         .await;
     bob.post(&selves, &json!({})).await.fails(401);
-    world.remove(&ACCESS_KEYS, "", "bob").await;
+    fixture.remove(&ACCESS_KEYS, "", "bob").await;
     bob.post(&selves, &json!({})).await.fails(401);
 }
 
 /// Checks that lists are filtered for Bob, who administers only the project `default`.
-async fn assert_lists_are_filtered(world: &World) {
-    let (bob, admin) = (world.bob(), world.admin());
+async fn assert_lists_are_filtered(fixture: &Fixture) {
+    let (bob, admin) = (fixture.bob(), fixture.admin());
     for name in ["aaa", "other", "zzz"] {
         let body = json!({ "metadata": { "name": name } });
         admin.post(&format!("{API}/projects"), &body).await.ok();
@@ -172,8 +172,8 @@ async fn assert_lists_are_filtered(world: &World) {
 
 #[tokio::test]
 async fn project_admin_has_access_only_to_own_projects() {
-    let world = World::start().await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
     assert_eq!(bob.get(&format!("{API}/projects")).await.ok()["items"], json!([]));
     bob.get(&format!("{API}/clusters")).await.fails(403);
     bob.get("/metrics").await.fails(403);
@@ -188,9 +188,9 @@ async fn project_admin_has_access_only_to_own_projects() {
         message.contains("User \"bob\" cannot list resource \"virtualclusterinstances\""),
         "{message}"
     );
-    assert_eq!(world.agent.count(), 0, "no request was forwarded");
+    assert_eq!(fixture.agent.count(), 0, "no request was forwarded");
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
-    world
+    fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     bob.get(&format!("{API}/namespaces/p-default/virtualclusterinstances"))
@@ -198,11 +198,11 @@ async fn project_admin_has_access_only_to_own_projects() {
         .ok();
     bob.get(&format!("{API}/projects/default")).await.ok();
     assert_eq!(bob.get(&format!("{DEMO}/version")).await.code, 200);
-    assert_lists_are_filtered(&world).await;
+    assert_lists_are_filtered(&fixture).await;
     bob.get(&format!("{API}/users/bob")).await.ok();
     bob.get(&format!("{API}/users/admin")).await.fails(403);
     assert!(
-        world
+        fixture
             .admin()
             .get("/metrics")
             .await
@@ -213,8 +213,8 @@ async fn project_admin_has_access_only_to_own_projects() {
 
 #[tokio::test]
 async fn owners_create_and_delete_their_access_keys() {
-    let world = World::start().await;
-    let (bob, keys) = (world.bob(), format!("{API}/ownedaccesskeys"));
+    let fixture = Fixture::start().await;
+    let (bob, keys) = (fixture.bob(), format!("{API}/ownedaccesskeys"));
     let created = bob
         .post(
             &keys,
@@ -224,7 +224,7 @@ async fn owners_create_and_delete_their_access_keys() {
         .ok();
     let key = created["spec"]["key"].as_str().unwrap().to_owned();
     assert!(key.starts_with("hak1.laptop."));
-    let laptop = world.client(Some(key.clone()));
+    let laptop = fixture.client(Some(key.clone()));
     assert_eq!(
         laptop.post(&format!("{API}/selves"), &json!({})).await.ok()["status"]["accessKey"],
         "laptop"
@@ -246,7 +246,7 @@ async fn owners_create_and_delete_their_access_keys() {
     let listed = bob.get(&keys).await.ok();
     assert_eq!(listed["items"].as_array().unwrap().len(), 2);
     assert!(!listed.to_string().contains("ecretSha256"), "{listed}");
-    world.admin().delete(&format!("{keys}/laptop")).await.fails(404);
+    fixture.admin().delete(&format!("{keys}/laptop")).await.fails(404);
     laptop.delete(&format!("{keys}/laptop")).await.ok();
     laptop.get(&keys).await.fails(401);
     assert_eq!(access_key("a", "b"), "hak1.a.b");
@@ -254,19 +254,19 @@ async fn owners_create_and_delete_their_access_keys() {
 
 #[tokio::test]
 async fn admin_can_impersonate_and_gets_the_targets_permissions() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let as_eve = [("impersonate-user", "eve"), ("impersonate-group", "devs")];
     let path = format!("{DEMO}/api/v1/pods");
-    let bob = world.bob();
+    let bob = fixture.bob();
     bob.send(bob.request("GET", &path, &as_eve, "")).await.fails(403);
-    let admin = world.admin();
+    let admin = fixture.admin();
     // In the management API, the impersonated identity must be authorized. In a cluster, its API server decides.
     admin
         .send(admin.request("GET", &format!("{API}/clusters"), &as_eve, ""))
         .await
         .fails(403);
     assert_eq!(admin.send(admin.request("GET", &path, &as_eve, "")).await.code, 200);
-    let seen = world.agent.last();
+    let seen = fixture.agent.last();
     let principal = seen.verified.claims.principal;
     assert_eq!(principal.user, "eve");
     assert_eq!(principal.groups, ["devs", "system:authenticated"]);
@@ -283,17 +283,17 @@ async fn admin_can_impersonate_and_gets_the_targets_permissions() {
 /// Matches the impersonator role of vCluster Platform, and RBAC for `kubectl --as`.
 #[tokio::test]
 async fn impersonate_role_allows_only_the_named_user() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
-    world.user("eve", &[]).await;
-    world.put(&TEAMS, "", "ops", json!({ "users": ["eve"] })).await;
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    fixture.user("eve", &[]).await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["eve"] })).await;
     let member = json!({ "kind": "Team", "name": "ops", "clusterRole": "loft-management-project-viewer" });
-    world
+    fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     let rules = json!([{ "verbs": ["impersonate"], "apiGroups": ["management.loft.sh"], "resources": ["users"], "resourceNames": ["eve"] }]);
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
-    world.put(&CLUSTER_ROLE_TEMPLATES, "", "support", role).await;
+    fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "support", role).await;
     let with_roles = |roles: Value| json!({ "spec": { "clusterRoles": roles } });
     let project = format!("{API}/projects/default");
     let get = async |client: &Client, path: &str, headers: &[(&str, &str)]| {
@@ -332,38 +332,38 @@ async fn impersonate_role_allows_only_the_named_user() {
 /// A watch ends when the access key that opened it is deleted.
 #[tokio::test]
 async fn watch_ends_when_its_key_is_deleted() {
-    let world = World::start().await;
-    world.key("second", "admin").await;
-    let client = world.client(Some(access_key("second", "second-secret")));
+    let fixture = Fixture::start().await;
+    fixture.key("second", "admin").await;
+    let client = fixture.client(Some(access_key("second", "second-secret")));
     let mut watch = client.watch(&format!("{API}/projects?watch=true")).await;
     assert_eq!(watch.brief().await, "ADDED default");
     // Deleting another key has no effect.
-    world.remove(&ACCESS_KEYS, "", "bob").await;
-    world.put(&PROJECTS, "", "more", json!({})).await;
+    fixture.remove(&ACCESS_KEYS, "", "bob").await;
+    fixture.put(&PROJECTS, "", "more", json!({})).await;
     assert_eq!(watch.brief().await, "ADDED more");
-    world.remove(&ACCESS_KEYS, "", "second").await;
+    fixture.remove(&ACCESS_KEYS, "", "second").await;
     assert_eq!(soon(watch.next()).await, None);
 }
 
 #[tokio::test]
 async fn self_reviews_describe_the_caller() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let review = |verb: &str| {
         json!({ "spec": { "resourceAttributes": {
         "verb": verb, "group": "management.loft.sh", "resource": "projects" } } })
     };
     let path = "/kubernetes/management/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     assert_eq!(
-        world.admin().post(path, &review("list")).await.ok()["status"]["allowed"],
+        fixture.admin().post(path, &review("list")).await.ok()["status"]["allowed"],
         true
     );
     assert_eq!(
-        world.bob().post(path, &review("list")).await.ok()["status"]["allowed"],
+        fixture.bob().post(path, &review("list")).await.ok()["status"]["allowed"],
         false
     );
     let path = "/kubernetes/management/apis/authentication.k8s.io/v1/selfsubjectreviews";
     assert_eq!(
-        world.bob().post(path, &json!({})).await.ok()["status"]["userInfo"]["username"],
+        fixture.bob().post(path, &json!({})).await.ok()["status"]["userInfo"]["username"],
         "bob"
     );
 }

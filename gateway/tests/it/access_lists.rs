@@ -1,14 +1,14 @@
 //! Tests of access lists on users, teams and projects, and of the subresources that report a user's permissions.
 
-use crate::fixture::{API, Client, World, until};
+use crate::fixture::{API, Client, Fixture, until};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};
 
-async fn create_user(world: &World, name: &str) -> Client {
-    world.user(name, &[]).await;
-    world.key(name, name).await;
-    world.client(Some(access_key(name, &format!("{name}-secret"))))
+async fn create_user(fixture: &Fixture, name: &str) -> Client {
+    fixture.user(name, &[]).await;
+    fixture.key(name, name).await;
+    fixture.client(Some(access_key(name, &format!("{name}-secret"))))
 }
 
 fn access(verbs: &[&str], subresources: &[&str], users: &[&str]) -> Value {
@@ -17,8 +17,8 @@ fn access(verbs: &[&str], subresources: &[&str], users: &[&str]) -> Value {
 
 #[tokio::test]
 async fn project_access_list_grants_verbs_but_not_membership() {
-    let world = World::start().await;
-    let (admin, bob, eve) = (world.admin(), world.bob(), create_user(&world, "eve").await);
+    let fixture = Fixture::start().await;
+    let (admin, bob, eve) = (fixture.admin(), fixture.bob(), create_user(&fixture, "eve").await);
     let shop = format!("{API}/projects/shop");
     let spec = json!({ "access": access(&["get", "patch"], &["allowedClusters"], &["bob"]) });
     let body = json!({ "metadata": { "name": "shop" }, "spec": spec });
@@ -51,10 +51,10 @@ async fn project_access_list_grants_verbs_but_not_membership() {
 
 #[tokio::test]
 async fn granting_access_to_a_user_or_team_requires_impersonate() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
-    let eve = create_user(&world, "eve").await;
-    world.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let eve = create_user(&fixture, "eve").await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
     let (user, team) = (format!("{API}/users/eve"), format!("{API}/teams/ops"));
     let named = json!({ "spec": { "displayName": "x" } });
     for path in [&user, &team] {
@@ -74,8 +74,8 @@ async fn granting_access_to_a_user_or_team_requires_impersonate() {
     // A role that may write users does not allow granting impersonation of them.
     let rules = json!([{ "verbs": ["get", "create", "update", "patch"], "apiGroups": ["management.loft.sh"], "resources": ["users", "users/access"] }]);
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
-    world.put(&CLUSTER_ROLE_TEMPLATES, "", "people", role).await;
-    world
+    fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "people", role).await;
+    fixture
         .put(
             &USERS,
             "",
@@ -110,10 +110,10 @@ async fn granting_access_to_a_user_or_team_requires_impersonate() {
 
 #[tokio::test]
 async fn making_another_user_the_owner_requires_makeowner() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     for name in ["ann", "eve"] {
-        world.user(name, &[]).await;
+        fixture.user(name, &[]).await;
     }
     let member = |name: &str, role: &str| json!({ "kind": "User", "name": name, "clusterRole": role });
     let members = [
@@ -122,7 +122,7 @@ async fn making_another_user_the_owner_requires_makeowner() {
     ];
     let spec =
         json!({ "members": members, "requireTemplate": { "disabled": true }, "allowedClusters": [{ "name": "*" }] });
-    world.put(&PROJECTS, "", "default", spec).await;
+    fixture.put(&PROJECTS, "", "default", spec).await;
     let tenants = format!("{API}/namespaces/p-default/virtualclusterinstances");
     let to = |owner: &str| json!({ "spec": { "owner": { "user": owner } } });
     let mut created = to("ann");
@@ -147,15 +147,15 @@ async fn making_another_user_the_owner_requires_makeowner() {
 
 #[tokio::test]
 async fn permissions_subresource_lists_grants_and_their_source() {
-    let world = World::start().await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
     let rules = json!([{ "verbs": ["list"], "apiGroups": ["hanse.dev"], "resources": ["regions"] }]);
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
-    world.put(&CLUSTER_ROLE_TEMPLATES, "", "watcher", role).await;
+    fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "watcher", role).await;
     let team = json!({ "displayName": "Ops", "users": ["bob"], "clusterRoles": [{ "name": "watcher" }] });
-    world.put(&TEAMS, "", "ops", team).await;
+    fixture.put(&TEAMS, "", "ops", team).await;
     let member = json!({ "kind": "Team", "name": "ops", "clusterRole": "loft-management-project-user" });
-    world
+    fixture
         .put(
             &PROJECTS,
             "",
@@ -163,7 +163,7 @@ async fn permissions_subresource_lists_grants_and_their_source() {
             json!({ "displayName": "Shop", "members": [member] }),
         )
         .await;
-    world
+    fixture
         .put(
             &VIRTUAL_CLUSTER_INSTANCES,
             "p-shop",
@@ -171,7 +171,7 @@ async fn permissions_subresource_lists_grants_and_their_source() {
             json!({ "owner": { "user": "bob" } }),
         )
         .await;
-    world
+    fixture
         .put(
             &VIRTUAL_CLUSTER_INSTANCES,
             "p-shop",
@@ -207,20 +207,20 @@ async fn permissions_subresource_lists_grants_and_their_source() {
         "assignedVia": { "kind": "User", "name": "bob", "owner": true },
     });
     assert_eq!(permissions["virtualClusterRoles"], json!([tenant]));
-    let eve = create_user(&world, "eve").await;
+    let eve = create_user(&fixture, "eve").await;
     eve.get(&path).await.fails(403);
-    world.admin().get(&path).await.ok();
-    world
+    fixture.admin().get(&path).await.ok();
+    fixture
         .admin()
         .get(&format!("{API}/users/none/permissions"))
         .await
         .fails(404);
-    assert_team_permissions(&world, &rules).await;
+    assert_team_permissions(&fixture, &rules).await;
 }
 
 /// Checks that the team's permissions are reported to its members as well.
-async fn assert_team_permissions(world: &World, rules: &Value) {
-    let (bob, eve) = (world.bob(), world.client(Some(access_key("eve", "eve-secret"))));
+async fn assert_team_permissions(fixture: &Fixture, rules: &Value) {
+    let (bob, eve) = (fixture.bob(), fixture.client(Some(access_key("eve", "eve-secret"))));
     let path = format!("{API}/teams/ops/permissions");
     let permissions = bob.get(&path).await.ok();
     let by_team = json!({ "kind": "Team", "name": "ops", "owner": false });
@@ -234,7 +234,7 @@ async fn assert_team_permissions(world: &World, rules: &Value) {
     assert_eq!(permissions["projectMemberships"][0]["name"], "shop");
     assert_eq!(permissions["projectMemberships"][0]["assignedVia"], by_team);
     eve.get(&path).await.fails(403);
-    world
+    fixture
         .admin()
         .get(&format!("{API}/teams/none/permissions"))
         .await
@@ -243,9 +243,9 @@ async fn assert_team_permissions(world: &World, rules: &Value) {
 
 #[tokio::test]
 async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
-    let world = World::start().await;
-    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
-    world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    let fixture = Fixture::start().await;
+    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let access = json!([{ "verbs": ["get"], "teams": ["ops"] }]);
     for (kind, namespace, name, spec) in [
         (&CLUSTERS, "", "lab", json!({ "owner": { "user": "bob" } })),
@@ -263,7 +263,7 @@ async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
             json!({ "owner": { "user": "eve" } }),
         ),
     ] {
-        world.put(kind, namespace, name, spec).await;
+        fixture.put(kind, namespace, name, spec).await;
     }
     let clusters = format!("{API}/users/bob/clusters");
     until("bob has access to a cluster", async || {
@@ -303,7 +303,7 @@ async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
     ] {
         eve.get(&format!("{API}/{path}")).await.fails(403);
     }
-    world
+    fixture
         .admin()
         .get(&format!("{API}/users/none/clusters"))
         .await
@@ -312,9 +312,9 @@ async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
 
 #[tokio::test]
 async fn access_keys_of_users_and_teams_are_listed_without_secrets() {
-    let world = World::start().await;
-    let (admin, bob, eve) = (world.admin(), world.bob(), create_user(&world, "eve").await);
-    world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    let fixture = Fixture::start().await;
+    let (admin, bob, eve) = (fixture.admin(), fixture.bob(), create_user(&fixture, "eve").await);
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let created = json!({ "metadata": { "name": "ops-ci" }, "spec": { "team": "ops" } });
     let keys = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys";
     admin.post(keys, &created).await.ok();

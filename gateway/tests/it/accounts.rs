@@ -1,6 +1,6 @@
 //! Tests of the access key lifecycle, passwords, sign-out, and who-can reviews.
 
-use crate::fixture::{API, Client, World, soon};
+use crate::fixture::{API, Client, Fixture, soon};
 use crate::oidc_fixture::{BoundGateway, OffsetClock};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, TEAMS, USERS};
 use hanse_gateway::{GatewayDeps, Oidc};
@@ -30,8 +30,8 @@ async fn assert_rejected(client: &Client) {
 }
 
 /// Starts a gateway with password logins and no identity provider.
-async fn with_passwords() -> World {
-    World::with(|parts: &mut GatewayDeps| {
+async fn with_passwords() -> Fixture {
+    Fixture::with(|parts: &mut GatewayDeps| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let (url, clock) = ("https://hanse.example", SystemClock::shared());
@@ -45,17 +45,17 @@ async fn with_passwords() -> World {
 
 #[tokio::test]
 async fn rotation_keeps_at_most_one_previous_secret() {
-    let world = World::start().await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
     let spec = json!({ "metadata": { "name": "ci", "labels": { "of": "ci" } }, "spec": { "description": "for CI" } });
-    let first = world.client(Some(key_of(&bob.post(OWN, &spec).await.ok())));
+    let first = fixture.client(Some(key_of(&bob.post(OWN, &spec).await.ok())));
     let rotate = format!("{OWN}/ci/rotate");
     let rotated = first.post(&rotate, &json!({})).await.ok();
     assert!(rotated["status"]["previousExpires"].is_string(), "{rotated}");
-    let second = world.client(Some(key_of(&rotated)));
+    let second = fixture.client(Some(key_of(&rotated)));
     assert_eq!(whoami(&first).await["accessKey"], "ci");
     assert_eq!(whoami(&second).await["accessKey"], "ci");
-    let third = world.client(Some(key_of(&second.post(&rotate, &json!({})).await.ok())));
+    let third = fixture.client(Some(key_of(&second.post(&rotate, &json!({})).await.ok())));
     assert_rejected(&first).await;
     whoami(&second).await;
     let fourth = third
@@ -64,9 +64,9 @@ async fn rotation_keeps_at_most_one_previous_secret() {
         .ok();
     assert_rejected(&third).await;
     assert_rejected(&second).await;
-    whoami(&world.client(Some(key_of(&fourth)))).await;
+    whoami(&fixture.client(Some(key_of(&fourth)))).await;
     // Other users cannot see the key, unless they administer access keys.
-    let admin = world.admin();
+    let admin = fixture.admin();
     admin.post(&rotate, &json!({})).await.fails(404);
     bob.post(&format!("{KEYS}/admin/rotate"), &json!({})).await.fails(403);
     admin.post(&format!("{KEYS}/ci/rotate"), &json!({})).await.ok();
@@ -87,10 +87,10 @@ async fn rotation_keeps_at_most_one_previous_secret() {
 
 #[tokio::test]
 async fn own_keys_are_regular_objects_and_others_keys_are_hidden() {
-    let world = World::start().await;
-    let (bob, admin) = (world.bob(), world.admin());
+    let fixture = Fixture::start().await;
+    let (bob, admin) = (fixture.bob(), fixture.admin());
     let created = bob.post(OWN, &json!({ "metadata": { "name": "ci" } })).await.ok();
-    let ci = world.client(Some(key_of(&created)));
+    let ci = fixture.client(Some(key_of(&created)));
     whoami(&ci).await;
     let one = format!("{OWN}/ci");
     let used = bob.get(&one).await.ok();
@@ -148,17 +148,17 @@ async fn own_keys_are_regular_objects_and_others_keys_are_hidden() {
 async fn idle_key_expires_and_used_key_does_not() {
     let clock = OffsetClock::new();
     let front = BoundGateway::bind().await;
-    let (world, _) = front
+    let (fixture, _) = front
         .serve_with_clock(Vec::new(), clock.clone(), Duration::from_secs(3600))
         .await;
-    let bob = world.bob();
+    let bob = fixture.bob();
     let spec = json!({ "metadata": { "name": "idle" }, "spec": { "ttlAfterLastActivity": 3600 } });
-    let idle = world.client(Some(key_of(&bob.post(OWN, &spec).await.ok())));
+    let idle = fixture.client(Some(key_of(&bob.post(OWN, &spec).await.ok())));
     for _ in 0..3 {
         clock.advance(Duration::from_secs(3000));
         whoami(&idle).await;
     }
-    let stored = world
+    let stored = fixture
         .objects
         .list(&KEY_ACTIVITIES, None, Page::default())
         .await
@@ -173,28 +173,28 @@ async fn idle_key_expires_and_used_key_does_not() {
     whoami(&bob).await;
 }
 
-async fn log_in(world: &World, user: &str, password: &str) -> Value {
+async fn log_in(fixture: &Fixture, user: &str, password: &str) -> Value {
     let sent = json!({ "username": user, "password": password });
-    world.client(None).post(LOGIN, &sent).await.ok()
+    fixture.client(None).post(LOGIN, &sent).await.ok()
 }
 
-async fn set_password(world: &World, user: &str, password: &str) {
-    let created = world
+async fn set_password(fixture: &Fixture, user: &str, password: &str) {
+    let created = fixture
         .admin()
         .post(&format!("{API}/resetaccesskeys"), &json!({ "spec": { "user": user } }))
         .await
         .ok();
     let sent = json!({ "code": key_of(&created), "password": password });
-    world.client(None).post("/auth/password/reset", &sent).await.ok();
+    fixture.client(None).post("/auth/password/reset", &sent).await.ok();
 }
 
 #[tokio::test]
 async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
-    let world = with_passwords().await;
-    let (anonymous, admin) = (world.client(None), world.admin());
+    let fixture = with_passwords().await;
+    let (anonymous, admin) = (fixture.client(None), fixture.admin());
     let bobs = |password: &str| json!({ "username": "bob", "password": password });
     anonymous.post(LOGIN, &bobs("correct horse battery")).await.fails(403);
-    world
+    fixture
         .bob()
         .post(
             &format!("{API}/resetaccesskeys"),
@@ -207,7 +207,7 @@ async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
         key_of(&admin.post(&format!("{API}/resetaccesskeys"), &wanted).await.ok()),
         key_of(&admin.post(&format!("{API}/resetaccesskeys"), &wanted).await.ok()),
     ];
-    assert_rejected(&world.client(Some(codes[0].clone()))).await;
+    assert_rejected(&fixture.client(Some(codes[0].clone()))).await;
     let reset = "/auth/password/reset";
     let set = |code: &str, password: &str| json!({ "code": code, "password": password });
     let weak = anonymous.post(reset, &set(&codes[0], "hunter2")).await.fails(422);
@@ -230,15 +230,15 @@ async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
         .await
         .fails(403);
     anonymous.post(LOGIN, &bobs("another horse battery")).await.fails(403);
-    let created = log_in(&world, "bob", "correct horse battery").await;
+    let created = log_in(&fixture, "bob", "correct horse battery").await;
     assert_eq!(created["user"], "bob");
-    let status = whoami(&world.client(Some(created["accessKey"].as_str().unwrap().to_owned()))).await;
+    let status = whoami(&fixture.client(Some(created["accessKey"].as_str().unwrap().to_owned()))).await;
     assert_eq!(
         (&status["accessKeyType"], &status["user"]["name"]),
         (&json!("Login"), &json!("bob"))
     );
     // The password is not stored in plaintext, and a later user with the same name does not inherit it.
-    let stored = world.objects.list(&PASSWORDS, None, Page::default()).await.unwrap();
+    let stored = fixture.objects.list(&PASSWORDS, None, Page::default()).await.unwrap();
     assert!(!String::from_utf8_lossy(&stored.items[0].value).contains("horse"));
     admin.delete(&format!("{API}/users/bob")).await.ok();
     admin
@@ -250,13 +250,13 @@ async fn reset_code_sets_a_password_once_and_is_not_a_credential() {
 
 #[tokio::test]
 async fn unique_email_address_works_as_login_name() {
-    let world = with_passwords().await;
-    let (admin, anonymous) = (world.admin(), world.client(None));
-    set_password(&world, "bob", "correct horse battery").await;
+    let fixture = with_passwords().await;
+    let (admin, anonymous) = (fixture.admin(), fixture.client(None));
+    set_password(&fixture, "bob", "correct horse battery").await;
     let address = |email: &str| json!({ "spec": { "email": email } });
     let bob = format!("{API}/users/bob");
     admin.merge(&bob, &address("Bob@Example.com")).await.ok();
-    let created = log_in(&world, "bob@example.COM", "correct horse battery").await;
+    let created = log_in(&fixture, "bob@example.COM", "correct horse battery").await;
     assert_eq!(created["user"], "bob");
     let wrong = async |name: &str, password: &str| {
         let sent = json!({ "username": name, "password": password });
@@ -268,16 +268,16 @@ async fn unique_email_address_works_as_login_name() {
     let other = json!({ "metadata": { "name": "other" }, "spec": { "email": "bob@example.com" } });
     admin.post(&format!("{API}/users"), &other).await.ok();
     assert_eq!(message, wrong("bob@example.com", "correct horse battery").await);
-    log_in(&world, "bob", "correct horse battery").await;
+    log_in(&fixture, "bob", "correct horse battery").await;
     admin.delete(&format!("{API}/users/other")).await.ok();
-    log_in(&world, "bob@example.com", "correct horse battery").await;
+    log_in(&fixture, "bob@example.com", "correct horse battery").await;
 }
 
 #[tokio::test]
 async fn password_form_is_same_origin_only_and_continues_the_login() {
-    let world = with_passwords().await;
-    set_password(&world, "bob", "correct horse battery").await;
-    let anonymous = world.client(None);
+    let fixture = with_passwords().await;
+    set_password(&fixture, "bob", "correct horse battery").await;
+    let anonymous = fixture.client(None);
     let page = anonymous.get("/login?cli=true").await;
     assert!(
         page.text.contains("action=\"/auth/password/login?cli=true\""),
@@ -309,12 +309,12 @@ async fn password_form_is_same_origin_only_and_continues_the_login() {
     );
     let (_, key) = done.text.split_once("url=http://localhost:25843/login?key=").unwrap();
     let key = key.split('"').next().unwrap().to_owned();
-    assert_eq!(whoami(&world.client(Some(key))).await["accessKeyType"], "Login");
+    assert_eq!(whoami(&fixture.client(Some(key))).await["accessKeyType"], "Login");
     assert_eq!(send("?cli=true", "cross-site", form).await.code, 403);
     assert_eq!(send("", "same-origin", "username=bob&password=x").await.code, 403);
     assert!(send("", "same-origin", form).await.text.contains("You are <b>bob</b>"));
     // The route does not exist unless passwords are enabled.
-    World::start()
+    Fixture::start()
         .await
         .client(None)
         .post(LOGIN, &json!({}))
@@ -335,12 +335,12 @@ async fn oidc_client_login_by_password_ends_with_sign_out() {
     /// RFC 7636, appendix B.
     const VERIFIER: &str = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
     const CHALLENGE: &str = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
-    let world = with_passwords().await;
-    set_password(&world, "bob", "correct horse battery").await;
+    let fixture = with_passwords().await;
+    set_password(&fixture, "bob", "correct horse battery").await;
     let spec = json!({ "public": true, "redirectURIs": ["https://app.example/cb"] });
     let app = json!({ "metadata": { "name": "app" }, "spec": spec });
-    world.admin().post(&format!("{API}/oidcclients"), &app).await.ok();
-    let anonymous = world.client(None);
+    fixture.admin().post(&format!("{API}/oidcclients"), &app).await.ok();
+    let anonymous = fixture.client(None);
     let authorize_url = format!(
         "/oidc/authorize?client_id=app&redirect_uri=https%3A%2F%2Fapp.example%2Fcb&response_type=code&scope=openid\
          &state=s&code_challenge={CHALLENGE}&code_challenge_method=S256"
@@ -362,9 +362,9 @@ async fn oidc_client_login_by_password_ends_with_sign_out() {
         .await
         .ok();
     let token = tokens["access_token"].as_str().unwrap().to_owned();
-    let program = world.client(Some(token));
+    let program = fixture.client(Some(token));
     assert_eq!(program.get("/oidc/userinfo").await.ok()["sub"], "uid-bob");
-    world
+    fixture
         .bob()
         .post(&format!("{API}/users/bob/signout"), &json!({}))
         .await
@@ -374,8 +374,8 @@ async fn oidc_client_login_by_password_ends_with_sign_out() {
 
 #[tokio::test]
 async fn repeated_wrong_passwords_are_throttled() {
-    let world = with_passwords().await;
-    let anonymous = world.client(None);
+    let fixture = with_passwords().await;
+    let anonymous = fixture.client(None);
     let mut codes = Vec::new();
     for _ in 0..14 {
         let response = anonymous
@@ -386,16 +386,16 @@ async fn repeated_wrong_passwords_are_throttled() {
     assert_eq!(codes[..10], [403; 10]);
     assert!(codes[11..].iter().all(|code| *code == 429), "{codes:?}");
     // Access keys are not affected by the password throttle.
-    whoami(&world.bob()).await;
+    whoami(&fixture.bob()).await;
 }
 
 #[tokio::test]
 async fn sign_out_ends_all_logins_but_not_access_keys() {
-    let world = with_passwords().await;
-    set_password(&world, "bob", "correct horse battery").await;
+    let fixture = with_passwords().await;
+    set_password(&fixture, "bob", "correct horse battery").await;
     let login = async |password: &str| {
-        let created = log_in(&world, "bob", password).await;
-        world.client(Some(created["accessKey"].as_str().unwrap().to_owned()))
+        let created = log_in(&fixture, "bob", password).await;
+        fixture.client(Some(created["accessKey"].as_str().unwrap().to_owned()))
     };
     let (first, second) = (
         login("correct horse battery").await,
@@ -409,7 +409,7 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
     assert_eq!(soon(watch.next()).await, None, "a watch ends when its login is revoked");
     assert_rejected(&first).await;
     whoami(&second).await;
-    whoami(&world.bob()).await;
+    whoami(&fixture.bob()).await;
     let third = login("a new horse battery").await;
     let out = format!("{API}/users/bob/signout");
     third
@@ -418,12 +418,12 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
         .ok();
     assert_rejected(&second).await;
     whoami(&third).await;
-    world.admin().post(&out, &json!({})).await.ok();
+    fixture.admin().post(&out, &json!({})).await.ok();
     assert_rejected(&third).await;
-    whoami(&world.bob()).await;
+    whoami(&fixture.bob()).await;
     whoami(&login("a new horse battery").await).await;
     // A user cannot sign out or edit other users, nor take their email address.
-    let bob = world.bob();
+    let bob = fixture.bob();
     bob.post(&format!("{API}/users/admin/signout"), &json!({}))
         .await
         .fails(403);
@@ -442,8 +442,8 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
 
 #[tokio::test]
 async fn stored_kinds_are_the_same_objects_in_both_groups() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     let body = json!({ "apiVersion": "storage.loft.sh/v1", "kind": "Project", "metadata": { "name": "gitops" } });
     let created = admin.post(&format!("{STORAGE}/projects"), &body).await.ok();
     assert_eq!(created["apiVersion"], "storage.loft.sh/v1");
@@ -495,13 +495,13 @@ async fn stored_kinds_are_the_same_objects_in_both_groups() {
 
 #[tokio::test]
 async fn self_review_identifies_the_owner_of_a_given_key() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let with_key = |key: &str| json!({ "spec": { "accessKey": key } });
     let selves = format!("{API}/selves");
-    let response = world.admin().post(&selves, &with_key("hak1.bob.bob-secret")).await;
+    let response = fixture.admin().post(&selves, &with_key("hak1.bob.bob-secret")).await;
     assert_eq!(response.ok()["status"]["user"]["name"], "bob");
     assert!(!response.text.contains("bob-secret"));
-    let rejected = world
+    let rejected = fixture
         .admin()
         .post(&selves, &with_key("hak1.bob.wrong"))
         .await
@@ -511,8 +511,8 @@ async fn self_review_identifies_the_owner_of_a_given_key() {
 
 #[tokio::test]
 async fn cluster_access_grants_access_to_the_named_users() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     bob.get("/kubernetes/cluster/eu/version").await.fails(403);
     let spec = |user: &str| {
         json!({ "metadata": { "name": "ops" }, "spec": { "clusters": ["eu"],
@@ -531,7 +531,7 @@ async fn cluster_access_grants_access_to_the_named_users() {
     bob.get(&format!("{API}/clusters/eu")).await.ok();
     bob.get(&format!("{API}/clusters/eu/accesskey")).await.fails(403);
     // The owner of a cluster has full access and can grant access to others.
-    world
+    fixture
         .put(&CLUSTERS, "", "his", json!({ "owner": { "user": "bob" } }))
         .await;
     let owned = format!("{API}/clusters/his");
@@ -551,11 +551,11 @@ async fn cluster_access_grants_access_to_the_named_users() {
 
 #[tokio::test]
 async fn who_can_review_lists_subjects_with_reasons() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let role = json!({ "management": true, "clusterRoleTemplate": { "rules": [
         { "verbs": ["update"], "apiGroups": ["management.loft.sh"], "resources": ["projects/allowedClusters"] } ] } });
-    world.put(&CLUSTER_ROLE_TEMPLATES, "", "placer", role).await;
-    world
+    fixture.put(&CLUSTER_ROLE_TEMPLATES, "", "placer", role).await;
+    fixture
         .put(
             &TEAMS,
             "",
@@ -563,7 +563,7 @@ async fn who_can_review_lists_subjects_with_reasons() {
             json!({ "users": ["bob"], "clusterRoles": [{ "name": "placer" }] }),
         )
         .await;
-    world
+    fixture
         .put(
             &USERS,
             "",
@@ -575,13 +575,13 @@ async fn who_can_review_lists_subjects_with_reasons() {
         "verb": "update", "group": "management.loft.sh", "resource": "projects", "subresource": "allowedClusters", "name": "default",
     } } });
     let path = "/kubernetes/management/apis/hanse.dev/v1/whocanreviews";
-    world.bob().post(path, &review).await.fails(403);
+    fixture.bob().post(path, &review).await.fails(403);
     let expected = json!([
         { "kind": "Team", "name": "ops", "reason": "management role placer of team ops" },
         { "kind": "User", "name": "admin", "reason": "member of system:hanse:admins" },
         { "kind": "User", "name": "bob", "reason": "management role placer of team ops" },
     ]);
-    let admin = world.admin();
+    let admin = fixture.admin();
     soon(async {
         while admin.post(path, &review).await.ok()["status"]["allowed"] != expected {
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -1,6 +1,6 @@
 //! Tests of agent revocation, both explicit and through the deletion of the cluster.
 
-use crate::fixture::{API, World};
+use crate::fixture::{API, Fixture};
 use hanse_api::Timestamp;
 use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::resources::{AgentKey, agent_key};
@@ -8,38 +8,38 @@ use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 /// Registers the key of a cluster's agent, as enrolment does.
-async fn enrol(world: &World, cluster: &str, hash: &str) {
+async fn enrol(fixture: &Fixture, cluster: &str, hash: &str) {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
     let record = agent_key(None, cluster, Some(hash.to_owned()), Timestamp::from_millis(0));
     let value = serde_json::to_vec(&record).unwrap().into();
-    world.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+    fixture.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
 }
 
-async fn stored_agent_key(world: &World, cluster: &str) -> AgentKey {
+async fn stored_agent_key(fixture: &Fixture, cluster: &str) -> AgentKey {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
-    let stored = world.objects.get(&key).await.unwrap().unwrap();
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     serde_json::from_slice(&stored.value).unwrap()
 }
 
 #[tokio::test]
 async fn agent_revocation_is_authorized_and_audited() {
-    let world = World::start().await;
-    let admin = world.admin();
-    enrol(&world, "eu", "abc").await;
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    enrol(&fixture, "eu", "abc").await;
     let path = format!("{API}/clusters/eu/agentrevocation");
-    world.bob().post(&path, &json!({})).await.fails(403);
+    fixture.bob().post(&path, &json!({})).await.fails(403);
     admin
         .post(&format!("{API}/clusters/none/agentrevocation"), &json!({}))
         .await
         .fails(404);
     assert_eq!(admin.get(&path).await.code, 405);
-    assert!(!stored_agent_key(&world, "eu").await.spec.is_revoked());
+    assert!(!stored_agent_key(&fixture, "eu").await.spec.is_revoked());
     let created = admin.post(&path, &json!({})).await.ok();
     assert_eq!(
         (&created["kind"], &created["metadata"]["name"]),
         (&json!("AgentRevocation"), &json!("eu"))
     );
-    let spec = stored_agent_key(&world, "eu").await.spec;
+    let spec = stored_agent_key(&fixture, "eu").await.spec;
     assert!(spec.is_revoked() && spec.revoked == ["abc"], "{spec:?}");
     let events = admin.get(&format!("{API}/events")).await.ok();
     let is_agent_key_event = |event: &&Value| event["status"]["objectRef"]["resource"] == "agentkeys";
@@ -60,22 +60,22 @@ async fn agent_revocation_is_authorized_and_audited() {
 
 #[tokio::test]
 async fn agent_stays_revoked_when_its_cluster_is_recreated() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let clusters = format!("{API}/clusters");
     let cluster = json!({ "metadata": { "name": "lab" }, "spec": {} });
     admin.post(&clusters, &cluster).await.ok();
-    enrol(&world, "lab", "abc").await;
+    enrol(&fixture, "lab", "abc").await;
     admin.delete(&format!("{clusters}/lab?dryRun=All")).await.ok();
     assert!(
-        !stored_agent_key(&world, "lab").await.spec.is_revoked(),
+        !stored_agent_key(&fixture, "lab").await.spec.is_revoked(),
         "a dry run changes nothing"
     );
     admin.delete(&format!("{clusters}/lab")).await.ok();
-    assert!(stored_agent_key(&world, "lab").await.spec.is_revoked());
+    assert!(stored_agent_key(&fixture, "lab").await.spec.is_revoked());
     admin.post(&clusters, &cluster).await.ok();
     assert!(
-        stored_agent_key(&world, "lab").await.spec.is_revoked(),
+        stored_agent_key(&fixture, "lab").await.spec.is_revoked(),
         "another cluster of the same name"
     );
 }

@@ -1,7 +1,7 @@
 //! Tests that the reference in `docs/api` matches the served API, and that a real gateway accepts its example requests
 //! verbatim.
 
-use crate::fixture::World;
+use crate::fixture::Fixture;
 use hanse_gateway::api_reference;
 use serde_json::Value;
 use std::path::Path;
@@ -19,8 +19,8 @@ fn parse_command(command: &str) -> (&str, Option<Value>) {
 
 #[tokio::test]
 async fn every_example_request_is_accepted() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let pages = api_reference();
     let mut sent = 0;
     for (file, page) in pages.iter().filter(|(file, _)| *file != "README.md") {

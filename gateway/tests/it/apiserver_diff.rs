@@ -1,7 +1,7 @@
 //! Differential tests against a real kube-apiserver that serves the same kind as a custom resource. Responses must be
 //! equal except for UIDs, times and revisions.
 
-use crate::fixture::{Client, TIMEOUT, TestResponse, World};
+use crate::fixture::{Client, Fixture, TIMEOUT, TestResponse};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::LeafSpec;
 use hanse_testkit::tool;
@@ -338,8 +338,8 @@ async fn with_uids(client: &Client, prefix: &str, text: String) -> String {
 }
 
 impl Pair {
-    async fn new(world: &World) -> Self {
-        let ours = world.admin();
+    async fn new(fixture: &Fixture) -> Self {
+        let ours = fixture.admin();
         let oracle = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
         Self { ours, oracle }
     }
@@ -382,8 +382,8 @@ fn project(name: &str, spec: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_side_apply_matches_kubernetes() {
-    let world = World::start().await;
-    let pair = Pair::new(&world).await;
+    let fixture = Fixture::start().await;
+    let pair = Pair::new(&fixture).await;
     let clusters = json!([{ "name": "*" }]);
     let red = project("red", json!({ "displayName": "Red", "allowedClusters": clusters }));
     assert_eq!(pair.same("POST", "?fieldManager=maker", JSON, &red).await, 201);
@@ -460,8 +460,8 @@ async fn server_side_apply_matches_kubernetes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn field_validation_matches_kubernetes() {
-    let world = World::start().await;
-    let pair = Pair::new(&world).await;
+    let fixture = Fixture::start().await;
+    let pair = Pair::new(&fixture).await;
     let odd = json!(
         r#"{"apiVersion":"management.loft.sh/v1","kind":"Project","metadata":{"name":"odd","nmae":"x"},
             "spec":{"displayName":"a","displayName":"b","descriptn":"x","allowedClusters":[{"name":"a","nme":"b"}]}}"#
@@ -486,8 +486,8 @@ fn owned(references: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn owner_reference_validation_matches_kubernetes() {
-    let world = World::start().await;
-    let pair = Pair::new(&world).await;
+    let fixture = Fixture::start().await;
+    let pair = Pair::new(&fixture).await;
     let good = json!({ "apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "d-uid" });
     let with = |key: &str, value: &str| {
         let mut bad = good.clone();
@@ -523,8 +523,8 @@ async fn owner_reference_validation_matches_kubernetes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn propagation_policies_become_finalizers_as_in_kubernetes() {
-    let world = World::start().await;
-    let pair = Pair::new(&world).await;
+    let fixture = Fixture::start().await;
+    let pair = Pair::new(&fixture).await;
     let delete = |policy: Value| {
         let mut options = json!({ "kind": "DeleteOptions", "apiVersion": "v1" });
         for (key, value) in policy.as_object().unwrap() {

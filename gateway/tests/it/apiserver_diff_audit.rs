@@ -4,7 +4,7 @@
 //! Intentional differences are listed in `docs/design/0014-audit-log.md` and are not exercised here.
 
 use crate::apiserver_diff::{Oracle, PROJECT, ServedKind, definition};
-use crate::fixture::{Client, TIMEOUT, World};
+use crate::fixture::{Client, Fixture, TIMEOUT};
 use hanse_gateway::AuditSettings;
 use serde_json::{Value, json};
 use std::time::Instant;
@@ -128,8 +128,8 @@ async fn audit_events_match_kube_apiserver() {
     }
     let settings: AuditSettings = serde_json::from_value(json!({ "rule": rules })).unwrap();
     assert_eq!(settings.validate(), []);
-    let world = World::with(|parts| parts.audit_policy = settings.policy()).await;
-    let admin = world.admin();
+    let fixture = Fixture::with(|parts| parts.audit_policy = settings.policy()).await;
+    let admin = fixture.admin();
     let teams = ServedKind {
         plural: "teams",
         kind: "Team",

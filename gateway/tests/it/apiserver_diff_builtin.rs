@@ -4,7 +4,7 @@
 use crate::apiserver_diff::{Oracle, ServedKind, comparable};
 use crate::apiserver_diff_kinds::compare;
 use crate::differences::{Differences, strip_defaults};
-use crate::fixture::{Client, World};
+use crate::fixture::{Client, Fixture};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -132,8 +132,8 @@ async fn assert_definitions_are_accepted(ours: &Client, theirs: &Client) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn built_in_kinds_match_kubernetes() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let oracle = Oracle::start(Vec::new()).await;
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "p-default" } });
     oracle.client.post("/api/v1/namespaces", &namespace).await.ok();

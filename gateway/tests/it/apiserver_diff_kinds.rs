@@ -9,7 +9,7 @@
 
 use crate::apiserver_diff::{Oracle, PROJECT, ServedKind, comparable, definition, strip};
 use crate::differences::{Differences, normalize_response, strip_defaults};
-use crate::fixture::{Client, TestResponse, World};
+use crate::fixture::{Client, Fixture, TestResponse};
 use serde_json::{Value, json};
 
 const MERGE: &str = "application/merge-patch+json";
@@ -506,14 +506,14 @@ impl Pair<'_> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_matches_kubernetes() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     // Remove the seeded objects that kube-apiserver does not have.
     for (kind, namespace, name) in [
         (&hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo"),
         (&hanse_api::kinds::CLUSTERS, "", "eu"),
     ] {
-        world.remove(kind, namespace, name).await;
+        fixture.remove(kind, namespace, name).await;
     }
     let kinds = kinds();
     let mut definitions = Vec::new();

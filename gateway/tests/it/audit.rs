@@ -1,6 +1,6 @@
 //! Tests of the audit log through the API: events for changes, denials, logins and sessions, and tamper detection.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, World, plain, soon};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain, soon};
 use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
 use hanse_runtime::clock::{Clock as _, SystemClock};
@@ -54,8 +54,8 @@ async fn verify(client: &Client) -> Result<u64, ChainError> {
 
 #[tokio::test]
 async fn each_change_is_audited_at_its_own_revision() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{API}/projects");
     let created = admin.post(&path, &named("a")).await;
     let id = created.headers["audit-id"].to_str().unwrap().to_owned();
@@ -112,8 +112,8 @@ async fn each_change_is_audited_at_its_own_revision() {
 
 #[tokio::test]
 async fn key_creation_is_audited_without_the_secret() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let created = admin
         .post(
             &format!("{API}/ownedaccesskeys"),
@@ -140,8 +140,8 @@ async fn key_creation_is_audited_without_the_secret() {
 
 #[tokio::test]
 async fn denials_and_failed_authentications_are_audited_and_aggregated() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     bob.post(&format!("{API}/projects"), &named("mine")).await.fails(403);
     let denied = wait_for_event(&admin, |e| e["user"]["username"] == "bob").await;
     assert_eq!(denied["annotations"]["authorization.k8s.io/decision"], "forbid");
@@ -150,11 +150,11 @@ async fn denials_and_failed_authentications_are_audited_and_aggregated() {
         (&json!("create"), &json!(403))
     );
     assert_eq!(denied["objectRef"]["resource"], "projects");
-    let stranger = world.client(Some(hanse_gateway::access_key("admin", "guess-c4n4ry")));
+    let stranger = fixture.client(Some(hanse_gateway::access_key("admin", "guess-c4n4ry")));
     for n in 0..5 {
         stranger.get(&format!("{API}/projects/{n}")).await.fails(401);
     }
-    world.client(None).get(&format!("{API}/projects")).await.fails(401);
+    fixture.client(None).get(&format!("{API}/projects")).await.fails(401);
     // All five are counted, however they were batched. The request without credentials is not counted.
     let times = |e: &Value| {
         e["annotations"]["hanse.dev/count"]
@@ -184,8 +184,8 @@ async fn denials_and_failed_authentications_are_audited_and_aggregated() {
 
 #[tokio::test]
 async fn impersonation_records_both_users() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{API}/projects");
     let as_bob = [("content-type", "application/json"), ("impersonate-user", "bob")];
     admin
@@ -194,7 +194,7 @@ async fn impersonation_records_both_users() {
         .fails(403);
     let denied = wait_for_event(&admin, |e| e["impersonatedUser"]["username"] == "bob").await;
     assert_eq!(denied["user"]["username"], "admin");
-    let bob = world.bob();
+    let bob = fixture.bob();
     bob.send(bob.request("POST", &path, &[("impersonate-user", "admin")], "{}"))
         .await
         .fails(403);
@@ -209,9 +209,9 @@ async fn impersonation_records_both_users() {
 
 #[tokio::test]
 async fn exec_and_secret_reads_are_audited_before_forwarding() {
-    let world = World::start().await;
-    let admin = world.admin();
-    world.agent.respond(|_, _| plain(200, "{}"));
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    fixture.agent.respond(|_, _| plain(200, "{}"));
     let secrets = format!("{DEMO}/api/v1/namespaces/a/secrets/s");
     assert_eq!(admin.get(&secrets).await.code, 200);
     let exec = format!("{DEMO}/api/v1/namespaces/a/pods/p/exec?command=psql&command=-pc4n4ry&tty=true");
@@ -241,8 +241,8 @@ async fn exec_and_secret_reads_are_audited_before_forwarding() {
 
 #[tokio::test]
 async fn audit_log_is_admin_only_and_read_only() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     admin.post(&format!("{API}/projects"), &named("a")).await.ok();
     bob.get(EVENTS).await.fails(403);
     bob.get(&format!("{CHAINS}/{HEAD}")).await.fails(403);
@@ -272,8 +272,8 @@ async fn audit_log_is_admin_only_and_read_only() {
 
 #[tokio::test]
 async fn audit_log_can_be_watched() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let list = admin.get(EVENTS).await.ok();
     let from = list["metadata"]["resourceVersion"].as_str().unwrap();
     let mut lines = admin.watch(&format!("{EVENTS}?watch=1&resourceVersion={from}")).await;
@@ -287,19 +287,19 @@ async fn audit_log_can_be_watched() {
 
 #[tokio::test]
 async fn tampering_with_the_store_is_detected() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for name in ["a", "b", "c"] {
         admin.post(&format!("{API}/projects"), &named(name)).await.ok();
     }
     assert_eq!(verify(&admin).await, Ok(3));
     let key = ObjectKey::new(&AUDIT_EVENTS, "", hanse_api::audit::name(2));
-    let stored = world.objects.get(&key).await.unwrap().unwrap();
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let value = String::from_utf8_lossy(&stored.value)
         .replace("\"admin\"", "\"somebody\"")
         .into();
     let expected = stored.revision;
-    world
+    fixture
         .objects
         .commit(vec![Op::Update {
             key: key.clone(),
@@ -309,9 +309,13 @@ async fn tampering_with_the_store_is_detected() {
         .await
         .unwrap();
     assert_eq!(verify(&admin).await, Err(ChainError::Changed(2)));
-    let expected = world.objects.get(&key).await.unwrap().unwrap().revision;
-    world.objects.commit(vec![Op::Delete { key, expected }]).await.unwrap();
+    let expected = fixture.objects.get(&key).await.unwrap().unwrap().revision;
+    fixture
+        .objects
+        .commit(vec![Op::Delete { key, expected }])
+        .await
+        .unwrap();
     assert_eq!(verify(&admin).await, Err(ChainError::Missing { from: 2, to: 2 }));
     let head = ObjectKey::new(&AUDIT_CHAINS, "", HEAD);
-    assert!(world.objects.get(&head).await.unwrap().is_some());
+    assert!(fixture.objects.get(&head).await.unwrap().is_some());
 }

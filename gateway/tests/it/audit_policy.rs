@@ -1,15 +1,15 @@
 //! Tests of audit policy rules that raise or lower the default level of detail.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, World, plain};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain};
 use hanse_gateway::AuditSettings;
 use serde_json::{Value, json};
 
 const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 
-async fn world(rules: Value) -> World {
+async fn fixture(rules: Value) -> Fixture {
     let settings: AuditSettings = serde_json::from_value(json!({ "rule": rules, "max_body_bytes": 2000 })).unwrap();
     assert_eq!(settings.validate(), []);
-    World::with(|parts| parts.audit_policy = settings.policy()).await
+    Fixture::with(|parts| parts.audit_policy = settings.policy()).await
 }
 
 async fn events(client: &Client) -> Vec<Value> {
@@ -28,13 +28,13 @@ fn named(name: &str) -> Value {
 
 #[tokio::test]
 async fn changes_are_always_audited_and_bodies_follow_the_rules() {
-    let world = world(json!([
+    let fixture = fixture(json!([
         { "level": "RequestResponse", "resources": resources("projects"), "verbs": ["create", "patch", "delete"] },
         { "level": "Request", "resources": resources("subjectaccessreviews") },
         { "level": "None" },
     ]))
     .await;
-    let admin = world.admin();
+    let admin = fixture.admin();
     let mut project = named("a");
     project["spec"]["displayName"] = "A".into();
     let created = admin.post(&format!("{API}/projects"), &project).await.ok();
@@ -82,7 +82,7 @@ async fn changes_are_always_audited_and_bodies_follow_the_rules() {
 
 #[tokio::test]
 async fn rules_select_which_denials_and_reads_are_audited() {
-    let world = world(json!([
+    let fixture = fixture(json!([
         { "level": "None", "users": ["bob"], "verbs": ["create"] },
         { "level": "Metadata", "resources": resources("clusters"), "verbs": ["get", "list"], "omitStages": ["RequestReceived"] },
         { "level": "Metadata", "requestTargets": ["ProjectVCluster"],
@@ -91,8 +91,8 @@ async fn rules_select_which_denials_and_reads_are_audited() {
         { "level": "Metadata", "nonResourceURLs": ["/openapi*"] },
     ]))
     .await;
-    let (admin, bob) = (world.admin(), world.bob());
-    world.agent.respond(|_, _| plain(200, "{}"));
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    fixture.agent.respond(|_, _| plain(200, "{}"));
     bob.post(&format!("{API}/projects"), &named("mine")).await.fails(403);
     bob.get(&format!("{API}/teams")).await.fails(403);
     for path in [
@@ -146,8 +146,8 @@ async fn rules_select_which_denials_and_reads_are_audited() {
 
 #[tokio::test]
 async fn secrets_never_appear_in_events() {
-    let world = world(json!([{ "level": "RequestResponse" }])).await;
-    let admin = world.admin();
+    let fixture = fixture(json!([{ "level": "RequestResponse" }])).await;
+    let admin = fixture.admin();
     let mut secret = named("s");
     secret["spec"]["data"] = json!({ "k": "YzRuNHJ5LXNlY3JldA==" });
     let path = format!("{API}/namespaces/p-default/projectsecrets");

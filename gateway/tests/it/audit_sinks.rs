@@ -1,6 +1,6 @@
 //! Tests of audit sinks: webhooks (including their failures), files and syslog.
 
-use crate::fixture::{API, Client, World};
+use crate::fixture::{API, Client, Fixture};
 use crate::oidc_fixture::{authority, leaf};
 use crate::webhook_receiver::{Receiver, TOKEN};
 use hanse_api::audit::{Verifier, import};
@@ -79,8 +79,8 @@ async fn wait_for_events(receiver: &Receiver, number: u64) {
 async fn unreliable_webhook_receives_every_event_in_order() {
     let (mut receiver, sinks) = webhook().await;
     (receiver.state().reject, receiver.state().drop_ack) = (1, 1);
-    let world = World::with(|parts| parts.audit_sinks = sinks).await;
-    let admin = world.admin();
+    let fixture = Fixture::with(|parts| parts.audit_sinks = sinks).await;
+    let admin = fixture.admin();
     create_projects(&admin, "a", 5).await;
     wait_for_events(&receiver, 5).await;
     // The first events were not acknowledged, so they are sent again before any others.
@@ -122,7 +122,7 @@ async fn unreliable_webhook_receives_every_event_in_order() {
         (metric(&admin, "events_total").await, metric(&admin, "lost_total").await),
         (10, 0)
     );
-    world.bob().get(SINKS).await.fails(403);
+    fixture.bob().get(SINKS).await.fails(403);
     admin.delete(&format!("{SINKS}/siem")).await.fails(405);
 }
 
@@ -131,7 +131,7 @@ async fn new_leader_resumes_and_concurrent_leaders_only_cause_duplicates() {
     let (receiver, sinks) = webhook().await;
     let mut saved_deps = None;
     // In a single process every gateway sees itself as the leader, so both feed the webhook concurrently.
-    let world = World::with(|parts| {
+    let fixture = Fixture::with(|parts| {
         parts.audit_sinks = sinks;
         saved_deps = Some(parts.clone());
     })
@@ -143,7 +143,7 @@ async fn new_leader_resumes_and_concurrent_leaders_only_cause_duplicates() {
             ..saved_deps.clone().unwrap()
         })
     };
-    let admin = world.admin();
+    let admin = fixture.admin();
     let mut created = 0;
     for round in 0..3 {
         let supervisor = Supervisor::default();
@@ -170,8 +170,8 @@ async fn file_and_syslog_sinks_receive_events() {
         { "name": "udp", "syslog": { "address": format!("udp://{}", udp.local_addr().unwrap()) } },
         { "name": "tcp", "syslog": { "address": format!("tcp://{}", tcp.local_addr().unwrap()), "facility": 4 } },
     ]);
-    let world = World::with(|parts| parts.audit_sinks = sinks(settings, &AuditSinkFiles::default())).await;
-    create_projects(&world.admin(), "a", 3).await;
+    let fixture = Fixture::with(|parts| parts.audit_sinks = sinks(settings, &AuditSinkFiles::default())).await;
+    create_projects(&fixture.admin(), "a", 3).await;
     let lines = async || std::fs::read_to_string(&file).unwrap_or_default();
     until(async || match lines().await.lines().count() {
         3 => Ok(()),

@@ -1,6 +1,6 @@
 //! Tests of the backup endpoint: authorization, scope, and termination when access is revoked.
 
-use crate::fixture::{TENANT, World, soon};
+use crate::fixture::{Fixture, TENANT, soon};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_api::access::GROUP_ADMINS;
@@ -33,16 +33,16 @@ impl Backups for FakeBackups {
     }
 }
 
-async fn world() -> (World, Arc<FakeBackups>) {
+async fn fixture() -> (Fixture, Arc<FakeBackups>) {
     let backups = Arc::new(FakeBackups::default());
-    let world = World::with(|parts| parts.backups = Arc::clone(&backups) as _).await;
-    (world, backups)
+    let fixture = Fixture::with(|parts| parts.backups = Arc::clone(&backups) as _).await;
+    (fixture, backups)
 }
 
 #[tokio::test]
 async fn only_administrators_get_a_backup() {
-    let (world, backups) = world().await;
-    world
+    let (fixture, backups) = fixture().await;
+    fixture
         .put(
             &hanse_api::kinds::PROJECTS,
             "",
@@ -51,14 +51,14 @@ async fn only_administrators_get_a_backup() {
         )
         .await;
     let tenant_backup = "/backup?project=default&name=demo";
-    world.client(None).get(tenant_backup).await.fails(401);
-    let rejection = world.bob().get(tenant_backup).await.fails(403);
+    fixture.client(None).get(tenant_backup).await.fails(401);
+    let rejection = fixture.bob().get(tenant_backup).await.fails(403);
     assert!(
         rejection["message"].as_str().unwrap().contains("cannot get path"),
         "{rejection}"
     );
     let narrow = "narrow";
-    world
+    fixture
         .put(
             &ACCESS_KEYS,
             "",
@@ -67,13 +67,13 @@ async fn only_administrators_get_a_backup() {
                 "scope": { "projects": [{ "project": "default" }] } }),
         )
         .await;
-    let scoped = world.client(Some(access_key(narrow, "narrow-secret")));
+    let scoped = fixture.client(Some(access_key(narrow, "narrow-secret")));
     scoped.get(tenant_backup).await.fails(403);
     assert!(
         backups.0.lock().is_empty(),
         "no backup was started for unauthorized callers"
     );
-    let response = world.admin().get(tenant_backup).await;
+    let response = fixture.admin().get(tenant_backup).await;
     assert_eq!((response.code.as_u16(), response.text.as_str()), (200, "piece"));
     assert_eq!(response.headers["content-type"], "application/octet-stream");
     assert_eq!(*backups.0.lock(), [BackupScope::Tenant(TENANT.to_owned())]);
@@ -81,8 +81,8 @@ async fn only_administrators_get_a_backup() {
 
 #[tokio::test]
 async fn backup_of_missing_or_malformed_target_is_rejected() {
-    let (world, _) = world().await;
-    let admin = world.admin();
+    let (fixture, _) = fixture().await;
+    let admin = fixture.admin();
     admin.get("/backup?project=default&name=none").await.fails(404);
     for malformed in [
         "/backup?project=default",
@@ -92,21 +92,21 @@ async fn backup_of_missing_or_malformed_target_is_rejected() {
         admin.get(malformed).await.fails(400);
     }
     admin.post("/backup", &json!({})).await.fails(405);
-    let world = World::start().await;
-    world.admin().get("/backup").await.fails(503);
+    let fixture = Fixture::start().await;
+    fixture.admin().get("/backup").await.fails(503);
 }
 
 #[tokio::test]
 async fn backup_is_aborted_when_its_key_is_revoked() {
-    let (world, _) = world().await;
-    world.user("second", &[GROUP_ADMINS]).await;
-    world.key("second", "second").await;
-    let second = world.client(Some(access_key("second", "second-secret")));
+    let (fixture, _) = fixture().await;
+    fixture.user("second", &[GROUP_ADMINS]).await;
+    fixture.key("second", "second").await;
+    let second = fixture.client(Some(access_key("second", "second-secret")));
     let response = second.open(second.request("GET", "/backup", &[], "")).await;
     let mut body = response.into_body();
     let chunk = soon(body.frame()).await.unwrap().unwrap();
     assert_eq!(chunk.into_data().unwrap(), "piece");
-    world.remove(&ACCESS_KEYS, "", "second").await;
+    fixture.remove(&ACCESS_KEYS, "", "second").await;
     let broken = soon(body.frame()).await.unwrap();
     assert!(
         broken.is_err(),

@@ -1,6 +1,6 @@
 //! Tests of built-in Kubernetes kinds: authorization, quotas, lifecycle, and the read-only RBAC views.
 
-use crate::fixture::{API, World, soon};
+use crate::fixture::{API, Fixture, soon};
 use futures::future::join_all;
 use hanse_api::kinds::{KindName, PROJECTS};
 use hanse_state::objects::{ObjectKey, Op};
@@ -19,8 +19,8 @@ const SECRETS: KindName = KindName {
 
 #[tokio::test]
 async fn secrets_are_sealed_and_unknown_fields_are_dropped() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{CORE}/secrets");
     // If it were stored, a misspelt field would reach the Raft log in plaintext.
     let body = json!({
@@ -34,7 +34,7 @@ async fn secrets_are_sealed_and_unknown_fields_are_dropped() {
             .contains("unknown field \\\"dta\\\"")
     );
     assert_eq!(created.ok()["data"], json!({ "token": "Y2FuYXJ5LTkx" }));
-    let stored = world.objects.get(&ObjectKey::new(&SECRETS, "p-default", "s")).await;
+    let stored = fixture.objects.get(&ObjectKey::new(&SECRETS, "p-default", "s")).await;
     let text = String::from_utf8(stored.unwrap().unwrap().value.to_vec()).unwrap();
     assert!(!text.contains("canary") && !text.contains("Y2FuYXJ5"), "{text}");
     let selected = |secret_type: &str| format!("{path}?fieldSelector=type%3D{secret_type}");
@@ -55,8 +55,8 @@ async fn secrets_are_sealed_and_unknown_fields_are_dropped() {
 
 #[tokio::test]
 async fn namespace_storage_quota_is_enforced() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{CORE}/configmaps");
     let map = |name: &str, size: usize| json!({ "metadata": { "name": name }, "data": { "a": "x".repeat(size) } });
     let mut created = 0;
@@ -89,8 +89,8 @@ async fn namespace_storage_quota_is_enforced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creations_do_not_exceed_the_limit() {
     const LIMIT: usize = 1000;
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{CORE}/configmaps");
     let maps = KindName {
         kind: "ConfigMap",
@@ -106,7 +106,7 @@ async fn concurrent_creations_do_not_exceed_the_limit() {
         })
         .collect();
     for ops in existing.chunks(100) {
-        world.objects.commit(ops.to_vec()).await.unwrap();
+        fixture.objects.commit(ops.to_vec()).await.unwrap();
     }
     let make = async |n: usize| {
         admin
@@ -131,14 +131,14 @@ async fn concurrent_creations_do_not_exceed_the_limit() {
 
 #[tokio::test]
 async fn built_in_kinds_are_limited_to_project_admins() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     let path = format!("{CORE}/secrets");
     let secret = |name: &str| json!({ "metadata": { "name": name }, "stringData": { "a": "b" } });
     admin.post(&path, &secret("s")).await.ok();
     for role in ["viewer", "user"] {
         let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
-        world
+        fixture
             .put(&PROJECTS, "", "default", json!({ "members": [member] }))
             .await;
         bob.get(&path).await.fails(403);
@@ -146,7 +146,7 @@ async fn built_in_kinds_are_limited_to_project_admins() {
         bob.post(&path, &secret("his")).await.fails(403);
     }
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
-    world
+    fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     bob.post(&path, &secret("his")).await.ok();
@@ -162,8 +162,8 @@ async fn built_in_kinds_are_limited_to_project_admins() {
 /// Frequent controller writes are not audited, so they do not push other events out of the log.
 #[tokio::test]
 async fn renewals_of_leases_are_not_audited() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let leases = format!("{ROOT}/apis/coordination.k8s.io/v1/namespaces/p-default/leases");
     admin.post(&leases, &json!({ "metadata": { "name": "l" } })).await.ok();
     admin
@@ -184,8 +184,8 @@ async fn renewals_of_leases_are_not_audited() {
 
 #[tokio::test]
 async fn rbac_kinds_are_read_only_views() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     let template = json!({
         "metadata": { "name": "auditor" },
         "spec": {
@@ -197,7 +197,7 @@ async fn rbac_kinds_are_read_only_views() {
     let team = json!({ "metadata": { "name": "ops" }, "spec": { "clusterRoles": [{ "name": "auditor" }] } });
     admin.post(&format!("{API}/teams"), &team).await.ok();
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
-    world
+    fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
     let role = admin.get(&format!("{RBAC}/clusterroles/auditor")).await.ok();
@@ -227,8 +227,8 @@ async fn rbac_kinds_are_read_only_views() {
 
 #[tokio::test]
 async fn custom_resource_definitions_can_be_watched() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{ROOT}/apis/apiextensions.k8s.io/v1/customresourcedefinitions");
     let list = admin.get(&path).await.ok();
     let revision = list["metadata"]["resourceVersion"].as_str().unwrap();

@@ -1,7 +1,7 @@
 //! Tests that large responses are compressed on request, in the same cases as by kube-apiserver.
 
 use crate::apiserver_diff::{Oracle, PROJECT, definition};
-use crate::fixture::{Client, TestResponse, World};
+use crate::fixture::{Client, Fixture, TestResponse};
 use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 use std::io::Read as _;
@@ -32,8 +32,8 @@ async fn fetch(client: &Client, path: &str, encodings: &str, accept: &str) -> (T
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_are_compressed_like_in_kubernetes() {
-    let world = World::start().await;
-    let ours = world.admin();
+    let fixture = Fixture::start().await;
+    let ours = fixture.admin();
     let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
     let sides = [(&ours, "/kubernetes/management"), (&theirs.client, "")];
     let path = PROJECT.path();

@@ -1,7 +1,7 @@
 //! Tests of credentials that are issued on request (kubeconfigs and keys of tenant clusters, tokens of connected
 //! clusters), and of member lists.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, TIMEOUT, World, plain};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TIMEOUT, plain};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{
@@ -17,14 +17,14 @@ use tokio::process::Command;
 const DEMO_INSTANCE: &str =
     "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/demo";
 
-async fn make_bob_the_owner(world: &World) {
+async fn make_bob_the_owner(fixture: &Fixture) {
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "bob" } });
-    world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
 }
 
 /// Returns the audit events as `verb resource/subresource`, and the whole list as text.
-async fn audit_events(world: &World) -> (Vec<String>, String) {
-    let list = world.admin().get(&format!("{API}/events")).await.ok();
+async fn audit_events(fixture: &Fixture) -> (Vec<String>, String) {
+    let list = fixture.admin().get(&format!("{API}/events")).await.ok();
     let summarize = |item: &Value| {
         let (event, object_ref) = (&item["status"], &item["status"]["objectRef"]);
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
@@ -46,18 +46,18 @@ fn secret_part(key: &str) -> &str {
     key.split('.').nth(2).unwrap()
 }
 
-async fn key_spec(world: &World, key: &str) -> Value {
+async fn key_spec(fixture: &Fixture, key: &str) -> Value {
     let id = key.split('.').nth(1).unwrap();
     let key = ObjectKey::new(&ACCESS_KEYS, "", id);
-    let stored = world.objects.get(&key).await.unwrap().unwrap();
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     serde_json::from_slice::<Value>(&stored.value).unwrap()["spec"].clone()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
-    let world = World::start().await;
-    make_bob_the_owner(&world).await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    make_bob_the_owner(&fixture).await;
+    let bob = fixture.bob();
     let path = format!("{DEMO_INSTANCE}/kubeconfig");
     let created = bob
         .post(&path, &json!({ "spec": { "certificateTTL": 3600 } }))
@@ -67,24 +67,24 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
     let text = created["status"]["kubeConfig"]
         .as_str()
         .unwrap()
-        .replace("https://gateway", &format!("https://{}", world.addr));
+        .replace("https://gateway", &format!("https://{}", fixture.addr));
     let config: Value = serde_json::from_str(&text).unwrap();
     let cluster = &config["clusters"][0]["cluster"];
-    assert_eq!(cluster["server"], format!("https://{}{DEMO}", world.addr));
+    assert_eq!(cluster["server"], format!("https://{}{DEMO}", fixture.addr));
     let ca = STANDARD
         .decode(cluster["certificate-authority-data"].as_str().unwrap())
         .unwrap();
-    assert_eq!(String::from_utf8(ca).unwrap(), world.ca_pem);
+    assert_eq!(String::from_utf8(ca).unwrap(), fixture.ca_pem);
     let token = config["users"][0]["user"]["token"].as_str().unwrap();
-    let spec = key_spec(&world, token).await;
+    let spec = key_spec(&fixture, token).await;
     assert_eq!(spec["user"], "bob");
     assert!(spec["expires"].is_string(), "{spec}");
-    let key_client = world.client(Some(token.to_owned()));
-    world
+    let key_client = fixture.client(Some(token.to_owned()));
+    fixture
         .agent
         .respond(|_, _| plain(200, r#"{"major":"1","minor":"36","gitVersion":"v1.36.0-canary"}"#));
     assert_eq!(key_client.get(&format!("{DEMO}/version")).await.code, 200);
-    assert_eq!(world.agent.last().verified.claims.principal.user, "bob");
+    assert_eq!(fixture.agent.last().verified.claims.principal.user, "bob");
     for out_of_scope in [
         format!("{API}/users"),
         format!("/kubernetes/cluster/{CLUSTER}/version"),
@@ -98,7 +98,7 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
         .post(&format!("{API}/ownedaccesskeys"), &json!({}))
         .await
         .fails(403);
-    let (events, audit_log) = audit_events(&world).await;
+    let (events, audit_log) = audit_events(&fixture).await;
     for expected in ["create accesskeys/", "create virtualclusterinstances/kubeconfig"] {
         assert!(events.iter().any(|e| e == expected), "{expected}: {events:?}");
     }
@@ -127,8 +127,8 @@ async fn kubeconfig_is_scoped_to_its_tenant_cluster() {
 
 #[tokio::test]
 async fn issuing_credentials_requires_authorization() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     let (config, key) = (
         format!("{DEMO_INSTANCE}/kubeconfig"),
         format!("{DEMO_INSTANCE}/accesskey"),
@@ -146,19 +146,19 @@ async fn issuing_credentials_requires_authorization() {
     // components.
     let rules = json!([{ "users": ["bob"], "clusterRole": "view" }]);
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "admin" }, "extraAccessRules": rules });
-    world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
     bob.post(&config, &json!({})).await.ok();
     bob.get(&key).await.fails(403);
-    make_bob_the_owner(&world).await;
+    make_bob_the_owner(&fixture).await;
     let created = bob.get(&key).await.ok();
     assert_eq!(created["kind"], "VirtualClusterAccessKey");
-    let spec = key_spec(&world, created["accessKey"].as_str().unwrap()).await;
+    let spec = key_spec(&fixture, created["accessKey"].as_str().unwrap()).await;
     let scope = json!({ "roles": [{ "role": "vcluster" }],
                         "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
     assert_eq!(spec["scope"], scope);
     // A HEAD request must not create a key.
     let count = async || {
-        world
+        fixture
             .objects
             .list(&ACCESS_KEYS, None, Page::default())
             .await
@@ -184,12 +184,12 @@ async fn issuing_credentials_requires_authorization() {
 
 #[tokio::test]
 async fn dry_run_neither_creates_nor_deletes_credentials() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let stored_credentials = async || {
         let mut all = Vec::new();
         for kind in [&ACCESS_KEYS, &ENROLMENT_TOKENS, &JOIN_TOKENS] {
-            all.extend(world.objects.list(kind, None, Page::default()).await.unwrap().items);
+            all.extend(fixture.objects.list(kind, None, Page::default()).await.unwrap().items);
         }
         all
     };
@@ -230,10 +230,10 @@ async fn dry_run_neither_creates_nor_deletes_credentials() {
 
 #[tokio::test]
 async fn patch_cannot_read_or_write_hidden_fields() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys/bob";
-    let hash = key_spec(&world, &access_key("bob", "")).await["secretSha256"].clone();
+    let hash = key_spec(&fixture, &access_key("bob", "")).await["secretSha256"].clone();
     let patch = async |content_type: &str, body: Value| {
         let headers = [("content-type", content_type)];
         admin
@@ -252,20 +252,20 @@ async fn patch_cannot_read_or_write_hidden_fields() {
     let rename = json!({ "spec": { "displayName": "Bob's" } });
     let patched = patch("application/merge-patch+json", rename).await.ok();
     assert_eq!(patched["spec"]["displayName"], "Bob's");
-    assert_eq!(key_spec(&world, &access_key("bob", "")).await["secretSha256"], hash);
-    world.bob().get(&format!("{API}/ownedaccesskeys")).await.ok();
+    assert_eq!(key_spec(&fixture, &access_key("bob", "")).await["secretSha256"], hash);
+    fixture.bob().get(&format!("{API}/ownedaccesskeys")).await.ok();
 }
 
 #[tokio::test]
 async fn cluster_access_key_contains_what_an_agent_needs_to_enrol() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{API}/clusters/{CLUSTER}/accesskey");
     let first = admin.get(&path).await.ok();
     assert_eq!(first["loftHost"], "https://gateway");
     assert_eq!(first["insecure"], false);
     let ca = STANDARD.decode(first["caCert"].as_str().unwrap()).unwrap();
-    assert_eq!(String::from_utf8(ca).unwrap(), world.ca_pem);
+    assert_eq!(String::from_utf8(ca).unwrap(), fixture.ca_pem);
     let token = first["accessKey"].as_str().unwrap();
     assert!(token.starts_with(hanse_gateway::ENROLMENT_TOKEN_PREFIX), "{token}");
     let second = admin.get(&path).await.ok();
@@ -281,7 +281,7 @@ async fn cluster_access_key_contains_what_an_agent_needs_to_enrol() {
         (&json!(CLUSTER), &json!("https://gateway"))
     );
     assert_eq!(config["tokenCaCert"], first["caCert"]);
-    let (events, audit_log) = audit_events(&world).await;
+    let (events, audit_log) = audit_events(&fixture).await;
     let count = |event: &str| events.iter().filter(|e| *e == event).count();
     // Each token has two events: one for its creation and one for the request.
     assert_eq!(count("get enrolmenttokens/"), 2, "{events:?}");
@@ -295,34 +295,34 @@ async fn cluster_access_key_contains_what_an_agent_needs_to_enrol() {
 
 #[tokio::test]
 async fn reading_own_keys_is_audited() {
-    let world = World::start().await;
-    let bob: Client = world.bob();
+    let fixture = Fixture::start().await;
+    let bob: Client = fixture.bob();
     let keys = format!("{API}/ownedaccesskeys");
     bob.get(&keys).await.ok();
     bob.get(&format!("{keys}/bob")).await.ok();
     bob.get(&format!("{API}/selves")).await;
-    let (events, _) = audit_events(&world).await;
+    let (events, _) = audit_events(&fixture).await;
     assert_eq!(events, ["list ownedaccesskeys/", "get ownedaccesskeys/"]);
 }
 
 #[tokio::test]
 async fn cluster_members_come_from_projects_allowed_to_use_it() {
-    let world = World::start().await;
-    let admin = world.admin();
-    world.user("ann", &[]).await;
-    world
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    fixture.user("ann", &[]).await;
+    fixture
         .put(&TEAMS, "", "ops", json!({ "displayName": "Operations" }))
         .await;
     let member =
         |kind: &str, name: &str| json!({ "kind": kind, "name": name, "clusterRole": "loft-management-project-user" });
     let here = json!({ "members": [member("User", "bob"), member("Team", "ops")], "owner": { "user": "ann" },
                        "allowedClusters": [{ "name": CLUSTER }] });
-    world.put(&PROJECTS, "", "here", here).await;
+    fixture.put(&PROJECTS, "", "here", here).await;
     let elsewhere = json!({ "members": [member("User", "eve")], "allowedClusters": [{ "name": "us" }] });
-    world.put(&PROJECTS, "", "elsewhere", elsewhere).await;
+    fixture.put(&PROJECTS, "", "elsewhere", elsewhere).await;
     let access = json!([{ "verbs": ["*"], "subresources": ["*"], "users": ["carl"], "teams": ["net"] }]);
     let cluster = json!({ "networkPeer": true, "owner": { "team": "ops" }, "access": access });
-    world.put(&CLUSTERS, "", CLUSTER, cluster).await;
+    fixture.put(&CLUSTERS, "", CLUSTER, cluster).await;
     let names = |list: &Value| {
         let items = list.as_array().unwrap().iter();
         items
@@ -336,6 +336,6 @@ async fn cluster_members_come_from_projects_allowed_to_use_it() {
     let project_members = admin.get(&format!("{API}/projects/here/members")).await.ok();
     assert_eq!(names(&project_members["users"]), ["ann", "bob"]);
     assert_eq!(names(&project_members["teams"]), ["ops"]);
-    let key_client = world.client(Some(access_key("bob", "bob-secret")));
+    let key_client = fixture.client(Some(access_key("bob", "bob-secret")));
     key_client.get(&format!("{API}/projects/here/members")).await.ok();
 }

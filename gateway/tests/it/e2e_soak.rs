@@ -1,6 +1,6 @@
 //! Tests with client-go informers over protobuf. `cargo xtask e2e soak` runs them, because it builds the `informer`.
 
-use crate::fixture::{World, soon};
+use crate::fixture::{Fixture, soon};
 use crate::kubectl::Kubectl;
 use hanse_gateway::access_key;
 use hanse_testkit::tool;
@@ -27,13 +27,13 @@ async fn expect_lines(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&st
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protobuf_informers_watch_built_in_kinds() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let key = access_key("admin", "admin-secret");
-    let admin = world.admin();
+    let admin = fixture.admin();
     let core = "/kubernetes/management/api/v1/namespaces/p-default";
     let map = json!({ "metadata": { "name": "before" }, "data": { "a": "b" } });
     admin.post(&format!("{core}/configmaps"), &map).await.ok();
-    let informer = Kubectl::new(&world, &key).with(tool("informer"));
+    let informer = Kubectl::new(&fixture, &key).with(tool("informer"));
     let mut child = informer.command(&["--typed", "p-default"]).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     // The cache may report that it is synced before its handlers have run.

@@ -10,7 +10,7 @@ use serde_json::json;
 #[tokio::test]
 async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     let program = tool("vcluster");
-    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     // The CLI's port is fixed, so a file lock serializes concurrent test runs.
     let lock = std::fs::File::create(std::env::temp_dir().join("hanse-vcluster-login.lock")).unwrap();
     let lock = tokio::task::spawn_blocking(move || lock.lock().map(|()| lock))
@@ -65,7 +65,7 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     assert!(me.status.success() && text.contains("ann@corp.example"), "{me:?}");
     // The key is a login key, so logging out deletes it.
     let keys = async || {
-        world
+        fixture
             .objects
             .list(&ACCESS_KEYS, None, Objects::default())
             .await

@@ -1,6 +1,6 @@
 //! Tests that long-expired objects, and no others, are deleted in the background.
 
-use crate::fixture::World;
+use crate::fixture::Fixture;
 use hanse_api::kinds::{ACCESS_KEYS, ENROLMENT_TOKENS, JOIN_TOKENS, KindName, LOGIN_GRANTS, OIDC_GRANTS, SPENT_LOGINS};
 use hanse_state::objects::{ObjectKey, Objects, Op, Page};
 use serde_json::{Value, json};
@@ -30,15 +30,15 @@ async fn put(objects: &Objects, kind: &KindName, name: &str, expires: Value) {
     objects.commit(vec![op]).await.unwrap();
 }
 
-async fn names(world: &World, kind: &KindName) -> Vec<String> {
-    let all = world.objects.list(kind, None, Page::default()).await.unwrap();
+async fn names(fixture: &Fixture, kind: &KindName) -> Vec<String> {
+    let all = fixture.objects.list(kind, None, Page::default()).await.unwrap();
     let names = all.items.into_iter().map(|stored| stored.name);
     names.filter(|name| name.starts_with("t-")).collect()
 }
 
 #[tokio::test]
 async fn only_expired_keys_tokens_and_logins_are_deleted() {
-    let world = World::with_objects(async |objects| {
+    let fixture = Fixture::with_objects(async |objects| {
         for kind in &KINDS {
             // More than one page of them.
             for i in 0..120 {
@@ -56,11 +56,11 @@ async fn only_expired_keys_tokens_and_logins_are_deleted() {
             false => &["t-valid"],
         };
         let gone = async {
-            while names(&world, kind).await != want {
+            while names(&fixture, kind).await != want {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
         let waited = tokio::time::timeout(TIMEOUT, gone).await;
-        assert!(waited.is_ok(), "{}: {:?}", kind.plural, names(&world, kind).await);
+        assert!(waited.is_ok(), "{}: {:?}", kind.plural, names(&fixture, kind).await);
     }
 }

@@ -1,6 +1,6 @@
 //! Tests that one caller's flood of requests does not affect other callers.
 
-use crate::fixture::{API, DEMO, World, plain, soon};
+use crate::fixture::{API, DEMO, Fixture, plain, soon};
 use hanse_api::kinds::PROJECTS;
 use hanse_gateway::Limits;
 use serde_json::json;
@@ -13,14 +13,14 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
         requests: 16,
         ..Limits::default()
     };
-    let world = World::with(|parts| parts.limits = limits).await;
+    let fixture = Fixture::with(|parts| parts.limits = limits).await;
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
-    world
+    fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     // Fill the caller's concurrency limit with requests that never complete.
-    world.agent.stalls.store(true, Ordering::SeqCst);
+    fixture.agent.stalls.store(true, Ordering::SeqCst);
     let path = format!("{DEMO}/version");
     let flood: Vec<_> = (0..4)
         .map(|_| {
@@ -29,7 +29,7 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
         })
         .collect();
     soon(async {
-        while world.agent.count() < flood.len() {
+        while fixture.agent.count() < flood.len() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     })
@@ -37,8 +37,8 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
     let rejected = admin.get(&path).await;
     rejected.fails(429);
     assert_eq!(rejected.headers["retry-after"], "1");
-    world.agent.stalls.store(false, Ordering::SeqCst);
-    world.agent.respond(|_, _| plain(200, "ok"));
+    fixture.agent.stalls.store(false, Ordering::SeqCst);
+    fixture.agent.respond(|_, _| plain(200, "ok"));
     assert_eq!(bob.get(&path).await.code, 200, "another caller is served");
     // The management API has a separate limit.
     admin.get(&format!("{API}/projects")).await.ok();

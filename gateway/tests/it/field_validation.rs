@@ -1,6 +1,6 @@
 //! Tests of field validation (unknown and duplicate fields), `deletecollection`, and dry runs.
 
-use crate::fixture::{API, Client, TestResponse, World, until};
+use crate::fixture::{API, Client, Fixture, TestResponse, until};
 use serde_json::{Value, json};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -25,8 +25,8 @@ const BAD_FIELDS: &str =
 
 #[tokio::test]
 async fn unknown_fields_are_rejected_warned_about_or_ignored() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let create = |rule: &str| format!("{API}/projects?dryRun=All{rule}");
     let strict = send(&admin, "POST", &create("&fieldValidation=Strict"), JSON, BAD_FIELDS).await;
     assert_eq!(
@@ -65,8 +65,8 @@ async fn unknown_fields_are_rejected_warned_about_or_ignored() {
 /// An object may contain fields from a later version. A patch is validated only for the fields that it adds.
 #[tokio::test]
 async fn patch_is_validated_only_for_the_fields_it_adds() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let with_future_field = json!({ "metadata": { "name": "later" }, "spec": { "fromLater": true } });
     let created = admin.post(&format!("{API}/projects"), &with_future_field).await;
     assert_eq!(created.ok()["spec"]["fromLater"], true, "kept");
@@ -105,8 +105,8 @@ async fn patch_is_validated_only_for_the_fields_it_adds() {
 /// Setting a field that has no effect, such as a quota that is not enforced, produces a warning.
 #[tokio::test]
 async fn ignored_fields_produce_a_warning() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let quotas = json!({ "project": { "pods": "5" } });
     let limited = json!({ "metadata": { "name": "limited" }, "spec": { "quotas": quotas, "requireTemplate": { "disabled": true } } });
     let strict = "?fieldValidation=Strict";
@@ -159,8 +159,8 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn delete_collection_honours_selector_and_dry_run() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for (name, color) in [("a", "red"), ("b", "red"), ("c", "blue")] {
         let body = json!({ "metadata": { "name": name, "labels": { "color": color } } });
         admin.post(&format!("{API}/projects"), &body).await.ok();
@@ -180,7 +180,7 @@ async fn delete_collection_honours_selector_and_dry_run() {
     let gone = admin.delete(&red).await.ok();
     assert_eq!((&gone["kind"], names(&gone)), (&json!("ProjectList"), vec!["a", "b"]));
     assert_eq!(names(&admin.get(&projects).await.ok()), ["c", "default"]);
-    world.bob().delete(&red).await.fails(403);
+    fixture.bob().delete(&red).await.fails(403);
     // As with a single deletion, the contents of each project are deleted too.
     admin.delete(&projects).await.ok();
     until("all are gone", async || {
@@ -191,10 +191,10 @@ async fn delete_collection_honours_selector_and_dry_run() {
 
 #[tokio::test]
 async fn a_dry_run_of_any_write_writes_nothing() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let one = format!("{API}/projects/default?dryRun=All");
-    let revision = world.objects.store().revision();
+    let revision = fixture.objects.store().revision();
     let patched = admin
         .merge(&one, &json!({ "spec": { "displayName": "dry" } }))
         .await
@@ -208,7 +208,7 @@ async fn a_dry_run_of_any_write_writes_nothing() {
         .merge(&status, &json!({ "status": { "conditions": [] } }))
         .await
         .ok();
-    assert_eq!(world.objects.store().revision(), revision);
+    assert_eq!(fixture.objects.store().revision(), revision);
     admin.get(&format!("{API}/projects/dry")).await.fails(404);
     let vci = format!("{API}/namespaces/p-default/virtualclusterinstances/demo");
     admin.delete(&format!("{vci}?dryRun=All")).await.ok();
@@ -217,12 +217,12 @@ async fn a_dry_run_of_any_write_writes_nothing() {
 
 #[tokio::test]
 async fn self_subject_rules_review_lists_the_callers_rules() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let review = "/kubernetes/management/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let request = json!({ "spec": { "namespace": "p-default" } });
-    let all = world.admin().post(review, &request).await.ok();
+    let all = fixture.admin().post(review, &request).await.ok();
     assert_eq!(all["status"]["resourceRules"][0]["verbs"], json!(["*"]));
-    let some = world.bob().post(review, &request).await.ok();
+    let some = fixture.bob().post(review, &request).await.ok();
     // Access lists on individual objects may grant more.
     assert_eq!(some["status"]["incomplete"], true);
     assert_eq!(all["status"]["incomplete"], false);

@@ -1,7 +1,7 @@
 //! Tests of filtered lists for callers who may see only some objects of a kind. They are served from the subject index,
 //! which must never omit an object.
 
-use crate::fixture::{API, Client, World, soon};
+use crate::fixture::{API, Client, Fixture, soon};
 use hanse_api::kinds::{PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};
@@ -48,7 +48,7 @@ async fn listed(client: &Client, plural: &str, limit: usize) -> Vec<String> {
 }
 
 /// Makes a random change that affects who may see what.
-async fn change(world: &World, random: &Random) {
+async fn change(fixture: &Fixture, random: &Random) {
     let space = random.one_of(&PROJECT_NAMES);
     let name = random.one_of(&["x", "y", "z"]);
     match random.one_of(&[0, 1, 2, 2, 2, 3, 4]) {
@@ -63,25 +63,25 @@ async fn change(world: &World, random: &Random) {
             let members: Vec<Value> = people.chain(teams).collect();
             let access = json!([{ "verbs": ["get"], "users": random.people(), "teams": random.names(&["ops"]) }]);
             let spec = json!({ "members": members, "access": access, "allowedClusters": [{ "name": "*" }] });
-            world.put(&PROJECTS, "", space, spec).await;
+            fixture.put(&PROJECTS, "", space, spec).await;
         }
         1 => {
             let spec = json!({ "users": random.names(&USER_NAMES) });
-            world.put(&TEAMS, "", "ops", spec).await;
+            fixture.put(&TEAMS, "", "ops", spec).await;
         }
         2 => {
             let owner =
                 json!({ "user": random.one_of(&["ann", "eve", "admin"]), "team": random.one_of(&["", "", "ops"]) });
             let rules = json!([{ "users": random.people(), "teams": random.names(&["ops"]), "clusterRole": "view" }]);
             let spec = json!({ "owner": owner, "extraAccessRules": rules });
-            world
+            fixture
                 .put(&VIRTUAL_CLUSTER_INSTANCES, &format!("p-{space}"), name, spec)
                 .await;
         }
         3 => {
             let key = hanse_state::objects::ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, format!("p-{space}"), name);
-            if world.objects.get(&key).await.unwrap().is_some() {
-                world
+            if fixture.objects.get(&key).await.unwrap().is_some() {
+                fixture
                     .remove(&VIRTUAL_CLUSTER_INSTANCES, &format!("p-{space}"), name)
                     .await;
             }
@@ -91,30 +91,30 @@ async fn change(world: &World, random: &Random) {
             let path = format!("{API}/namespaces/p-{space}/projectsecrets");
             let body =
                 json!({ "metadata": { "name": name }, "spec": { "owner": { "user": "admin" }, "access": access } });
-            world.admin().post(&path, &body).await;
+            fixture.admin().post(&path, &body).await;
         }
     }
 }
 
-async fn counter(world: &World, name: &str) -> u64 {
-    let text = world.admin().get("/metrics").await.text;
+async fn counter(fixture: &Fixture, name: &str) -> u64 {
+    let text = fixture.admin().get("/metrics").await.text;
     let line = text.lines().find(|line| line.starts_with(name)).expect("metric exists");
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn list_contains_exactly_the_objects_the_caller_may_get() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let seed = std::env::var("HANSE_SEED").map_or(7, |text| text.parse().unwrap());
     let random = Random(SeededRng::new(seed));
     let mut people = Vec::new();
     for name in USER_NAMES {
-        world.user(name, &[]).await;
-        world.key(name, name).await;
-        people.push((name, world.client(Some(access_key(name, &format!("{name}-secret"))))));
+        fixture.user(name, &[]).await;
+        fixture.key(name, name).await;
+        people.push((name, fixture.client(Some(access_key(name, &format!("{name}-secret"))))));
     }
     for space in PROJECT_NAMES {
-        world
+        fixture
             .put(&PROJECTS, "", space, json!({ "allowedClusters": [{ "name": "*" }] }))
             .await;
     }
@@ -124,11 +124,11 @@ async fn list_contains_exactly_the_objects_the_caller_may_get() {
         ("projectsecrets", "p-"),
     ];
     for step in 0..STEPS {
-        change(&world, &random).await;
+        change(&fixture, &random).await;
         let (name, client) = random.one_of(&people);
         let (plural, _) = random.one_of(&all);
         let limit = random.one_of(&[1, 2, 500]);
-        let existing = listed(&world.admin(), plural, 500).await;
+        let existing = listed(&fixture.admin(), plural, 500).await;
         // Team changes reach the authorizer through a watch, with a short delay.
         soon(async {
             loop {
@@ -154,8 +154,8 @@ async fn list_contains_exactly_the_objects_the_caller_may_get() {
         .await;
     }
     let (names, reading) = (
-        counter(&world, "hanse_gateway_filtered_lists_total{source=\"index\"}").await,
-        counter(&world, "hanse_gateway_filtered_lists_total{source=\"scan\"}").await,
+        counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"index\"}").await,
+        counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"scan\"}").await,
     );
     assert!(
         names > reading,

@@ -182,7 +182,7 @@ pub fn plain(code: u16, text: &'static str) -> Response<hanse_tunnel::Body> {
         .unwrap()
 }
 
-pub struct World {
+pub struct Fixture {
     pub addr: SocketAddr,
     pub ca_pem: String,
     pub objects: Objects,
@@ -191,7 +191,7 @@ pub struct World {
     pub supervisor: Supervisor,
 }
 
-impl World {
+impl Fixture {
     pub async fn start() -> Self {
         Self::with(|_| {}).await
     }
@@ -249,7 +249,7 @@ impl World {
         let mut parts = GatewayDeps {
             objects: objects.clone(),
             hub: hub.clone(),
-            lanes: CpuIsolation::start(clock.clone()).unwrap(),
+            cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),
             signer: Arc::new(Signer::new(&pki.server("eu-1").unwrap()).unwrap()),
             clock,
             rng,
@@ -273,7 +273,7 @@ impl World {
         supervisor.spawn(TaskKind::Listener, "gateway", async move {
             Ok(gateway.serve(listener, tls).await?)
         });
-        let world = Self {
+        let fixture = Self {
             addr,
             ca_pem,
             objects,
@@ -281,8 +281,8 @@ impl World {
             agent,
             supervisor,
         };
-        world.seed().await;
-        world
+        fixture.seed().await;
+        fixture
     }
 
     async fn seed(&self) {

@@ -1,7 +1,7 @@
 //! Tests of owner-reference garbage collection, compared with kube-controller-manager and with kubectl's `--cascade`.
 
 use crate::apiserver_diff::{Oracle, PROJECT, definition};
-use crate::fixture::{API, Client, TIMEOUT, World};
+use crate::fixture::{API, Client, Fixture, TIMEOUT};
 use crate::kubectl::Kubectl;
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
@@ -23,9 +23,9 @@ struct Side {
 }
 
 impl Side {
-    fn ours(world: &World) -> Self {
+    fn ours(fixture: &Fixture) -> Self {
         Self {
-            client: world.admin(),
+            client: fixture.admin(),
             path: format!("{API}/projects"),
         }
     }
@@ -241,8 +241,8 @@ async fn forests(side: &Side, seed: u64, what: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_collection_matches_kubernetes() {
-    let world = World::start().await;
-    let ours = Side::ours(&world);
+    let fixture = Fixture::start().await;
+    let ours = Side::ours(&fixture);
     let want = cases(&ours).await;
     ours.wait_for(&want, "ours").await;
     for seed in 1..5 {
@@ -263,9 +263,9 @@ async fn garbage_collection_matches_kubernetes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubectl_cascades() {
-    let world = World::start().await;
-    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
-    let ours = Side::ours(&world);
+    let fixture = Fixture::start().await;
+    let kubectl = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
+    let ours = Side::ours(&fixture);
     for (policy, wanted) in [("foreground", "gone"), ("background", "goes"), ("orphan", "stays")] {
         let (owner, dependent) = (format!("{policy}-owner"), format!("{policy}-dependent"));
         ours.create(&owner, &[], &[]).await;
@@ -293,8 +293,8 @@ async fn kubectl_cascades() {
 /// Covers a secret owned only by a tenant cluster, secrets with a second owner, and a secret in another project.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn namespaced_owners_are_resolved_in_the_dependents_namespace() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     admin
         .post(&format!("{API}/projects"), &json!({ "metadata": { "name": "other" } }))
         .await
@@ -350,7 +350,7 @@ async fn namespaced_owners_are_resolved_in_the_dependents_namespace() {
 /// A new leader collects garbage that was created while no collector was running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_leader_collects_existing_garbage() {
-    let world = World::with_objects(async |objects| {
+    let fixture = Fixture::with_objects(async |objects| {
         let object = |kind: &KindName, namespace: &str, owner: Value| {
             let metadata = json!({
                 "name": "left", "namespace": namespace, "uid": format!("uid-{namespace}"), "ownerReferences": [owner],
@@ -373,25 +373,28 @@ async fn new_leader_collects_existing_garbage() {
     let started = Instant::now();
     for (kind, namespace) in [(&TEAMS, ""), (&VIRTUAL_CLUSTER_INSTANCES, "p-b")] {
         let key = ObjectKey::new(kind, namespace, "left");
-        while world.objects.get(&key).await.unwrap().is_some() {
+        while fixture.objects.get(&key).await.unwrap().is_some() {
             assert!(started.elapsed() < TIMEOUT, "{key} is collected");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
     let set_owners = ObjectKey::new(&PROJECTS, "", "left");
-    assert!(world.objects.get(&set_owners).await.unwrap().is_some(), "its own owner");
+    assert!(
+        fixture.objects.get(&set_owners).await.unwrap().is_some(),
+        "its own owner"
+    );
 }
 
 /// A user who may update but not delete an object cannot have it garbage-collected, nor block the deletion of another
 /// object.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn setting_owner_references_requires_permission() {
-    let world = World::start().await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
     let access = json!([{ "verbs": ["get", "update", "patch"], "subresources": [], "users": ["bob"] }]);
     let spec = json!({ "clusterRef": { "cluster": "eu" }, "access": access });
-    world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
-    world
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+    fixture
         .put(
             &VIRTUAL_CLUSTER_INSTANCES,
             "p-default",
@@ -416,7 +419,7 @@ async fn setting_owner_references_requires_permission() {
     );
     let access = json!([{ "verbs": ["*"], "subresources": [], "users": ["bob"] }]);
     let spec = json!({ "clusterRef": { "cluster": "eu" }, "access": access });
-    world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
     bob.merge(&path, &reference(false)).await.ok();
     let rejected = bob.merge(&path, &reference(true)).await.fails(403);
     assert!(

@@ -1,6 +1,6 @@
 //! Tests with the real Helm 4 and a chart of Hanse's kinds.
 
-use crate::fixture::{API, Client, World, soon};
+use crate::fixture::{API, Client, Fixture, soon};
 use crate::kubectl::Kubectl;
 use hanse_gateway::access_key;
 use hanse_testkit::tool;
@@ -49,12 +49,12 @@ async fn finalize_when_deleted(client: Client, path: String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn helm_installs_upgrades_rolls_back_and_uninstalls_a_chart() {
-    let world = World::start().await;
-    let helm = Kubectl::new(&world, &access_key("admin", "admin-secret")).with(tool("helm"));
+    let fixture = Fixture::start().await;
+    let helm = Kubectl::new(&fixture, &access_key("admin", "admin-secret")).with(tool("helm"));
     helm.file("chart/Chart.yaml", CHART);
     let templates = helm.file("chart/templates/all.yaml", KINDS);
     let chart = templates.trim_end_matches("/templates/all.yaml");
-    let admin = world.admin();
+    let admin = fixture.admin();
     let title = async || -> Vec<Value> {
         let mut titles = Vec::new();
         for path in [

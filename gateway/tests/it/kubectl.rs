@@ -1,6 +1,6 @@
 //! Tests of the management API with the real kubectl.
 
-use crate::fixture::{TIMEOUT, World};
+use crate::fixture::{Fixture, TIMEOUT};
 use hanse_gateway::access_key;
 use hanse_testkit::tool;
 use std::path::PathBuf;
@@ -15,17 +15,17 @@ pub struct Kubectl {
 }
 
 impl Kubectl {
-    pub fn new(world: &World, key: &str) -> Self {
+    pub fn new(fixture: &Fixture, key: &str) -> Self {
         let binary = tool("kubectl");
         let home = tempfile::tempdir().unwrap();
         let ca = home.path().join("ca.pem");
-        std::fs::write(&ca, &world.ca_pem).unwrap();
+        std::fs::write(&ca, &fixture.ca_pem).unwrap();
         let config = format!(
             "apiVersion: v1\nkind: Config\ncurrent-context: m\n\
              clusters: [{{name: m, cluster: {{server: 'https://{}/kubernetes/management', certificate-authority: '{}'}}}}]\n\
              users: [{{name: u, user: {{token: '{key}'}}}}]\n\
              contexts: [{{name: m, context: {{cluster: m, user: u, namespace: p-default}}}}]\n",
-            world.addr,
+            fixture.addr,
             ca.display()
         );
         std::fs::write(home.path().join("config"), config).unwrap();
@@ -93,8 +93,8 @@ const DEMO: &str = "apiVersion: management.loft.sh/v1\nkind: VirtualClusterInsta
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_through_kubectl() {
-    let world = World::start().await;
-    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
+    let fixture = Fixture::start().await;
+    let kubectl = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
     let resources = kubectl.ok(&["api-resources"]).await;
     for word in ["projects", "vci", "clusters", "regions", "servers", "namespaces"] {
         assert!(resources.contains(word), "{word}: {resources}");
@@ -229,8 +229,8 @@ async fn objects_through_kubectl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_and_watching_through_kubectl() {
-    let world = World::start().await;
-    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
+    let fixture = Fixture::start().await;
+    let kubectl = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
     let vci = kubectl.file("vci.yaml", DEMO);
     kubectl.ok(&["create", "-f", &vci]).await;
     let mut watching = kubectl.command(&["get", "vci", "-w"]).spawn().unwrap();
@@ -297,8 +297,8 @@ async fn waiting_and_watching_through_kubectl() {
 /// kubectl writes built-in kinds as protobuf, and uses strategic merge patches for them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn built_in_kinds_through_kubectl() {
-    let world = World::start().await;
-    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
+    let fixture = Fixture::start().await;
+    let kubectl = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
     kubectl
         .ok(&["create", "secret", "generic", "s", "--from-literal=a=b"])
         .await;
@@ -371,8 +371,8 @@ async fn built_in_kinds_through_kubectl() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn auth_commands_and_denials_through_kubectl() {
-    let world = World::start().await;
-    let bob = Kubectl::new(&world, &access_key("bob", "bob-secret"));
+    let fixture = Fixture::start().await;
+    let bob = Kubectl::new(&fixture, &access_key("bob", "bob-secret"));
     let whoami = bob.ok(&["auth", "whoami"]).await;
     assert!(whoami.contains("bob") && whoami.contains("devs"), "{whoami}");
     assert!(
@@ -384,7 +384,7 @@ async fn auth_commands_and_denials_through_kubectl() {
     assert!(denied.contains("Forbidden") && denied.contains("bob"), "{denied}");
     let none = bob.ok(&["get", "projects"]).await;
     assert!(none.contains("No resources found"), "{none}");
-    let admin = Kubectl::new(&world, &access_key("admin", "admin-secret"));
+    let admin = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
     assert!(
         admin
             .ok(&["auth", "can-i", "list", "projects.management.loft.sh"])
@@ -397,18 +397,18 @@ async fn auth_commands_and_denials_through_kubectl() {
             .await
             .contains("Forbidden")
     );
-    let anonymous = Kubectl::new(&world, "hak1.bob.wrong");
+    let anonymous = Kubectl::new(&fixture, "hak1.bob.wrong");
     let out = anonymous.fails(&["get", "projects"]).await;
     assert!(out.contains("You must be logged in"), "{out}");
-    let empty = Kubectl::new(&world, " ");
+    let empty = Kubectl::new(&fixture, " ");
     empty.fails(&["get", "projects"]).await;
 }
 
 /// Covers schema-based validation and `kubectl explain`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schemas_through_kubectl() {
-    let world = World::start().await;
-    let kubectl = Kubectl::new(&world, &access_key("admin", "admin-secret"));
+    let fixture = Fixture::start().await;
+    let kubectl = Kubectl::new(&fixture, &access_key("admin", "admin-secret"));
     let all = kubectl.ok(&["explain", "projects", "--recursive"]).await;
     for word in [
         "displayName",

@@ -1,6 +1,6 @@
 //! Tests that the management API creates, reads, updates and deletes objects as Kubernetes does.
 
-use crate::fixture::{API, World, soon};
+use crate::fixture::{API, Fixture, soon};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_state::objects::Objects;
 use serde_json::{Value, json};
@@ -15,8 +15,8 @@ fn named(name: &str) -> Value {
 
 #[tokio::test]
 async fn object_lifecycle() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let created = admin.post(PROJECTS, &json!({ "metadata": { "name": "a", "uid": "forged", "creationTimestamp": null }, "spec": { "displayName": "A", "extra": { "kept": 1 } }, "status": { "forged": true } })).await;
     assert_eq!(created.code, 201);
     let created = created.json();
@@ -64,8 +64,8 @@ async fn object_lifecycle() {
 
 #[tokio::test]
 async fn status_is_written_through_its_endpoint_only() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{API}/clusters/eu");
     let status = admin
         .merge(
@@ -93,8 +93,8 @@ async fn status_is_written_through_its_endpoint_only() {
 
 #[tokio::test]
 async fn invalid_input_is_rejected_and_names_the_field() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let invalid_field = |response: Value| response["details"]["causes"][0]["field"].as_str().unwrap().to_owned();
     assert_eq!(
         invalid_field(admin.post(PROJECTS, &named("Not_A_Label")).await.fails(422)),
@@ -222,8 +222,8 @@ async fn invalid_input_is_rejected_and_names_the_field() {
 
 #[tokio::test]
 async fn tenants_need_their_project_and_projects_outlive_their_tenants() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let lost = admin
         .post(&VCIS.replace("p-default", "p-none"), &named("x"))
         .await
@@ -253,7 +253,7 @@ async fn tenants_need_their_project_and_projects_outlive_their_tenants() {
         .await
         .ok();
     admin.delete(&format!("{VCIS}/y")).await.ok();
-    world.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
+    fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
     admin.delete(&format!("{PROJECTS}/default")).await.ok();
     admin.post(VCIS, &named("z")).await.fails(404);
 }
@@ -262,9 +262,9 @@ async fn tenants_need_their_project_and_projects_outlive_their_tenants() {
 /// project is eventually deleted.
 #[tokio::test]
 async fn no_race_leaves_a_tenant_without_its_project() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for round in 0..15 {
-        let (admin, other) = (world.admin(), world.admin());
+        let (admin, other) = (fixture.admin(), fixture.admin());
         let project = format!("race-{round}");
         admin.post(PROJECTS, &named(&project)).await.ok();
         let vcis = VCIS.replace("p-default", &format!("p-{project}"));
@@ -290,8 +290,8 @@ async fn no_race_leaves_a_tenant_without_its_project() {
 
 #[tokio::test]
 async fn clusters_and_regions_in_use_cannot_be_deleted() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let regions = "/kubernetes/management/apis/hanse.dev/v1/regions";
     admin.delete(&format!("{API}/clusters/eu")).await.fails(409);
     admin.post(regions, &named("north")).await.ok();
@@ -304,8 +304,8 @@ async fn clusters_and_regions_in_use_cannot_be_deleted() {
 
 #[tokio::test]
 async fn preconditions_and_dry_runs() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let path = format!("{PROJECTS}/default");
     let delete = async |query: &str, body: Value| {
         admin
@@ -323,7 +323,7 @@ async fn preconditions_and_dry_runs() {
     delete("", json!({ "preconditions": { "resourceVersion": "1" } }))
         .await
         .fails(409);
-    world.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
+    fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
     delete("?dryRun=All", json!({})).await.ok();
     delete("", json!({ "dryRun": ["All"] })).await.ok();
     let dry = admin
@@ -351,8 +351,8 @@ async fn preconditions_and_dry_runs() {
 
 #[tokio::test]
 async fn paginated_list_is_consistent_at_one_revision() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for i in 0..7 {
         let labels = json!({ "parity": if i % 2 == 0 { "even" } else { "odd" } });
         admin
@@ -436,7 +436,7 @@ async fn paginated_list_is_consistent_at_one_revision() {
         .fails(504);
     assert_eq!(future["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
     let revision: i64 = third["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
-    world
+    fixture
         .objects
         .store()
         .compact(&hanse_state::Access::registry(), revision + 1)
@@ -454,8 +454,8 @@ async fn paginated_list_is_consistent_at_one_revision() {
 
 #[tokio::test]
 async fn content_negotiation_and_response_formats() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let accept = async |path: &str, form: &str| admin.send(admin.request("GET", path, &[("accept", form)], "")).await;
     let table = accept(
         PROJECTS,
@@ -512,8 +512,8 @@ async fn content_negotiation_and_response_formats() {
 
 #[tokio::test]
 async fn enrolment_tokens_are_shown_once_and_stored_hashed() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let created = admin
         .post(&format!("{API}/clusters/eu/enrolmenttoken"), &json!({}))
         .await
@@ -525,7 +525,7 @@ async fn enrolment_tokens_are_shown_once_and_stored_hashed() {
     };
     assert_eq!((prefix, pin), ("het1", "c".repeat(64).as_str()));
     let key = hanse_state::objects::ObjectKey::new(&hanse_api::kinds::ENROLMENT_TOKENS, "", id);
-    let stored = world.objects.get(&key).await.unwrap().unwrap();
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let stored: Value = serde_json::from_slice(&stored.value).unwrap();
     assert_eq!(stored["spec"]["cluster"], "eu");
     assert_eq!(
@@ -544,7 +544,7 @@ async fn enrolment_tokens_are_shown_once_and_stored_hashed() {
         )
         .await
         .fails(422);
-    world
+    fixture
         .bob()
         .post(&format!("{API}/clusters/eu/enrolmenttoken"), &json!({}))
         .await
@@ -586,20 +586,20 @@ impl hanse_gateway::ClusterStatus for OneServer {
 
 #[tokio::test]
 async fn servers_report_live_status() {
-    let world = World::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
+    let fixture = Fixture::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
     for name in ["eu-1", "us-1"] {
-        world
+        fixture
             .put(&hanse_api::kinds::SERVERS, "", name, json!({ "id": 1, "region": "eu" }))
             .await;
     }
     let path = "/kubernetes/management/apis/hanse.dev/v1/servers";
-    let list = world.admin().get(path).await.ok();
+    let list = fixture.admin().get(path).await.ok();
     assert_eq!(list["items"][0]["status"]["groups"][0]["role"], "Leader");
     assert_eq!(
         list["items"][1]["status"]["online"], false,
         "the server did not respond"
     );
-    world
+    fixture
         .admin()
         .merge(&format!("{path}/eu-1"), &json!({ "spec": { "region": "us" } }))
         .await
@@ -608,23 +608,23 @@ async fn servers_report_live_status() {
 
 #[tokio::test]
 async fn deleting_or_moving_a_server_is_a_membership_change() {
-    let world = World::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
+    let fixture = Fixture::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
     let spec = json!({ "id": 9, "region": "eu" });
-    world.put(&hanse_api::kinds::SERVERS, "", "eu-1", spec).await;
+    fixture.put(&hanse_api::kinds::SERVERS, "", "eu-1", spec).await;
     let path = "/kubernetes/management/apis/hanse.dev/v1/servers/eu-1";
-    world.bob().delete(path).await.fails(403);
-    let rejected = world.admin().delete(path).await;
+    fixture.bob().delete(path).await.fails(403);
+    let rejected = fixture.admin().delete(path).await;
     let text = rejected.fails(409).to_string();
     assert!(text.contains("eu-1 has the id 9 and is the last"), "{text}");
-    world.admin().get(path).await.ok();
+    fixture.admin().get(path).await.ok();
     let move_path = format!("{path}/move");
     let to = |address: &str| json!({ "spec": { "raft": address } });
-    world.admin().post(&move_path, &to("new:1")).await.ok();
-    world.admin().post(&move_path, &to("old:1")).await.fails(409);
-    world.admin().post(&move_path, &to("new")).await.fails(422);
-    world.bob().post(&move_path, &to("new:1")).await.fails(403);
+    fixture.admin().post(&move_path, &to("new:1")).await.ok();
+    fixture.admin().post(&move_path, &to("old:1")).await.fails(409);
+    fixture.admin().post(&move_path, &to("new")).await.fails(422);
+    fixture.bob().post(&move_path, &to("new:1")).await.fails(403);
     // Membership changes are audited before they start, because they may shut down the server that handles them.
-    let all = world.admin().get(&format!("{API}/events")).await.ok();
+    let all = fixture.admin().get(&format!("{API}/events")).await.ok();
     let is_request_received = |event: &&Value| {
         event["status"]["stage"] == "RequestReceived" && event["status"]["user"]["username"] == "admin"
     };
@@ -646,9 +646,9 @@ async fn deleting_or_moving_a_server_is_a_membership_change() {
 
 #[tokio::test]
 async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let path = "/kubernetes/management/apis/hanse.dev/v1/regions/mars/jointoken";
-    let admin = world.admin();
+    let admin = fixture.admin();
     let body = json!({ "spec": { "ttlSeconds": 60 } });
     let response = admin.post(path, &body).await.ok();
     let token = response["status"]["token"].as_str().unwrap().to_owned();
@@ -657,7 +657,7 @@ async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
     };
     assert_eq!((form, pin.len()), ("het1", 64));
     let key = hanse_state::objects::ObjectKey::new(&hanse_api::kinds::JOIN_TOKENS, "", id);
-    let stored = world.objects.get(&key).await.unwrap().unwrap();
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let text = String::from_utf8_lossy(&stored.value);
     assert!(text.contains("\"region\":\"mars\"") && !text.contains(secret), "{text}");
     admin
@@ -665,7 +665,7 @@ async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
         .await
         .fails(422);
     admin.get(path).await.fails(405);
-    world.bob().post(path, &body).await.fails(403);
+    fixture.bob().post(path, &body).await.fails(403);
     let listed = "/kubernetes/management/apis/hanse.dev/v1/jointokens";
     admin.get(listed).await.fails(404);
 }

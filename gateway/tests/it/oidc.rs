@@ -1,6 +1,6 @@
 //! Tests of logins through a real OIDC provider, driven by a scripted browser.
 
-use crate::fixture::{API, Client, World};
+use crate::fixture::{API, Client, Fixture};
 use crate::oidc_fixture::{BoundGateway, Browser, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, LOGIN_GRANTS, SPENT_LOGINS, TEAMS, USERS};
 use hanse_gateway::{Gateway, tls_config};
@@ -22,20 +22,20 @@ fn accounts() -> Value {
 }
 
 /// Starts a gateway with a real provider, and a browser that trusts both.
-pub async fn start_with_provider(more: &Value, conform: bool) -> (World, RealProvider, Browser, String) {
+pub async fn start_with_provider(more: &Value, conform: bool) -> (Fixture, RealProvider, Browser, String) {
     let front = BoundGateway::bind().await;
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
     let provider = RealProvider::start(&redirects, accounts(), conform).await;
     let issuer = settings("corp", &provider.issuer, more);
-    let (world, _) = front.serve(vec![(issuer, &provider.ca)]).await;
+    let (fixture, _) = front.serve(vec![(issuer, &provider.ca)]).await;
     let browser = Browser::default()
-        .trust(&url, &world.ca_pem)
+        .trust(&url, &fixture.ca_pem)
         .trust(&provider.issuer, &provider.ca);
-    (world, provider, browser, url)
+    (fixture, provider, browser, url)
 }
 
-pub async fn spec(world: &World, kind: &hanse_api::kinds::KindName, name: &str) -> Value {
-    let stored = world
+pub async fn spec(fixture: &Fixture, kind: &hanse_api::kinds::KindName, name: &str) -> Value {
+    let stored = fixture
         .objects
         .get(&ObjectKey::new(kind, "", name))
         .await
@@ -66,21 +66,21 @@ pub fn assert_login_failed(page: &Page, code: u16, reason: &str) {
 #[tokio::test]
 async fn vcluster_browser_flow_issues_a_login_key() {
     let more = json!({ "display_name": "Corp & Co", "groups": ["devs", "ops"] });
-    let (world, _provider, mut browser, url) = start_with_provider(&more, true).await;
-    world
+    let (fixture, _provider, mut browser, url) = start_with_provider(&more, true).await;
+    fixture
         .put(&TEAMS, "", "builders", json!({ "groups": ["corp:devs"] }))
         .await;
     let page = browser
         .log_in(&format!("{url}/login?cli=true"), "Corp &amp; Co", "ann-1")
         .await;
     let key = login_key(&page);
-    let ann = world.client(Some(key));
+    let ann = fixture.client(Some(key));
     let me = whoami(&ann).await;
     assert_eq!(
         (&me["user"]["name"], &me["accessKeyType"]),
         (&json!("ann"), &json!("Login"))
     );
-    let user = spec(&world, &USERS, "ann").await;
+    let user = spec(&fixture, &USERS, "ann").await;
     assert_eq!(user["ssoGroups"], json!(["corp:devs", "corp:ops"]));
     assert_eq!(
         (&user["displayName"], &user["email"]),
@@ -100,9 +100,13 @@ async fn vcluster_browser_flow_issues_a_login_key() {
     let again = browser
         .log_in(&format!("{url}/login?cli=true"), "Corp &amp; Co", "nobody")
         .await;
-    let again = world.client(Some(login_key(&again)));
+    let again = fixture.client(Some(login_key(&again)));
     assert_eq!(whoami(&again).await["user"]["name"], "ann");
-    let identities = world.objects.list(&IDENTITIES, None, Objects::default()).await.unwrap();
+    let identities = fixture
+        .objects
+        .list(&IDENTITIES, None, Objects::default())
+        .await
+        .unwrap();
     assert_eq!(identities.items.len(), 1);
     let done = browser.get(&format!("{url}/spaces")).await;
     assert!(done.code == 200 && done.text.contains("You are logged in"), "{done:?}");
@@ -110,11 +114,11 @@ async fn vcluster_browser_flow_issues_a_login_key() {
 
 #[tokio::test]
 async fn disabled_users_and_name_collisions_are_rejected() {
-    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     // The user `bob` exists, and Eve has that user name at the provider.
     let eve = Browser::default();
-    let mut eve = eve.trust(&url, &world.ca_pem).trust(&_provider.issuer, &_provider.ca);
+    let mut eve = eve.trust(&url, &fixture.ca_pem).trust(&_provider.issuer, &_provider.ca);
     assert_login_failed(
         &eve.log_in(&login, "corp", "eve-1").await,
         403,
@@ -122,18 +126,18 @@ async fn disabled_users_and_name_collisions_are_rejected() {
     );
     login_key(&browser.log_in(&login, "corp", "ann-1").await);
     let patch = json!({ "spec": { "disabled": true } });
-    world.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
+    fixture.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
     assert_login_failed(&browser.log_in(&login, "corp", "ann-1").await, 403, "is disabled");
     // A new user with the same name is not linked to the old identity.
-    world.admin().delete(&format!("{API}/users/ann")).await.ok();
-    world.user("ann", &[]).await;
+    fixture.admin().delete(&format!("{API}/users/ann")).await.ok();
+    fixture.user("ann", &[]).await;
     assert_login_failed(
         &browser.log_in(&login, "corp", "ann-1").await,
         403,
         "a user named &quot;ann&quot; already exists",
     );
     assert!(
-        world
+        fixture
             .objects
             .list(&ACCESS_KEYS, None, Objects::default())
             .await
@@ -146,7 +150,7 @@ async fn disabled_users_and_name_collisions_are_rejected() {
 
 #[tokio::test]
 async fn admin_binds_identities_when_user_creation_is_off() {
-    let (world, provider, mut browser, url) = start_with_provider(&json!({ "create_users": false }), true).await;
+    let (fixture, provider, mut browser, url) = start_with_provider(&json!({ "create_users": false }), true).await;
     let login = format!("{url}/login?cli=true");
     let page = browser.log_in(&login, "corp", "ann-1").await;
     assert_login_failed(&page, 403, "must bind the identity id-");
@@ -154,12 +158,12 @@ async fn admin_binds_identities_when_user_creation_is_off() {
     let all = "/kubernetes/management/apis/hanse.dev/v1/identities";
     let spec = json!({ "issuer": provider.issuer, "subject": "ann-1", "user": "bob" });
     let named = |name: &str| json!({ "metadata": { "name": name }, "spec": spec });
-    let wrong = world.admin().post(all, &named("id-other")).await.fails(422);
+    let wrong = fixture.admin().post(all, &named("id-other")).await.fails(422);
     assert!(wrong["message"].as_str().unwrap().contains(&name), "{wrong}");
     // Binding an identity to Bob is equivalent to impersonating Bob.
-    world.bob().post(all, &named(&name)).await.fails(403);
-    world.admin().post(all, &named(&name)).await.ok();
-    let bob = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
+    fixture.bob().post(all, &named(&name)).await.fails(403);
+    fixture.admin().post(all, &named(&name)).await.ok();
+    let bob = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     assert_eq!(whoami(&bob).await["user"]["name"], "bob");
 }
 
@@ -177,17 +181,17 @@ async fn identities_of_two_issuers_are_kept_separate() {
             two.ca.as_str(),
         ),
     ];
-    let (world, _) = front.serve(issuers).await;
+    let (fixture, _) = front.serve(issuers).await;
     let browser = || {
-        let known = Browser::default().trust(&url, &world.ca_pem);
+        let known = Browser::default().trust(&url, &fixture.ca_pem);
         known.trust(&one.issuer, &one.ca).trust(&two.issuer, &two.ca)
     };
     let login = format!("{url}/login?cli=true");
     let first = login_key(&browser().log_in(&login, "one", "ann-1").await);
     let second = login_key(&browser().log_in(&login, "two", "ann-1").await);
-    assert_eq!(whoami(&world.client(Some(first))).await["user"]["name"], "ann");
-    assert_eq!(whoami(&world.client(Some(second))).await["user"]["name"], "two-ann");
-    assert_eq!(spec(&world, &USERS, "two-ann").await["ssoGroups"][0], "two:devs");
+    assert_eq!(whoami(&fixture.client(Some(first))).await["user"]["name"], "ann");
+    assert_eq!(whoami(&fixture.client(Some(second))).await["user"]["name"], "two-ann");
+    assert_eq!(spec(&fixture, &USERS, "two-ann").await["ssoGroups"][0], "two:devs");
     // Deliver the response of one provider to the callback of the other.
     let mut mixed = browser();
     let (_, headers, _) = mixed.step("GET", &format!("{url}/auth/one/login?cli=true"), "").await;
@@ -217,7 +221,7 @@ async fn any_server_can_complete_a_login_but_only_once() {
     let redirects = [front.callback("corp")];
     let provider = RealProvider::start(&redirects, accounts(), true).await;
     let issuer = settings("corp", &provider.issuer, &json!({}));
-    let (world, parts) = front.serve(vec![(issuer, &provider.ca)]).await;
+    let (fixture, parts) = front.serve(vec![(issuer, &provider.ca)]).await;
     // A second server of the installation, with the same store and keys.
     let pki = authority();
     let cert = leaf(&pki);
@@ -225,11 +229,13 @@ async fn any_server_can_complete_a_login_but_only_once() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = format!("https://{}", listener.local_addr().unwrap());
     let gateway = Gateway::new(parts);
-    world.supervisor.spawn(TaskKind::Listener, "other gateway", async move {
-        Ok(gateway.serve(listener, tls).await?)
-    });
+    fixture
+        .supervisor
+        .spawn(TaskKind::Listener, "other gateway", async move {
+            Ok(gateway.serve(listener, tls).await?)
+        });
     let mut browser = Browser::default()
-        .trust(&url, &world.ca_pem)
+        .trust(&url, &fixture.ca_pem)
         .trust(&provider.issuer, &provider.ca)
         .trust(&other, pki.cert_pem());
     let started = browser
@@ -242,7 +248,7 @@ async fn any_server_can_complete_a_login_but_only_once() {
     browser.set_cookies(&other, cookies.clone());
     let page = browser.get(&response.replace(&url, &other)).await;
     assert_eq!(
-        whoami(&world.client(Some(login_key(&page)))).await["user"]["name"],
+        whoami(&fixture.client(Some(login_key(&page)))).await["user"]["name"],
         "ann"
     );
     // Without the cookie, the callback is rejected. With a copy of it, the provider rejects the used code.
@@ -252,7 +258,7 @@ async fn any_server_can_complete_a_login_but_only_once() {
     assert_login_failed(&browser.get(&response).await, 403, "rejected the authorization code");
     browser.set_cookies(&url, cookies);
     assert_login_failed(&browser.get(&format!("{response}x")).await, 403, "start again");
-    let spent = world
+    let spent = fixture
         .objects
         .list(&SPENT_LOGINS, None, Objects::default())
         .await
@@ -262,7 +268,7 @@ async fn any_server_can_complete_a_login_but_only_once() {
 
 #[tokio::test]
 async fn concurrent_logins_in_one_browser_both_complete() {
-    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let (_, challenge) = verifier();
     let mut locations = Vec::new();
     for query in ["cli=true".to_owned(), format!("challenge={challenge}")] {
@@ -270,7 +276,7 @@ async fn concurrent_logins_in_one_browser_both_complete() {
         locations.push(headers["location"].to_str().unwrap().to_owned());
     }
     let first = browser.get(&locations[0]).await;
-    let first = world.client(Some(login_key(&browser.at_provider(first, "ann-1").await)));
+    let first = fixture.client(Some(login_key(&browser.at_provider(first, "ann-1").await)));
     assert_eq!(whoami(&first).await["user"]["name"], "ann");
     let second = browser.get(&locations[1]).await;
     let second = browser.at_provider(second, "ann-1").await;
@@ -280,12 +286,12 @@ async fn concurrent_logins_in_one_browser_both_complete() {
 
 #[tokio::test]
 async fn login_picks_up_changed_groups_and_rotated_keys() {
-    let (world, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     let (builders, testers) = (json!({ "groups": ["corp:devs"] }), json!({ "groups": ["corp:qa"] }));
-    world.put(&TEAMS, "", "builders", builders).await;
-    world.put(&TEAMS, "", "testers", testers).await;
-    let ann = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
+    fixture.put(&TEAMS, "", "builders", builders).await;
+    fixture.put(&TEAMS, "", "testers", testers).await;
+    let ann = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     let in_team = async |team: &str| {
         with_long_timeout(async {
             while whoami(&ann).await["user"]["teams"][0]["name"] != team {
@@ -313,7 +319,7 @@ async fn login_picks_up_changed_groups_and_rotated_keys() {
     login_key(&again);
     in_team("testers").await;
     // The user stays the same when the user name changes at the provider.
-    let user = spec(&world, &USERS, "ann").await;
+    let user = spec(&fixture, &USERS, "ann").await;
     assert_eq!(
         (&user["displayName"], &user["email"]),
         (&json!("Ann Ray"), &json!("ann@corp.example"))
@@ -322,7 +328,7 @@ async fn login_picks_up_changed_groups_and_rotated_keys() {
 
 #[tokio::test]
 async fn issuer_outage_does_not_end_sessions() {
-    let (world, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, mut provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     let key = login_key(&browser.log_in(&login, "corp", "ann-1").await);
     provider.kill().await;
@@ -333,25 +339,25 @@ async fn issuer_outage_does_not_end_sessions() {
         .get(&format!("{url}/auth/corp/callback?code=x&state={state}"))
         .await;
     assert_login_failed(&back, 503, "is unreachable");
-    assert_eq!(whoami(&world.client(Some(key))).await["user"]["name"], "ann");
+    assert_eq!(whoami(&fixture.client(Some(key))).await["user"]["name"], "ann");
 }
 
 #[tokio::test]
 async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
-    let (world, mut provider, mut browser, url) =
+    let (fixture, mut provider, mut browser, url) =
         start_with_provider(&json!({ "api_audiences": ["kubectl"] }), false).await;
     let token = id_token(&mut browser, &provider, "ann-1").await;
     let projects = format!("{API}/projects");
     // The token is valid, but no user is linked to it yet.
-    world.client(Some(token.clone())).get(&projects).await.fails(401);
+    fixture.client(Some(token.clone())).get(&projects).await.fails(401);
     login_key(&browser.log_in(&format!("{url}/login?cli=true"), "corp", "ann-1").await);
-    let ann = world.client(Some(token));
+    let ann = fixture.client(Some(token));
     let me = whoami(&ann).await;
     assert_eq!((&me["user"]["name"], &me["accessKey"]), (&json!("ann"), &json!("")));
     provider.rotate().await;
     let mut fresh = Browser::default().trust(&provider.issuer, &provider.ca);
     let token = id_token(&mut fresh, &provider, "ann-1").await;
-    let renewed = world.client(Some(token));
+    let renewed = fixture.client(Some(token));
     // Refreshing the provider's keys is rate limited, so the first attempts may fail.
     with_long_timeout(async {
         while renewed.get(&projects).await.code != 200 {
@@ -362,7 +368,7 @@ async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
     provider.kill().await;
     assert_eq!(whoami(&renewed).await["user"]["name"], "ann", "its keys are known");
     let patch = json!({ "spec": { "disabled": true } });
-    world.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
+    fixture.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
     // The failed attempts above may have triggered throttling.
     let code = renewed.get(&projects).await.code.as_u16();
     assert!(matches!(code, 401 | 429), "{code}");
@@ -402,9 +408,9 @@ pub fn verifier() -> (String, String) {
 
 #[tokio::test]
 async fn login_code_is_single_use_and_bound_to_its_verifier() {
-    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let (verifier, challenge) = verifier();
-    let anonymous = world.client(None);
+    let anonymous = fixture.client(None);
     let exchange = async |code: &str, verifier: &str| {
         let body = json!({ "code": code, "verifier": verifier });
         anonymous.post("/auth/exchange", &body).await
@@ -417,7 +423,7 @@ async fn login_code_is_single_use_and_bound_to_its_verifier() {
     let code = page.between("<code>", "</code>");
     exchange(&code, "guessed").await.fails(403);
     let created = exchange(&code, &verifier).await.ok();
-    let ann = world.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
+    let ann = fixture.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
     assert_eq!(
         (&whoami(&ann).await["user"]["name"], &created["user"]),
         (&json!("ann"), &json!("ann"))
@@ -434,15 +440,15 @@ async fn login_code_is_single_use_and_bound_to_its_verifier() {
     assert_eq!(page.parameter("state").unwrap(), "mine");
     let code = page.parameter("code").unwrap();
     let patch = json!({ "spec": { "disabled": true } });
-    world.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
+    fixture.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
     let gone = exchange(&code, &verifier).await.fails(403);
     assert!(gone["message"].as_str().unwrap().contains("disabled"), "{gone}");
 }
 
 #[tokio::test]
 async fn device_flow_issues_a_key_after_approval() {
-    let (world, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
-    let anonymous = world.client(None);
+    let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let anonymous = fixture.client(None);
     let started = anonymous.post("/auth/device/start", &json!({})).await.ok();
     let (code, device) = (
         started["userCode"].as_str().unwrap(),
@@ -471,11 +477,11 @@ async fn device_flow_issues_a_key_after_approval() {
     let other = anonymous.post("/auth/device/start", &json!({})).await.ok();
     assert_eq!(poll(other["deviceCode"].as_str().unwrap()).await.code, 202);
     let created = poll(device).await.ok();
-    let ann = world.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
+    let ann = fixture.client(Some(created["accessKey"].as_str().unwrap().to_owned()));
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
     assert_ne!(poll(device).await.code, 200, "the access key is returned only once");
     poll(&format!("{device}A")).await.fails(403);
-    let grants = world
+    let grants = fixture
         .objects
         .list(&LOGIN_GRANTS, None, Objects::default())
         .await
@@ -488,8 +494,8 @@ async fn only_login_routes_are_public() {
     let front = BoundGateway::bind().await;
     let pki = authority();
     let issuer = settings("corp", "https://127.0.0.1:1", &json!({}));
-    let (world, _) = front.serve(vec![(issuer, pki.cert_pem())]).await;
-    let anonymous = world.client(None);
+    let (fixture, _) = front.serve(vec![(issuer, pki.cert_pem())]).await;
+    let anonymous = fixture.client(None);
     for (method, path, code) in [
         ("GET", "/login", 200),
         ("GET", "/login?cli=true", 200),

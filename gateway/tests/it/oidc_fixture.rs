@@ -2,7 +2,7 @@
 
 pub use crate::oidc_browser::{Browser, Page, RealProvider, SECRET, authority, exchange, leaf, parameter};
 
-use crate::fixture::World;
+use crate::fixture::Fixture;
 use futures::future::BoxFuture;
 use hanse_api::Timestamp;
 use hanse_gateway::{GatewayDeps, Oidc, OidcFiles, OidcIssuer};
@@ -43,7 +43,7 @@ impl BoundGateway {
 
     /// Starts serving with `issuers`, each with its CA certificate. Also returns the dependencies, for starting more
     /// servers.
-    pub async fn serve(self, issuers: Vec<(OidcIssuer, &str)>) -> (World, GatewayDeps) {
+    pub async fn serve(self, issuers: Vec<(OidcIssuer, &str)>) -> (Fixture, GatewayDeps) {
         self.serve_with_clock(issuers, SystemClock::shared(), Duration::from_secs(3600))
             .await
     }
@@ -54,7 +54,7 @@ impl BoundGateway {
         issuers: Vec<(OidcIssuer, &str)>,
         clock: SharedClock,
         session: Duration,
-    ) -> (World, GatewayDeps) {
+    ) -> (Fixture, GatewayDeps) {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let with_files = |(issuer, ca): (OidcIssuer, &str)| {
@@ -67,13 +67,13 @@ impl BoundGateway {
         let issuers = issuers.into_iter().map(with_files).collect();
         let oidc = Oidc::new(issuers, sealer, &self.url, session, &clock).unwrap();
         let mut saved_deps = None;
-        let world = World::at(self.listener, |parts| {
+        let fixture = Fixture::at(self.listener, |parts| {
             parts.oidc = Some(Arc::new(oidc));
             parts.clock = clock;
             saved_deps = Some(parts.clone());
         })
         .await;
-        (world, saved_deps.unwrap())
+        (fixture, saved_deps.unwrap())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests with a malicious issuer that sends a wrong audience, issuer, signature, time or nonce. None of them may lead
 //! to a login.
 
-use crate::fixture::{API, World};
+use crate::fixture::{API, Fixture};
 use crate::oidc_fixture::{BoundGateway, Browser, authority, leaf, parameter, settings};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
@@ -130,7 +130,7 @@ pub fn claims(issuer: &Issuer, nonce: &str, more: &Value) -> Value {
     claims
 }
 
-pub async fn start_with_hostile_issuer() -> (World, Arc<Issuer>, Browser, String) {
+pub async fn start_with_hostile_issuer() -> (Fixture, Arc<Issuer>, Browser, String) {
     let (front, issuer) = (BoundGateway::bind().await, Issuer::start().await);
     let url = front.url.clone();
     let (more, other) = (json!({ "api_audiences": ["kubectl"] }), json!({ "client_id": "hanse" }));
@@ -138,9 +138,9 @@ pub async fn start_with_hostile_issuer() -> (World, Arc<Issuer>, Browser, String
         (settings("evil", &issuer.url, &more), issuer.ca.as_str()),
         (settings("honest", "https://127.0.0.1:1", &other), issuer.ca.as_str()),
     ];
-    let (world, _) = front.serve(issuers).await;
-    let browser = Browser::default().trust(&url, &world.ca_pem);
-    (world, issuer, browser, url)
+    let (fixture, _) = front.serve(issuers).await;
+    let browser = Browser::default().trust(&url, &fixture.ca_pem);
+    (fixture, issuer, browser, url)
 }
 
 /// Starts a login, and returns the state and nonce that were sent to the issuer.
@@ -161,15 +161,15 @@ pub async fn begin_login(browser: &mut Browser, url: &str) -> (String, String) {
     (parameter(to, "state").unwrap(), parameter(to, "nonce").unwrap())
 }
 
-async fn assert_no_login(world: &World) {
-    let identities = world.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
-    let keys = world.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
+async fn assert_no_login(fixture: &Fixture) {
+    let identities = fixture.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
+    let keys = fixture.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
     assert_eq!((identities.items.len(), keys.items.len()), (0, 2));
 }
 
 #[tokio::test]
 async fn invalid_id_tokens_are_rejected() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let now = SystemClock::shared().wall().as_millis() / 1000;
     let stranger = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
     let unsigned = |claims: &Value| {
@@ -240,18 +240,18 @@ async fn invalid_id_tokens_are_rejected() {
             .await;
         assert_eq!(page.code, 403, "{forge}: {page:?}");
     }
-    assert_no_login(&world).await;
+    assert_no_login(&fixture).await;
 }
 
 #[tokio::test]
 async fn login_is_single_use_and_bound_to_browser_and_state() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let (state, nonce) = begin_login(&mut browser, &url).await;
     let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({})));
     *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
     let cookies = browser.cookies(&url);
     let callback = format!("{url}/auth/evil/callback?code=c&state={state}");
-    let mut other = Browser::default().trust(&url, &world.ca_pem);
+    let mut other = Browser::default().trust(&url, &fixture.ca_pem);
     assert_eq!(other.get(&callback).await.code, 403, "another browser");
     let honest = callback.replace("/auth/evil/", "/auth/honest/");
     for bad in [
@@ -263,7 +263,7 @@ async fn login_is_single_use_and_bound_to_browser_and_state() {
         browser.set_cookies(&url, cookies.clone());
         assert_eq!(browser.get(&bad).await.code, 403, "{bad}");
     }
-    assert_no_login(&world).await;
+    assert_no_login(&fixture).await;
     let denied = format!("{url}/auth/evil/callback?error=access_denied&error_description=%3Cb%3Eno&state={state}");
     browser.set_cookies(&url, cookies.clone());
     let page = browser.get(&denied).await;
@@ -278,13 +278,13 @@ async fn login_is_single_use_and_bound_to_browser_and_state() {
     browser.set_cookies(&url, cookies);
     let page = browser.get(&callback).await;
     assert!(page.code == 403 && page.text.contains("was already used"), "{page:?}");
-    let keys = world.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
+    let keys = fixture.objects.list(&ACCESS_KEYS, None, Page::default()).await.unwrap();
     assert_eq!(keys.items.len(), 3);
 }
 
 #[tokio::test]
 async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let (state, nonce) = begin_login(&mut browser, &url).await;
     let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({})));
     *issuer.token.lock() = json!({ "access_token": "x", "token_type": "Bearer", "id_token": token });
@@ -298,7 +298,7 @@ async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
         for (key, value) in more.as_object().unwrap() {
             all[key] = value.clone();
         }
-        world.client(Some(issuer.sign(header, &all)))
+        fixture.client(Some(issuer.sign(header, &all)))
     };
     let es = valid_header();
     bearer(&es, &json!({})).get(&projects).await.ok();
@@ -335,19 +335,19 @@ async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
 
 #[tokio::test]
 async fn discovery_with_a_different_issuer_is_rejected() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     *issuer.issuer_override.lock() = Some("https://id.example.com".into());
     let page = browser.get(&format!("{url}/auth/evil/login")).await;
     assert!(page.code == 503 && page.text.contains("is unreachable"), "{page:?}");
-    assert_no_login(&world).await;
+    assert_no_login(&fixture).await;
 }
 
 #[tokio::test]
 async fn client_gets_an_error_if_the_provider_does_not_honour_its_request() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let spec = json!({ "public": true, "redirectURIs": ["https://rp.example/cb"] });
     let client = json!({ "metadata": { "name": "rp" }, "spec": spec });
-    world.admin().post(&format!("{API}/oidcclients"), &client).await.ok();
+    fixture.admin().post(&format!("{API}/oidcclients"), &client).await.ok();
     let now = SystemClock::shared().wall().as_millis() / 1000;
     let hour_ago = json!(now - 3600);
     for (query, auth_time, callback_query, error) in [

@@ -1,7 +1,7 @@
 //! Tests of Hanse as an OpenID provider, with a real relying party (the library that Hanse itself uses) and with
 //! hostile ones.
 
-use crate::fixture::{API, World};
+use crate::fixture::{API, Fixture};
 use crate::oidc::with_long_timeout;
 use crate::oidc_fixture::{BoundGateway, Browser, OffsetClock, Page, RealProvider, exchange, settings};
 use base64::Engine as _;
@@ -57,7 +57,7 @@ impl<'c> AsyncHttpClient<'c> for Http {
 
 /// Hanse as a broker between a real provider and its own clients.
 struct Issuer {
-    world: World,
+    fixture: Fixture,
     clock: Arc<OffsetClock>,
     browser: Browser,
     url: String,
@@ -77,13 +77,13 @@ impl Issuer {
         let provider = RealProvider::start(&redirects, accounts, true).await;
         let settings = settings("corp", &provider.issuer, &json!({}));
         let issuers = vec![(settings, provider.ca.as_str())];
-        let (world, _) = front.serve_with_clock(issuers, clock.clone(), 90 * DAY).await;
+        let (fixture, _) = front.serve_with_clock(issuers, clock.clone(), 90 * DAY).await;
         let browser = Browser::default()
-            .trust(&url, &world.ca_pem)
+            .trust(&url, &fixture.ca_pem)
             .trust(&provider.issuer, &provider.ca);
         for name in ["grafana", "other"] {
             let spec = json!({ "clientSecret": RP_SECRET, "redirectURIs": [REDIRECT] });
-            let created = world
+            let created = fixture
                 .admin()
                 .post(
                     &format!("{API}/oidcclients"),
@@ -95,7 +95,7 @@ impl Issuer {
             assert!(hidden, "{}", created.text);
         }
         Self {
-            world,
+            fixture,
             clock,
             browser,
             url,
@@ -142,7 +142,7 @@ impl Issuer {
 
     /// Posts a form to an endpoint, with `client` as Basic credentials.
     async fn post(&self, endpoint: &str, client: &str, form: &str) -> (u16, Value) {
-        let anonymous = self.world.client(None);
+        let anonymous = self.fixture.client(None);
         let basic = format!("Basic {}", STANDARD.encode(client));
         let headers = [
             ("authorization", basic.as_str()),
@@ -172,13 +172,13 @@ impl Issuer {
     }
 
     async fn user_info(&self, tokens: &Value) -> (u16, Value) {
-        let bearer = self.world.client(Some(text(tokens, "access_token").to_owned()));
+        let bearer = self.fixture.client(Some(text(tokens, "access_token").to_owned()));
         let response = bearer.get("/oidc/userinfo").await;
         (response.code.as_u16(), response.json())
     }
 
     async fn keys(&self) -> Vec<String> {
-        let keys = self.world.client(None).get("/oidc/jwks").await.ok();
+        let keys = self.fixture.client(None).get("/oidc/jwks").await.ok();
         let kid = |key: &Value| key["kid"].as_str().unwrap().to_owned();
         keys["keys"].as_array().unwrap().iter().map(kid).collect()
     }
@@ -207,9 +207,9 @@ fn assert_oauth_error((status, body): (u16, Value), code: u16, error: &str) {
 async fn real_relying_party_logs_in_and_refreshes() {
     let mut issuer = Issuer::start().await;
     let teams = json!({ "groups": ["corp:devs"] });
-    issuer.world.put(&TEAMS, "", "builders", teams).await;
+    issuer.fixture.put(&TEAMS, "", "builders", teams).await;
     let http = Http {
-        ca: issuer.world.ca_pem.clone(),
+        ca: issuer.fixture.ca_pem.clone(),
     };
     let name = IssuerUrl::new(format!("{}/oidc", issuer.url)).unwrap();
     let metadata = CoreProviderMetadata::discover_async(name.clone(), &http).await.unwrap();
@@ -263,7 +263,7 @@ async fn real_relying_party_logs_in_and_refreshes() {
     );
     for kind in [&OIDC_CLIENTS, &OIDC_GRANTS, &OIDC_KEYS] {
         for stored in issuer
-            .world
+            .fixture
             .objects
             .list(kind, None, Objects::default())
             .await
@@ -329,7 +329,7 @@ async fn only_valid_requests_redirect_and_only_to_registered_uris() {
     let page = issuer.browser.get(&location).await;
     let spec = json!({ "spec": { "redirectURIs": ["https://rp.example/other"] } });
     let client = format!("{API}/oidcclients/grafana");
-    issuer.world.admin().merge(&client, &spec).await.ok();
+    issuer.fixture.admin().merge(&client, &spec).await.ok();
     let page = issuer.browser.at_provider(page, "ann-1").await;
     assert!(page.code == 400 && page.url.starts_with(&issuer.url), "{page:?}");
 }
@@ -438,7 +438,11 @@ async fn authorization_code_is_single_use_client_bound_and_short_lived() {
     let (status, again) = issuer.token(&good).await;
     assert_eq!(status, 200, "{again}");
     assert_eq!(issuer.user_info(&again).await.0, 200);
-    let grants = issuer.world.objects.list(&OIDC_GRANTS, None, Objects::default()).await;
+    let grants = issuer
+        .fixture
+        .objects
+        .list(&OIDC_GRANTS, None, Objects::default())
+        .await;
     assert_eq!(grants.unwrap().items.len(), 1);
     // A later replay is rejected, and revokes the tokens issued for the code.
     issuer.clock.advance(Duration::from_secs(22));
@@ -484,7 +488,7 @@ async fn deleting_a_client_revokes_its_tokens_immediately() {
     let mut issuer = Issuer::start().await;
     let (tokens, code) = (issuer.tokens().await, issuer.code().await);
     let clients = format!("{API}/oidcclients");
-    let admin = issuer.world.admin();
+    let admin = issuer.fixture.admin();
     admin.delete(&format!("{clients}/grafana")).await.ok();
     assert_oauth_error(issuer.user_info(&tokens).await, 401, "invalid_token");
     assert_oauth_error(issuer.refresh(&tokens).await, 401, "invalid_client");
@@ -496,7 +500,7 @@ async fn deleting_a_client_revokes_its_tokens_immediately() {
     assert_oauth_error(issuer.refresh(&tokens).await, 400, "invalid_grant");
     assert_oauth_error(issuer.token(&code_form(&code)).await, 400, "invalid_grant");
     with_long_timeout(async {
-        let objects = &issuer.world.objects;
+        let objects = &issuer.fixture.objects;
         while !objects
             .list(&OIDC_GRANTS, None, Objects::default())
             .await
@@ -579,7 +583,7 @@ async fn grant_ends_on_token_reuse_revocation_or_disabled_user() {
     // These tokens are not valid for the management API.
     let tokens = issuer.tokens().await;
     for field in ["access_token", "refresh_token", "id_token"] {
-        let bearer = issuer.world.client(Some(text(&tokens, field).to_owned()));
+        let bearer = issuer.fixture.client(Some(text(&tokens, field).to_owned()));
         bearer.get(&format!("{API}/projects")).await.fails(401);
     }
     let refresh = text(&tokens, "refresh_token");
@@ -596,17 +600,17 @@ async fn grant_ends_on_token_reuse_revocation_or_disabled_user() {
     // An administrator deletes the grant.
     let tokens = issuer.tokens().await;
     let grants = "/kubernetes/management/apis/hanse.dev/v1/oidcgrants";
-    let all = issuer.world.admin().get(grants).await.ok();
+    let all = issuer.fixture.admin().get(grants).await.ok();
     let name = all["items"][0]["metadata"]["name"].as_str().unwrap();
     assert_eq!(all["items"][0]["spec"]["user"], "ann");
-    issuer.world.bob().get(grants).await.fails(403);
-    issuer.world.admin().delete(&format!("{grants}/{name}")).await.ok();
+    issuer.fixture.bob().get(grants).await.fails(403);
+    issuer.fixture.admin().delete(&format!("{grants}/{name}")).await.ok();
     assert_oauth_error(issuer.refresh(&tokens).await, 400, "invalid_grant");
     // The user is disabled.
     let tokens = issuer.tokens().await;
     let disabled = json!({ "spec": { "disabled": true } });
     let user = format!("{API}/users/ann");
-    issuer.world.admin().merge(&user, &disabled).await.ok();
+    issuer.fixture.admin().merge(&user, &disabled).await.ok();
     assert_oauth_error(issuer.refresh(&tokens).await, 400, "invalid_grant");
     assert_oauth_error(issuer.user_info(&tokens).await, 401, "invalid_token");
 }
@@ -631,13 +635,13 @@ async fn signing_keys_rotate_and_are_published_before_use() {
     assert_eq!(after.len(), 3);
     // An administrator can delete a compromised key, and never sees its private part.
     let keys = "/kubernetes/management/apis/hanse.dev/v1/oidckeys";
-    let all = issuer.world.admin().get(keys).await;
+    let all = issuer.fixture.admin().get(keys).await;
     assert!(!all.text.contains("sealed"), "{}", all.text);
     let all = all.ok();
     let mut all = all["items"].as_array().unwrap().iter();
     let key = all.find(|key| key["spec"]["kid"] == after[1].as_str()).unwrap();
     let name = key["metadata"]["name"].as_str().unwrap();
-    issuer.world.admin().delete(&format!("{keys}/{name}")).await.ok();
+    issuer.fixture.admin().delete(&format!("{keys}/{name}")).await.ok();
     let (status, tokens) = issuer.refresh(&tokens).await;
     assert!(status == 200 && !after.contains(&kid(&tokens)), "{tokens}");
     assert!(!issuer.keys().await.contains(&after[1]));
@@ -646,7 +650,7 @@ async fn signing_keys_rotate_and_are_published_before_use() {
     issuer.keys().await;
     issuer.clock.advance(30 * DAY);
     issuer.keys().await;
-    let stored = issuer.world.objects.list(&OIDC_KEYS, None, Objects::default()).await;
+    let stored = issuer.fixture.objects.list(&OIDC_KEYS, None, Objects::default()).await;
     assert!(stored.unwrap().items.len() <= 4);
 }
 
@@ -658,8 +662,8 @@ async fn each_oidc_route_enforces_its_own_authentication() {
     let url = front.url.clone();
     let settings = settings("corp", "https://127.0.0.1:1", &json!({}));
     let ca = crate::oidc_fixture::authority();
-    let (world, _) = front.serve(vec![(settings, ca.cert_pem())]).await;
-    let anonymous = world.client(None);
+    let (fixture, _) = front.serve(vec![(settings, ca.cert_pem())]).await;
+    let anonymous = fixture.client(None);
     for (path, codes) in [
         ("/oidc/.well-known/openid-configuration", [200, 405]),
         ("/oidc/jwks", [200, 405]),

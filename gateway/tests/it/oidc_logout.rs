@@ -1,6 +1,6 @@
 //! Tests of provider-initiated logout: it ends everything that derives from the login, and nothing else.
 
-use crate::fixture::{API, Client, TestResponse, World};
+use crate::fixture::{API, Client, Fixture, TestResponse};
 use crate::oidc::{assert_login_failed, id_token, login_key, start_with_provider, verifier, whoami, with_long_timeout};
 use crate::oidc_fixture::Browser;
 use crate::oidc_hostile::{Issuer, begin_login, claims, start_with_hostile_issuer, valid_header};
@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 const EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
 
-async fn count(world: &World, kind: &hanse_api::kinds::KindName) -> usize {
-    world
+async fn count(fixture: &Fixture, kind: &hanse_api::kinds::KindName) -> usize {
+    fixture
         .objects
         .list(kind, None, Page::default())
         .await
@@ -24,23 +24,23 @@ async fn count(world: &World, kind: &hanse_api::kinds::KindName) -> usize {
 
 #[tokio::test]
 async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
-    let (world, provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (fixture, provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     let login = format!("{url}/login?cli=true");
     let mut elsewhere = Browser::default()
-        .trust(&url, &world.ca_pem)
+        .trust(&url, &fixture.ca_pem)
         .trust(&provider.issuer, &provider.ca);
-    let other = world.client(Some(login_key(&elsewhere.log_in(&login, "corp", "ann-1").await)));
+    let other = fixture.client(Some(login_key(&elsewhere.log_in(&login, "corp", "ann-1").await)));
     let keys = [
         login_key(&browser.log_in(&login, "corp", "ann-1").await),
         login_key(&browser.log_in(&login, "corp", "ann-1").await),
     ];
-    let [first, second] = keys.map(|key| world.client(Some(key)));
+    let [first, second] = keys.map(|key| fixture.client(Some(key)));
     let groups = json!({ "spec": { "groups": ["system:hanse:admins"] } });
-    world.admin().merge(&format!("{API}/users/ann"), &groups).await.ok();
+    fixture.admin().merge(&format!("{API}/users/ann"), &groups).await.ok();
     // A key that the user created is independent of the login.
     let own = json!({ "spec": { "displayName": "laptop" } });
     let own = first.post(&format!("{API}/ownedaccesskeys"), &own).await.ok();
-    let own = world.client(own["spec"]["key"].as_str().map(str::to_owned));
+    let own = fixture.client(own["spec"]["key"].as_str().map(str::to_owned));
     let mut watch = with_long_timeout(async {
         loop {
             let response = first.get(PROJECTS).await;
@@ -63,7 +63,7 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
     }
     assert!(with_long_timeout(watch.next()).await.is_none(), "the watch ends");
     let late = json!({ "code": code, "verifier": verifier });
-    let late = world.client(None).post("/auth/exchange", &late).await.fails(403);
+    let late = fixture.client(None).post("/auth/exchange", &late).await.fails(403);
     assert!(
         late["message"].as_str().unwrap().contains("ended this session"),
         "{late}"
@@ -71,7 +71,7 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
     for unaffected in [&other, &own] {
         assert_eq!(whoami(unaffected).await["user"]["name"], "ann");
     }
-    let events = world.admin().get(&format!("{API}/events")).await.ok();
+    let events = fixture.admin().get(&format!("{API}/events")).await.ok();
     let events = events["items"].as_array().unwrap().iter().map(|event| &event["status"]);
     let logout: Vec<&Value> = events.filter(|event| event["verb"] == "logout").collect();
     assert!(
@@ -80,19 +80,19 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
     );
     let is_access_key = |event: &&&Value| event["objectRef"]["resource"] == "accesskeys";
     assert_eq!(logout.iter().filter(is_access_key).count(), 2, "{logout:#?}");
-    let again = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
+    let again = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     assert_eq!(whoami(&again).await["user"]["name"], "ann");
 }
 
 #[tokio::test]
 async fn logout_without_session_id_ends_all_logins_of_the_user() {
     let more = json!({ "api_audiences": ["kubectl"] });
-    let (world, mut provider, mut browser, url) = start_with_provider(&more, false).await;
+    let (fixture, mut provider, mut browser, url) = start_with_provider(&more, false).await;
     provider.hide_sessions().await;
     let login = format!("{url}/login?cli=true");
     let other = || {
         Browser::default()
-            .trust(&url, &world.ca_pem)
+            .trust(&url, &fixture.ca_pem)
             .trust(&provider.issuer, &provider.ca)
     };
     let bob = json!({ "issuer": provider.issuer, "subject": "eve-1", "user": "bob" });
@@ -100,18 +100,18 @@ async fn logout_without_session_id_ends_all_logins_of_the_user() {
     let name = page.between("bind the identity ", " ");
     let bob = json!({ "metadata": { "name": name }, "spec": bob });
     let identities = "/kubernetes/management/apis/hanse.dev/v1/identities";
-    world.admin().post(identities, &bob).await.ok();
-    let bob = world.client(Some(login_key(&other().log_in(&login, "corp", "eve-1").await)));
-    let here = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
-    let existing = world.client(Some(login_key(&other().log_in(&login, "corp", "ann-1").await)));
-    let token = world.client(Some(id_token(&mut other(), &provider, "ann-1").await));
+    fixture.admin().post(identities, &bob).await.ok();
+    let bob = fixture.client(Some(login_key(&other().log_in(&login, "corp", "eve-1").await)));
+    let here = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
+    let existing = fixture.client(Some(login_key(&other().log_in(&login, "corp", "ann-1").await)));
+    let token = fixture.client(Some(id_token(&mut other(), &provider, "ann-1").await));
     assert_eq!(whoami(&token).await["user"]["name"], "ann");
     browser.log_out(&provider.issuer).await;
     for ended in [&here, &existing, &token] {
         ended.get(PROJECTS).await.fails(401);
     }
     assert_eq!(whoami(&bob).await["user"]["name"], "bob", "other users stay logged in");
-    let again = world.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
+    let again = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     assert_eq!(whoami(&again).await["user"]["name"], "ann");
 }
 
@@ -150,9 +150,9 @@ async fn post_logout(anonymous: &Client, provider: &str, form: String) -> TestRe
 
 #[tokio::test]
 async fn only_a_valid_logout_token_is_accepted_and_only_once() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let key = log_in_mallory(&mut browser, (&issuer, &url), &json!("s1")).await;
-    let (client, anonymous) = (world.client(Some(key)), world.client(None));
+    let (client, anonymous) = (fixture.client(Some(key)), fixture.client(None));
     let now = SystemClock::shared().wall().as_millis() / 1000;
     let (es, none) = (json!({ "alg": "ES256", "kid": "1", "typ": "logout+jwt" }), json!({}));
     let token = |header: &Value, more: &Value| format!("logout_token={}", logout_token(&issuer, header, more));
@@ -199,7 +199,7 @@ async fn only_a_valid_logout_token_is_accepted_and_only_once() {
     );
     // A logout token is not a credential, even with a generic `typ` and the API's audience.
     let shown = logout_token(&issuer, &valid_header(), &json!({ "aud": "kubectl" }));
-    world.client(Some(shown)).get(PROJECTS).await.fails(401);
+    fixture.client(Some(shown)).get(PROJECTS).await.fails(401);
     let response = post_logout(&anonymous, "evil", good.clone()).await;
     assert_eq!((response.code.as_u16(), response.text.as_str()), (200, ""));
     client.get(PROJECTS).await.fails(401);
@@ -207,8 +207,8 @@ async fn only_a_valid_logout_token_is_accepted_and_only_once() {
     let later = log_in_mallory(&mut browser, (&issuer, &url), &json!("s2")).await;
     let all = token(&es, &json!({ "sid": null, "jti": "j2" }));
     assert_eq!(post_logout(&anonymous, "evil", all.clone()).await.code, 200);
-    world.client(Some(later)).get(PROJECTS).await.fails(401);
-    let last = world.client(Some(log_in_mallory(&mut browser, (&issuer, &url), &json!("s3")).await));
+    fixture.client(Some(later)).get(PROJECTS).await.fails(401);
+    let last = fixture.client(Some(log_in_mallory(&mut browser, (&issuer, &url), &json!("s3")).await));
     for used in [good, all] {
         let response = post_logout(&anonymous, "evil", used).await;
         assert!(response.code == 400 && response.text.contains("jti"), "{response:?}");
@@ -218,10 +218,10 @@ async fn only_a_valid_logout_token_is_accepted_and_only_once() {
 
 #[tokio::test]
 async fn session_id_comes_from_the_id_token_and_ended_sessions_stay_ended() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     *issuer.user_info.lock() = Some(json!({ "sub": "mallory", "sid": "s1" }));
-    let unsigned = world.client(Some(log_in_mallory(&mut browser, (&issuer, &url), &Value::Null).await));
-    let anonymous = world.client(None);
+    let unsigned = fixture.client(Some(log_in_mallory(&mut browser, (&issuer, &url), &Value::Null).await));
+    let anonymous = fixture.client(None);
     let es = json!({ "alg": "ES256", "kid": "1", "typ": "logout+jwt" });
     let token = logout_token(&issuer, &es, &json!({ "sub": null }));
     assert_eq!(
@@ -246,9 +246,9 @@ async fn session_id_comes_from_the_id_token_and_ended_sessions_stay_ended() {
 
 #[tokio::test]
 async fn front_channel_logout_ends_the_named_session() {
-    let (world, issuer, mut browser, url) = start_with_hostile_issuer().await;
+    let (fixture, issuer, mut browser, url) = start_with_hostile_issuer().await;
     let key = log_in_mallory(&mut browser, (&issuer, &url), &json!("s1")).await;
-    let (client, anonymous) = (world.client(Some(key)), world.client(None));
+    let (client, anonymous) = (fixture.client(Some(key)), fixture.client(None));
     let iss = issuer.url.replace(':', "%3A").replace('/', "%2F");
     let frame = async |query: String| anonymous.get(&format!("/auth/evil/frontchannel-logout?{query}")).await;
     for bad in [
@@ -261,9 +261,9 @@ async fn front_channel_logout_ends_the_named_session() {
         assert_eq!(frame(bad.clone()).await.code, 400, "{bad}");
     }
     // The response does not reveal whether the session exists, and an unknown session causes no write.
-    let sessions = count(&world, &LOGIN_SESSIONS).await;
+    let sessions = count(&fixture, &LOGIN_SESSIONS).await;
     let unknown = frame(format!("iss={iss}&sid=other")).await;
-    assert_eq!(count(&world, &LOGIN_SESSIONS).await, sessions);
+    assert_eq!(count(&fixture, &LOGIN_SESSIONS).await, sessions);
     assert_eq!(whoami(&client).await["user"]["name"], "mallory");
     let out = frame(format!("iss={iss}&sid=s1")).await;
     assert_eq!((out.code, &out.text), (unknown.code, &unknown.text));
@@ -272,5 +272,5 @@ async fn front_channel_logout_ends_the_named_session() {
     assert!(policy.ends_with(&format!("frame-ancestors {}", issuer.url)), "{policy}");
     assert!(!out.headers.contains_key("x-frame-options") && out.headers["cache-control"] == "no-store");
     client.get(PROJECTS).await.fails(401);
-    assert_eq!(count(&world, &ACCESS_KEYS).await, 2);
+    assert_eq!(count(&fixture, &ACCESS_KEYS).await, 2);
 }

@@ -1,7 +1,7 @@
 //! Tests of identity providers that are configured through the API. They take effect on every server, without a file or
 //! a restart.
 
-use crate::fixture::{API, Client, World};
+use crate::fixture::{API, Client, Fixture};
 use crate::oidc::{assert_login_failed, login_key, whoami, with_long_timeout};
 use crate::oidc_fixture::{BoundGateway, Browser, RealProvider, SECRET, authority, leaf};
 use hanse_api::kinds::{IDENTITIES, IDENTITY_PROVIDERS};
@@ -20,16 +20,16 @@ use tokio::net::TcpListener;
 const PROVIDERS: &str = "/kubernetes/management/apis/hanse.dev/v1/identityproviders";
 
 /// Starts an installation without identity providers, and a provider that is not registered yet.
-async fn start_without_providers() -> (World, GatewayDeps, RealProvider, Browser, String) {
+async fn start_without_providers() -> (Fixture, GatewayDeps, RealProvider, Browser, String) {
     let front = BoundGateway::bind().await;
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
     let accounts = json!({ "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "groups": ["devs"] } });
     let provider = RealProvider::start(&redirects, accounts, true).await;
-    let (world, parts) = front.serve(Vec::new()).await;
+    let (fixture, parts) = front.serve(Vec::new()).await;
     let browser = Browser::default()
-        .trust(&url, &world.ca_pem)
+        .trust(&url, &fixture.ca_pem)
         .trust(&provider.issuer, &provider.ca);
-    (world, parts, provider, browser, url)
+    (fixture, parts, provider, browser, url)
 }
 
 fn object(provider: &RealProvider, more: &Value) -> Value {
@@ -62,7 +62,7 @@ async fn wait_for_providers(anonymous: &Client, names: &[&str]) {
 }
 
 /// Starts another server of the installation, with its own OIDC configuration.
-async fn start_another_server(world: &World, mut parts: GatewayDeps) -> Client {
+async fn start_another_server(fixture: &Fixture, mut parts: GatewayDeps) -> Client {
     let pki = authority();
     let cert = leaf(&pki);
     let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
@@ -72,20 +72,22 @@ async fn start_another_server(world: &World, mut parts: GatewayDeps) -> Client {
     let oidc = Oidc::new(Vec::new(), sealer, "https://h", Duration::from_secs(60), &clock).unwrap();
     parts.oidc = Some(Arc::new(oidc));
     let gateway = Gateway::new(parts);
-    world.supervisor.spawn(TaskKind::Listener, "other gateway", async move {
-        Ok(gateway.serve(listener, tls).await?)
-    });
+    fixture
+        .supervisor
+        .spawn(TaskKind::Listener, "other gateway", async move {
+            Ok(gateway.serve(listener, tls).await?)
+        });
     Client::new(address, pki.cert_pem().to_owned(), None)
 }
 
 #[tokio::test]
 async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
-    let (world, parts, provider, mut browser, url) = start_without_providers().await;
-    let (admin, anonymous) = (world.admin(), world.client(None));
-    let other = start_another_server(&world, parts).await;
+    let (fixture, parts, provider, mut browser, url) = start_without_providers().await;
+    let (admin, anonymous) = (fixture.admin(), fixture.client(None));
+    let other = start_another_server(&fixture, parts).await;
     anonymous.get("/login").await.fails(401);
     let corp = object(&provider, &json!({}));
-    world.bob().post(PROVIDERS, &corp).await.fails(403);
+    fixture.bob().post(PROVIDERS, &corp).await.fails(403);
     let created = admin.post(PROVIDERS, &corp).await;
     assert!(
         created.code == 201 && !created.text.contains(SECRET),
@@ -95,7 +97,7 @@ async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
     wait_for_providers(&anonymous, &["corp"]).await;
     wait_for_providers(&other, &["corp"]).await;
     let login = format!("{url}/login?cli=true");
-    let ann = world.client(Some(login_key(&browser.log_in(&login, "Corp", "ann-1").await)));
+    let ann = fixture.client(Some(login_key(&browser.log_in(&login, "Corp", "ann-1").await)));
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
     // An update that omits the secret keeps it.
     let path = format!("{PROVIDERS}/corp");
@@ -110,7 +112,7 @@ async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
     })
     .await;
     login_key(&browser.log_in(&login, "Corporation", "ann-1").await);
-    for stored in world
+    for stored in fixture
         .objects
         .list(&IDENTITY_PROVIDERS, None, Page::default())
         .await
@@ -144,8 +146,8 @@ async fn invalid_provider_is_rejected_and_names_the_field() {
     let front = BoundGateway::bind().await;
     let from_file = crate::oidc_fixture::settings("file", "https://127.0.0.1:1", &json!({}));
     let pki = authority();
-    let (world, _) = front.serve(vec![(from_file, pki.cert_pem())]).await;
-    let admin = world.admin();
+    let (fixture, _) = front.serve(vec![(from_file, pki.cert_pem())]).await;
+    let admin = fixture.admin();
     let object = |name: &str, issuer: &str| json!({ "metadata": { "name": name }, "spec": { "issuerUrl": issuer, "clientId": "hanse" } });
     admin.post(PROVIDERS, &object("one", "https://127.0.0.1:2")).await.ok();
     for (name, issuer, field) in [
@@ -161,13 +163,13 @@ async fn invalid_provider_is_rejected_and_names_the_field() {
             "{name} {issuer}: {status}"
         );
     }
-    wait_for_providers(&world.client(None), &["file", "one"]).await;
+    wait_for_providers(&fixture.client(None), &["file", "one"]).await;
 }
 
 #[tokio::test]
 async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
-    let (world, _, provider, mut browser, _) = start_without_providers().await;
-    let admin = world.admin();
+    let (fixture, _, provider, mut browser, _) = start_without_providers().await;
+    let admin = fixture.admin();
     let path = format!("{PROVIDERS}/corp");
     admin
         .post(PROVIDERS, &object(&provider, &json!({ "disabled": true })))
@@ -200,7 +202,7 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
     ] {
         assert!(page.text.contains(part), "{part}: {page:?}");
     }
-    let identities = world.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
+    let identities = fixture.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
     assert!(identities.items.is_empty(), "nothing is changed");
     for (more, check, reason) in [
         (json!({ "clientSecret": "another" }), "client", "secret"),
@@ -240,7 +242,7 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
         assert!(!status.to_string().contains(SECRET));
     }
     // Only administrators may run the test.
-    world.bob().post(&format!("{path}/test"), &json!({})).await.fails(403);
+    fixture.bob().post(&format!("{path}/test"), &json!({})).await.fails(403);
     admin
         .post(&format!("{PROVIDERS}/none/test"), &json!({}))
         .await

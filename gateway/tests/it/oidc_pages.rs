@@ -10,8 +10,8 @@ use std::time::Duration;
 #[tokio::test]
 async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
     let browser = tool("chromium");
-    let (world, provider, _, url) = start_with_provider(&json!({ "display_name": "Corp & Co" }), true).await;
-    let begun = world.client(None).post("/auth/device/start", &json!({})).await.ok();
+    let (fixture, provider, _, url) = start_with_provider(&json!({ "display_name": "Corp & Co" }), true).await;
+    let begun = fixture.client(None).post("/auth/device/start", &json!({})).await.ok();
     // A second installation, whose provider lets the test choose session IDs.
     let (other, issuer, mut other_browser, front) = start_with_hostile_issuer().await;
     let mallory = other.client(Some(
@@ -43,8 +43,8 @@ async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
     let visit = visit.expect("the browser exits before the timeout").unwrap();
     assert!(visit.status.success(), "{}", String::from_utf8_lossy(&visit.stderr));
     let device = json!({ "deviceCode": begun["deviceCode"] });
-    let key = world.client(None).post("/auth/device/poll", &device).await.ok();
-    let ann = world.client(key["accessKey"].as_str().map(str::to_owned));
+    let key = fixture.client(None).post("/auth/device/poll", &device).await.ok();
+    let ann = fixture.client(key["accessKey"].as_str().map(str::to_owned));
     assert_eq!(whoami(&ann).await["user"]["name"], "ann", "the device was approved");
     mallory
         .post("/kubernetes/management/apis/management.loft.sh/v1/selves", &json!({}))

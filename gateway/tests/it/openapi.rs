@@ -2,7 +2,7 @@
 //! test's decoder is itself checked against kube-apiserver.
 
 use crate::apiserver_diff::{Oracle, PROJECT, definition};
-use crate::fixture::{Client, World};
+use crate::fixture::{Client, Fixture};
 use serde_json::{Map, Value, json};
 
 const ACCEPT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
@@ -172,8 +172,8 @@ async fn compare_schemas(client: &Client, path: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn protobuf_schemas_match_json_schemas() {
-    let world = World::start().await;
-    let ours = world.admin();
+    let fixture = Fixture::start().await;
+    let ours = fixture.admin();
     let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
     assert!(
         compare_schemas(&theirs.client, "/openapi/v2").await > 500,

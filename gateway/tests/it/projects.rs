@@ -1,6 +1,6 @@
 //! Tests that a terminating project waits for its contents to be deleted, like a Kubernetes namespace.
 
-use crate::fixture::{API, Client, World, until};
+use crate::fixture::{API, Client, Fixture, until};
 use hanse_api::kinds::USERS;
 use serde_json::{Value, json};
 
@@ -45,8 +45,8 @@ async fn create_shop(client: &Client, names: &[&str]) {
 
 #[tokio::test]
 async fn terminating_project_rejects_new_objects_and_waits_for_its_contents() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     create_shop(&admin, &["a", "b"]).await;
     let dry = admin.delete(&format!("{SHOP}?dryRun=All")).await;
     assert!(dry.ok()["metadata"]["deletionTimestamp"].is_string());
@@ -110,8 +110,8 @@ async fn terminating_project_rejects_new_objects_and_waits_for_its_contents() {
 
 #[tokio::test]
 async fn protected_tenant_cluster_blocks_its_own_and_its_projects_deletion() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     create_shop(&admin, &["a", "b"]).await;
     let protect = |value: Value| json!({ "metadata": { "annotations": { "loft.sh/non-deletable": value } } });
     let tenant = format!("{VCIS}/b");
@@ -139,8 +139,8 @@ async fn protected_tenant_cluster_blocks_its_own_and_its_projects_deletion() {
 /// Permission to delete a project does not imply permission to delete its contents.
 #[tokio::test]
 async fn deleting_a_project_requires_permission_to_delete_its_contents() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     admin.post(&format!("{API}/projects"), &named("shop")).await.ok();
     admin.post(VCIS, &named("a")).await.ok();
     let roles = format!("{API}/clusterroletemplates");
@@ -153,7 +153,7 @@ async fn deleting_a_project_requires_permission_to_delete_its_contents() {
     };
     admin.post(&roles, &template(json!(["projects"]))).await.ok();
     let bob_spec = json!({ "username": "bob", "clusterRoles": [{ "name": "cleaner" }] });
-    world.put(&USERS, "", "bob", bob_spec).await;
+    fixture.put(&USERS, "", "bob", bob_spec).await;
     let dry_run_delete = async || bob.delete(&format!("{SHOP}?dryRun=All")).await;
     until("the error names the blocking resource", async || {
         dry_run_delete().await.text.contains("virtualclusterinstances")

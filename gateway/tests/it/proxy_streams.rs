@@ -1,6 +1,6 @@
 //! Tests of proxied bodies, tunnel failures and retries.
 
-use crate::fixture::{DEMO, World, plain, soon};
+use crate::fixture::{DEMO, Fixture, plain, soon};
 use bytes::Bytes;
 use hanse_api::kinds::{PROJECTS, TENANT_STORES};
 use hanse_gateway::Limits;
@@ -30,10 +30,10 @@ fn not_dialed() -> TunnelError {
 }
 
 /// Makes the agent respond with a streaming body, and returns the sender that feeds it.
-fn streaming_response(world: &World) -> mpsc::Sender<Result<&'static str, TunnelError>> {
+fn streaming_response(fixture: &Fixture) -> mpsc::Sender<Result<&'static str, TunnelError>> {
     let (sender, receiver) = mpsc::channel::<Result<&'static str, TunnelError>>(8);
     let receiver = parking_lot::Mutex::new(Some(receiver));
-    world.agent.respond(move |_, _| {
+    fixture.agent.respond(move |_, _| {
         let mut receiver: mpsc::Receiver<Result<&'static str, TunnelError>> = receiver.lock().take().unwrap();
         let stream = futures::stream::poll_fn(move |cx| {
             receiver
@@ -47,9 +47,9 @@ fn streaming_response(world: &World) -> mpsc::Sender<Result<&'static str, Tunnel
 
 #[tokio::test]
 async fn chunks_are_streamed_and_a_clean_end_is_preserved() {
-    let world = World::start().await;
-    let feed = streaming_response(&world);
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let feed = streaming_response(&fixture);
+    let admin = fixture.admin();
     let response = admin
         .open(admin.request(
             "GET",
@@ -70,9 +70,9 @@ async fn chunks_are_streamed_and_a_clean_end_is_preserved() {
 
 #[tokio::test]
 async fn upstream_failure_aborts_the_stream() {
-    let world = World::start().await;
-    let feed = streaming_response(&world);
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let feed = streaming_response(&fixture);
+    let admin = fixture.admin();
     let response = admin
         .open(admin.request(
             "GET",
@@ -89,8 +89,8 @@ async fn upstream_failure_aborts_the_stream() {
 
 #[tokio::test]
 async fn request_bodies_are_forwarded_unchanged() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let large = "x".repeat(4 << 20);
     let path = format!("{DEMO}/api/v1/namespaces/a/configmaps");
     let request = admin.request(
@@ -100,32 +100,32 @@ async fn request_bodies_are_forwarded_unchanged() {
         large.clone(),
     );
     assert_eq!(admin.send(request).await.code, 200);
-    let seen = world.agent.last();
+    let seen = fixture.agent.last();
     assert_eq!((seen.body.len(), seen.head.method.as_str()), (large.len(), "POST"));
     assert_eq!(seen.head.headers["content-type"], "application/vnd.kubernetes.protobuf");
     let h2 = admin.send_h2(admin.request("PUT", &path, &[], "small")).await;
     assert_eq!((h2.code.as_u16(), h2.text.as_str()), (200, "ok"));
-    assert_eq!(world.agent.last().body, "small");
+    assert_eq!(fixture.agent.last().body, "small");
 }
 
 #[tokio::test]
 async fn undelivered_request_is_retried() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let attempts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&attempts);
-    world.agent.respond(move |_, _| {
+    fixture.agent.respond(move |_, _| {
         if counted.fetch_add(1, Ordering::SeqCst) < 2 {
             refuse(not_dialed())
         } else {
             plain(201, "made")
         }
     });
-    let admin = world.admin();
+    let admin = fixture.admin();
     // The test agent reads the body first, so only an empty body can be retried.
     let create = || admin.send(admin.request("POST", &format!("{DEMO}/api/v1/namespaces/a/pods"), &[], ""));
     let response = create().await;
     assert_eq!((response.code.as_u16(), attempts.load(Ordering::SeqCst)), (201, 3));
-    world.agent.respond(|_, _| refuse(not_dialed()));
+    fixture.agent.respond(|_, _| refuse(not_dialed()));
     let response = create().await;
     response.fails(503);
     assert!(response.headers.contains_key("retry-after"));
@@ -133,14 +133,14 @@ async fn undelivered_request_is_retried() {
 
 #[tokio::test]
 async fn possibly_delivered_request_is_retried_only_if_safe() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let attempts = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&attempts);
-    world.agent.respond(move |_, _| {
+    fixture.agent.respond(move |_, _| {
         counted.fetch_add(1, Ordering::SeqCst);
         refuse(lost())
     });
-    let admin = world.admin();
+    let admin = fixture.admin();
     let response = admin
         .send(admin.request("DELETE", &format!("{DEMO}/api/v1/namespaces/a/pods/p"), &[], ""))
         .await;
@@ -157,9 +157,9 @@ async fn possibly_delivered_request_is_retried_only_if_safe() {
 
 #[tokio::test]
 async fn disconnected_agent_returns_503() {
-    let world = World::start().await;
-    world.hub.disconnect("eu");
-    let response = world.admin().get(&format!("{DEMO}/version")).await;
+    let fixture = Fixture::start().await;
+    fixture.hub.disconnect("eu");
+    let response = fixture.admin().get(&format!("{DEMO}/version")).await;
     let status = response.fails(503);
     assert_eq!(response.headers["retry-after"], "1");
     let message = status["message"].as_str().unwrap();
@@ -167,7 +167,7 @@ async fn disconnected_agent_returns_503() {
         message.contains("tenant cluster \"demo\"") && message.contains("eu"),
         "{message}"
     );
-    world
+    fixture
         .put(
             &TENANT_STORES,
             "p-default",
@@ -175,7 +175,7 @@ async fn disconnected_agent_returns_503() {
             json!({ "tenant": "t", "cluster": "", "epoch": 0, "sealedPki": "" }),
         )
         .await;
-    let status = world.admin().get(&format!("{DEMO}/version")).await.fails(503);
+    let status = fixture.admin().get(&format!("{DEMO}/version")).await.fails(503);
     assert!(status["message"].as_str().unwrap().contains("no host yet"));
 }
 
@@ -187,22 +187,22 @@ async fn short_requests_time_out_and_streams_are_limited() {
         streams: 1,
         ..Limits::default()
     };
-    let world = World::with(|parts| parts.limits = limits).await;
-    let admin = world.admin();
-    world.agent.stalls.store(true, Ordering::SeqCst);
+    let fixture = Fixture::with(|parts| parts.limits = limits).await;
+    let admin = fixture.admin();
+    fixture.agent.stalls.store(true, Ordering::SeqCst);
     let late = admin.get(&format!("{DEMO}/version")).await;
     late.fails(504);
     assert!(!late.headers.contains_key("retry-after"));
-    world.agent.stalls.store(false, Ordering::SeqCst);
+    fixture.agent.stalls.store(false, Ordering::SeqCst);
     // One long-running request takes the only permit.
-    let feed = streaming_response(&world);
+    let feed = streaming_response(&fixture);
     let logs = format!("{DEMO}/api/v1/namespaces/a/pods/p/log?follow=true");
     let first = admin.open(admin.request("GET", &logs, &[], "")).await;
     let rejected = admin.get(&logs).await;
     rejected.fails(429);
     assert_eq!(rejected.headers["retry-after"], "1");
     drop((first, feed));
-    world.agent.respond(|_, _| plain(200, "free"));
+    fixture.agent.respond(|_, _| plain(200, "free"));
     soon(async {
         while admin.get(&logs).await.code != 200 {
             tokio::task::yield_now().await;
@@ -213,37 +213,37 @@ async fn short_requests_time_out_and_streams_are_limited() {
 
 #[tokio::test]
 async fn lost_access_aborts_streams_and_drain_ends_watches_cleanly() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
-    world
+    fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    let bob = world.bob();
-    let feed = streaming_response(&world);
+    let bob = fixture.bob();
+    let feed = streaming_response(&fixture);
     let response = bob
         .open(bob.request("GET", &format!("{DEMO}/api/v1/pods?watch=1"), &[], ""))
         .await;
     feed.send(Ok("event\n")).await.unwrap();
-    world.put(&PROJECTS, "", "default", json!({ "members": [] })).await;
+    fixture.put(&PROJECTS, "", "default", json!({ "members": [] })).await;
     assert!(soon(response.into_body().collect()).await.is_err());
-    let feed = streaming_response(&world);
-    let admin = world.admin();
+    let feed = streaming_response(&fixture);
+    let admin = fixture.admin();
     let response = admin
         .open(admin.request("GET", &format!("{DEMO}/api/v1/pods?watch=1"), &[], ""))
         .await;
     feed.send(Ok("event\n")).await.unwrap();
     let mut body = response.into_body();
     assert!(soon(body.frame()).await.unwrap().is_ok());
-    world.supervisor.shutdown_token().begin(Phase::Drain);
+    fixture.supervisor.shutdown_token().begin(Phase::Drain);
     assert!(soon(body.frame()).await.is_none(), "a clean end");
 }
 
 /// Responses without a body are forwarded.
 #[tokio::test]
 async fn head_requests_and_empty_responses() {
-    let world = World::start().await;
-    world.agent.respond(|_, _| plain(204, ""));
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    fixture.agent.respond(|_, _| plain(204, ""));
+    let admin = fixture.admin();
     let response = admin
         .send(admin.request("HEAD", &format!("{DEMO}/api/v1/namespaces/a"), &[], ""))
         .await;

@@ -1,6 +1,6 @@
 //! Tests of protocol upgrades through the proxy.
 
-use crate::fixture::{Client, DEMO, World, plain, soon, until};
+use crate::fixture::{Client, DEMO, Fixture, plain, soon, until};
 use hanse_api::kinds::{ACCESS_KEYS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_tunnel::{TunnelIo, UpgradeOutcome};
@@ -23,9 +23,12 @@ const WEBSOCKET: [(&str, &str); 5] = [
 ];
 
 /// Makes the agent accept upgrades with the given response head. The test receives the other end of each stream.
-fn switching(world: &World, head: impl Fn() -> Response<()> + Send + Sync + 'static) -> mpsc::Receiver<DuplexStream> {
+fn switching(
+    fixture: &Fixture,
+    head: impl Fn() -> Response<()> + Send + Sync + 'static,
+) -> mpsc::Receiver<DuplexStream> {
     let (sender, receiver) = mpsc::channel(4);
-    world.agent.on_upgrade(move |_| {
+    fixture.agent.on_upgrade(move |_| {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         sender.try_send(theirs).unwrap();
         UpgradeOutcome::Switched {
@@ -50,8 +53,8 @@ fn granted(protocol: &'static str) -> Response<()> {
 
 #[tokio::test]
 async fn bytes_flow_both_ways_after_a_101() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for (headers, protocol) in [
         (&WEBSOCKET[..], "websocket"),
         (
@@ -63,7 +66,7 @@ async fn bytes_flow_both_ways_after_a_101() {
             "SPDY/3.1",
         ),
     ] {
-        let mut ends = switching(&world, move || granted(protocol));
+        let mut ends = switching(&fixture, move || granted(protocol));
         let mut response = admin
             .open(admin.request("GET", &format!("{DEMO}{EXEC}"), headers, ""))
             .await;
@@ -71,7 +74,7 @@ async fn bytes_flow_both_ways_after_a_101() {
         assert_eq!(response.headers()["upgrade"], protocol);
         assert_eq!(response.headers()["sec-websocket-protocol"], "v5.channel.k8s.io");
         assert!(!response.headers().contains_key("set-cookie"));
-        let seen = world.agent.last();
+        let seen = fixture.agent.last();
         assert!(seen.head.upgrade);
         assert_eq!(seen.head.headers["upgrade"], protocol);
         assert!(
@@ -98,10 +101,10 @@ async fn bytes_flow_both_ways_after_a_101() {
 /// CVE-2018-1002105: after a failed upgrade, the connection must not reach the API server with the proxy's privileges.
 #[tokio::test]
 async fn failed_upgrade_returns_the_response_and_closes_the_connection() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for code in [200, 400, 403, 500] {
-        world
+        fixture
             .agent
             .on_upgrade(move |_| UpgradeOutcome::NotSwitched(plain(code, "no")));
         let mut stream = admin.tls(b"http/1.1").await;
@@ -123,13 +126,13 @@ async fn failed_upgrade_returns_the_response_and_closes_the_connection() {
             "the pipelined request gets no response: {text}"
         );
     }
-    assert_eq!(world.agent.count(), 4);
+    assert_eq!(fixture.agent.count(), 4);
 }
 
 #[tokio::test]
 async fn upgrade_to_an_unrequested_protocol_is_rejected() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let bad: [fn() -> Response<()>; 3] = [
         || granted("h2c"),
         || Response::builder().status(101).body(()).unwrap(),
@@ -143,7 +146,7 @@ async fn upgrade_to_an_unrequested_protocol_is_rejected() {
         },
     ];
     for head in bad {
-        let mut ends = switching(&world, head);
+        let mut ends = switching(&fixture, head);
         admin
             .send(admin.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
             .await
@@ -155,7 +158,9 @@ async fn upgrade_to_an_unrequested_protocol_is_rejected() {
             "the stream was dropped"
         );
     }
-    world.agent.on_upgrade(|_| UpgradeOutcome::NotSwitched(plain(101, "")));
+    fixture
+        .agent
+        .on_upgrade(|_| UpgradeOutcome::NotSwitched(plain(101, "")));
     admin
         .send(admin.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
         .await
@@ -167,7 +172,9 @@ async fn upgrade_to_an_unrequested_protocol_is_rejected() {
             .body(hanse_tunnel::empty_body())
             .unwrap()
     };
-    world.agent.on_upgrade(move |_| UpgradeOutcome::NotSwitched(redirect()));
+    fixture
+        .agent
+        .on_upgrade(move |_| UpgradeOutcome::NotSwitched(redirect()));
     admin
         .send(admin.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
         .await
@@ -176,8 +183,8 @@ async fn upgrade_to_an_unrequested_protocol_is_rejected() {
 
 #[tokio::test]
 async fn invalid_upgrades_are_not_forwarded() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let exec = format!("{DEMO}{EXEC}");
     let h2c = [
         ("connection", "Upgrade, HTTP2-Settings"),
@@ -208,17 +215,17 @@ async fn invalid_upgrades_are_not_forwarded() {
         .await
         .fails(400);
     // Read access does not allow exec, although exec over WebSocket is a GET.
-    let bob = world.bob();
+    let bob = fixture.bob();
     bob.send(bob.request("GET", &exec, &WEBSOCKET, "")).await.fails(403);
     bob.send(bob.request("GET", &format!("{DEMO}/api/v1/nodes/n/proxy/run/x"), &[], ""))
         .await
         .fails(403);
-    assert_eq!(world.agent.count(), 0);
+    assert_eq!(fixture.agent.count(), 0);
 }
 
 /// Opens a working shell, and returns the pod's end and the client's end.
-async fn open_shell(world: &World, client: &Client) -> (DuplexStream, TokioIo<hyper::upgrade::Upgraded>) {
-    let mut ends = switching(world, || granted("websocket"));
+async fn open_shell(fixture: &Fixture, client: &Client) -> (DuplexStream, TokioIo<hyper::upgrade::Upgraded>) {
+    let mut ends = switching(fixture, || granted("websocket"));
     let mut response = client
         .open(client.request("GET", &format!("{DEMO}{EXEC}"), &WEBSOCKET, ""))
         .await;
@@ -238,21 +245,21 @@ async fn assert_open((pod, client): &mut (DuplexStream, TokioIo<hyper::upgrade::
 /// A session keeps the in-cluster permissions that it started with, so it must end when the user loses any of them.
 #[tokio::test]
 async fn shell_ends_when_its_role_is_lost() {
-    let world = World::start().await;
-    let bob = world.bob();
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
     let rules = async |rules: Value| {
         let spec = json!({ "clusterRef": { "cluster": "eu" }, "extraAccessRules": rules });
-        world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+        fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
     };
     let role = |role: &str| json!({ "users": ["bob"], "clusterRole": role });
     rules(json!([role("edit")])).await;
-    let mut open = open_shell(&world, &bob).await;
+    let mut open = open_shell(&fixture, &bob).await;
     rules(json!([role("edit"), role("view")])).await;
     // Sessions are re-authorized for the previous change before this one becomes visible.
-    world.put(&TEAMS, "", "other", json!({ "users": ["bob"] })).await;
+    fixture.put(&TEAMS, "", "other", json!({ "users": ["bob"] })).await;
     until("bob is in the team", async || {
         bob.get(&format!("{DEMO}/api/v1/pods")).await;
-        let groups = world.agent.last().verified.claims.principal.groups;
+        let groups = fixture.agent.last().verified.claims.principal.groups;
         groups.iter().any(|group| group == "loft:team:other")
     })
     .await;
@@ -265,18 +272,18 @@ async fn shell_ends_when_its_role_is_lost() {
 
 #[tokio::test]
 async fn shell_ends_when_its_key_is_deleted() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for by_token in [false, true] {
-        world.key("second", "admin").await;
-        let mut client = world.client(Some(access_key("second", "second-secret")));
+        fixture.key("second", "admin").await;
+        let mut client = fixture.client(Some(access_key("second", "second-secret")));
         if by_token {
             let scope = json!({ "virtualClusters": [{ "project": "default", "virtualCluster": "demo" }] });
             let path = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
             let created = client.post(path, &json!({ "spec": { "scope": scope } })).await.ok();
             client.token = created["status"]["token"].as_str().map(str::to_owned);
         }
-        let (mut pod, mut client) = open_shell(&world, &client).await;
-        world.remove(&ACCESS_KEYS, "", "second").await;
+        let (mut pod, mut client) = open_shell(&fixture, &client).await;
+        fixture.remove(&ACCESS_KEYS, "", "second").await;
         assert_eq!(soon(client.read(&mut [0; 1])).await.unwrap_or(0), 0);
         assert_eq!(soon(pod.read(&mut [0; 1])).await.unwrap_or(0), 0);
     }

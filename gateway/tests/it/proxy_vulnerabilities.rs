@@ -1,7 +1,7 @@
 //! Regression tests for vulnerabilities of other proxies (table A9 of the notes on proxies), run against a real
 //! gateway.
 
-use crate::fixture::{API, CLUSTER, DEMO, TENANT, World, plain};
+use crate::fixture::{API, CLUSTER, DEMO, Fixture, TENANT, plain};
 use hanse_api::access::GROUP_TENANT_ADMINS;
 use hanse_tunnel::{Target, empty_body, full_body};
 use http::Response;
@@ -10,8 +10,8 @@ use http::Response;
 /// is stripped in transit. The gateway rejects such requests, and does not carry the identity in a header at all.
 #[tokio::test]
 async fn connection_cannot_name_other_headers() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for value in [
         "Impersonate-User",
         "keep-alive, Impersonate-User",
@@ -26,7 +26,7 @@ async fn connection_cannot_name_other_headers() {
                 .fails(400);
         }
     }
-    assert_eq!(world.agent.count(), 0);
+    assert_eq!(fixture.agent.count(), 0);
     assert_eq!(
         admin
             .send(admin.request("GET", &format!("{DEMO}/version"), &[("connection", "keep-alive")], ""))
@@ -40,8 +40,8 @@ async fn connection_cannot_name_other_headers() {
 /// gateway derives the identity from credentials only.
 #[tokio::test]
 async fn caller_headers_cannot_set_the_identity() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let hostile = [
         ("x-remote-user", "root"),
         ("x-remote-group", "system:masters"),
@@ -61,7 +61,7 @@ async fn caller_headers_cannot_set_the_identity() {
         admin
             .send(admin.request("GET", &format!("{DEMO}{path}"), &hostile, ""))
             .await;
-        let seen = world.agent.last();
+        let seen = fixture.agent.last();
         let names: Vec<&str> = seen.head.headers.keys().map(http::HeaderName::as_str).collect();
         assert_eq!(names, ["audit-id", "x-forwarded-for"], "{path}");
         assert_ne!(seen.head.headers["audit-id"], "forged");
@@ -89,10 +89,10 @@ async fn caller_headers_cannot_set_the_identity() {
 /// CVE-2020-8559, CVE-2022-3172: an upstream redirects the caller, with its credentials, to another host.
 #[tokio::test]
 async fn upstream_redirects_are_rejected() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for code in [301, 302, 303, 307, 308] {
-        world.agent.respond(move |_, _| {
+        fixture.agent.respond(move |_, _| {
             Response::builder()
                 .status(code)
                 .header("location", "https://evil.example/")
@@ -103,15 +103,15 @@ async fn upstream_redirects_are_rejected() {
         response.fails(502);
         assert!(!response.headers.contains_key("location"));
     }
-    world.agent.respond(|_, _| plain(304, ""));
+    fixture.agent.respond(|_, _| plain(304, ""));
     assert_eq!(admin.get(&format!("{DEMO}/version")).await.code, 304);
 }
 
 /// CVE-2022-3162 and similar: the gateway and the API server interpret a path differently.
 #[tokio::test]
 async fn ambiguous_paths_are_rejected() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for path in [
         "/api/v1/namespaces/a%2fb/pods",
         "/api/v1/namespaces/a%2F..%2Fkube-system/secrets",
@@ -129,13 +129,13 @@ async fn ambiguous_paths_are_rejected() {
         admin.get(&format!("{DEMO}{path}")).await.fails(400);
         admin.get(&format!("/kubernetes/management{path}")).await.fails(400);
     }
-    assert_eq!(world.agent.count(), 0);
+    assert_eq!(fixture.agent.count(), 0);
     // The forwarded path is re-encoded from the parsed segments.
     admin
         .get(&format!("{DEMO}/api/v1/namespaces/%61/pods/x%3Ay?watch=0&a=%20"))
         .await;
     assert_eq!(
-        world.agent.last().head.path_and_query,
+        fixture.agent.last().head.path_and_query,
         "/api/v1/namespaces/a/pods/x:y?watch=0&a=%20"
     );
     admin
@@ -144,7 +144,7 @@ async fn ambiguous_paths_are_rejected() {
         ))
         .await;
     assert_eq!(
-        world.agent.last().head.path_and_query,
+        fixture.agent.last().head.path_and_query,
         "/api/v1/namespaces/a/services/web/proxy/raw%2Fpath//..;x?%zz"
     );
 }
@@ -153,13 +153,13 @@ async fn ambiguous_paths_are_rejected() {
 /// (`access::every_route_needs_credentials` covers all routes).
 #[tokio::test]
 async fn empty_token_is_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for value in ["Bearer ", "Bearer", "Bearer  ", "", "Basic Og=="] {
-        let anonymous = world.client(None);
+        let anonymous = fixture.client(None);
         let request = anonymous.request("GET", &format!("{DEMO}/version"), &[("authorization", value)], "");
         anonymous.send(request).await.fails(401);
     }
-    let admin = world.admin();
+    let admin = fixture.admin();
     let twice = admin.request(
         "GET",
         &format!("{DEMO}/version"),
@@ -167,15 +167,15 @@ async fn empty_token_is_rejected() {
         "",
     );
     admin.send(twice).await.fails(401);
-    assert_eq!(world.agent.count(), 0);
+    assert_eq!(fixture.agent.count(), 0);
 }
 
 /// CVE-2024-52280 (watch not authorized like list), CVE-2021-36776 (path checked, but not the object), CVE-2022-3294
 /// (address chosen by the caller): the target is looked up and authorized by name.
 #[tokio::test]
 async fn targets_are_authorized_and_looked_up() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     for query in ["", "?watch=1", "?watch=true&resourceVersion=0"] {
         bob.get(&format!("{API}/clusters{query}")).await.fails(403);
         bob.get(&format!("{DEMO}/api/v1/pods{query}")).await.fails(403);
@@ -186,17 +186,17 @@ async fn targets_are_authorized_and_looked_up() {
         .fails(404);
     admin.get("/kubernetes/cluster/none/version").await.fails(404);
     admin.get("/kubernetes/cluster/127.0.0.1:6443/version").await.fails(404);
-    assert_eq!(world.agent.count(), 0);
-    world.agent.respond(|_, _| plain(200, "cluster"));
+    assert_eq!(fixture.agent.count(), 0);
+    fixture.agent.respond(|_, _| plain(200, "cluster"));
     assert_eq!(admin.get("/kubernetes/cluster/eu/version").await.text, "cluster");
-    assert_eq!(world.agent.last().verified.claims.target, Target::Cluster);
+    assert_eq!(fixture.agent.last().verified.claims.target, Target::Cluster);
 }
 
 /// Response headers from a tenant's server cannot affect the gateway's origin.
 #[tokio::test]
 async fn origin_bound_response_headers_are_dropped() {
-    let world = World::start().await;
-    world.agent.respond(|_, _| {
+    let fixture = Fixture::start().await;
+    fixture.agent.respond(|_, _| {
         Response::builder()
             .header("set-cookie", "session=evil")
             .header("access-control-allow-origin", "*")
@@ -208,7 +208,7 @@ async fn origin_bound_response_headers_are_dropped() {
             .body(full_body("{}"))
             .unwrap()
     });
-    let response = world.admin().get(&format!("{DEMO}/version")).await;
+    let response = fixture.admin().get(&format!("{DEMO}/version")).await;
     for name in [
         "set-cookie",
         "access-control-allow-origin",
@@ -220,7 +220,7 @@ async fn origin_bound_response_headers_are_dropped() {
     assert_eq!(response.headers["warning"], "299 - \"old\"");
     assert_eq!(
         response.headers["audit-id"],
-        world.agent.last().head.request_id.as_str()
+        fixture.agent.last().head.request_id.as_str()
     );
 }
 
@@ -228,10 +228,10 @@ async fn origin_bound_response_headers_are_dropped() {
 /// application behind the API server is forwarded.
 #[tokio::test]
 async fn upstream_401_becomes_502() {
-    let world = World::start().await;
-    world.agent.respond(|_, _| plain(401, "Unauthorized"));
-    world.admin().get(&format!("{DEMO}/version")).await.fails(502);
-    let app = world
+    let fixture = Fixture::start().await;
+    fixture.agent.respond(|_, _| plain(401, "Unauthorized"));
+    fixture.admin().get(&format!("{DEMO}/version")).await.fails(502);
+    let app = fixture
         .admin()
         .get(&format!("{DEMO}/api/v1/namespaces/a/services/web/proxy/"))
         .await;
@@ -241,8 +241,8 @@ async fn upstream_401_becomes_502() {
 /// Header floods are rejected, but large legitimate requests are not.
 #[tokio::test]
 async fn header_count_is_bounded() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let many = |n: usize| -> Vec<(String, String)> { (0..n).map(|i| (format!("x-h{i}"), "v".to_owned())).collect() };
     let send = async |n: usize| {
         let headers = many(n);

@@ -1,6 +1,6 @@
 //! Tests of the management API with kube-rs: typed objects of Hanse's kinds and of built-in kinds, and reflectors.
 
-use crate::fixture::{World, soon};
+use crate::fixture::{Fixture, soon};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
@@ -20,17 +20,17 @@ use std::time::Duration;
 
 type Project = Object<ProjectSpec, ProjectStatus>;
 
-async fn client(world: &World) -> kube::Client {
+async fn client(fixture: &Fixture) -> kube::Client {
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     // Another test in this process may have installed it already.
     let _first = provider.install_default().is_ok();
-    let (ca, key) = (STANDARD.encode(&world.ca_pem), access_key("admin", "admin-secret"));
+    let (ca, key) = (STANDARD.encode(&fixture.ca_pem), access_key("admin", "admin-secret"));
     let text = format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: m\n\
          clusters: [{{name: m, cluster: {{server: 'https://{}/kubernetes/management', certificate-authority-data: {ca}}}}}]\n\
          users: [{{name: u, user: {{token: '{key}'}}}}]\n\
          contexts: [{{name: m, context: {{cluster: m, user: u, namespace: p-default}}}}]\n",
-        world.addr
+        fixture.addr
     );
     let file = Kubeconfig::from_yaml(&text).unwrap();
     let options = KubeConfigOptions::default();
@@ -66,8 +66,8 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reflectors_see_writes_of_typed_clients() {
-    let world = World::start().await;
-    let client = client(&world).await;
+    let fixture = Fixture::start().await;
+    let client = client(&fixture).await;
     let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("management.loft.sh", "v1", "Project"));
     let projects: Api<Project> = Api::all_with(client.clone(), &resource);
     let secrets: Api<Secret> = Api::default_namespaced(client);

@@ -1,6 +1,6 @@
 //! Tests of restoring a tenant's key space: authorization, validation, and audit events.
 
-use crate::fixture::{TENANT, World, soon};
+use crate::fixture::{Fixture, TENANT, soon};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore, ProgressFn};
@@ -59,15 +59,15 @@ impl PreparedRestore for FakeRestore {
     }
 }
 
-async fn world() -> (World, Arc<FakeBackups>) {
+async fn fixture() -> (Fixture, Arc<FakeBackups>) {
     let files = Arc::new(FakeBackups::default());
-    let world = World::with(|parts| parts.backups = Arc::clone(&files) as _).await;
-    (world, files)
+    let fixture = Fixture::with(|parts| parts.backups = Arc::clone(&files) as _).await;
+    (fixture, files)
 }
 
 /// Waits for at least `count` restore events in the audit log, and returns them.
-async fn restore_events(world: &World, count: usize) -> Vec<Value> {
-    let (admin, clock) = (world.admin(), SystemClock::new());
+async fn restore_events(fixture: &Fixture, count: usize) -> Vec<Value> {
+    let (admin, clock) = (fixture.admin(), SystemClock::new());
     let poll = async {
         loop {
             let list = admin.get(EVENTS).await.ok();
@@ -88,16 +88,16 @@ async fn restore_events(world: &World, count: usize) -> Vec<Value> {
 
 #[tokio::test]
 async fn restore_is_admin_only_and_audited() {
-    let (world, files) = world().await;
+    let (fixture, files) = fixture().await;
     let file = json!("file");
-    world.client(None).post(RESTORE, &file).await.fails(401);
-    world.bob().post(RESTORE, &file).await.fails(403);
-    world.bob().get(RESTORE).await.fails(403);
+    fixture.client(None).post(RESTORE, &file).await.fails(401);
+    fixture.bob().post(RESTORE, &file).await.fails(403);
+    fixture.bob().get(RESTORE).await.fails(403);
     assert!(
         files.0.lock().is_empty(),
         "nothing was received from unauthorized callers"
     );
-    let admin = world.admin();
+    let admin = fixture.admin();
     assert_eq!(admin.get(RESTORE).await.ok(), json!({ "tenant": TENANT }));
     let response = admin.post(RESTORE, &file).await;
     let lines: Vec<Value> = response
@@ -109,7 +109,7 @@ async fn restore_is_admin_only_and_audited() {
     assert_eq!(lines[1]["restored"]["keys"], 3);
     assert_eq!(lines[1]["restored"]["hash"], "0000000000000002");
     assert_eq!(*files.0.lock(), [(TENANT.to_owned(), Bytes::from_static(b"\"file\""))]);
-    let events = restore_events(&world, 2).await;
+    let events = restore_events(&fixture, 2).await;
     for (event, (stage, code)) in events
         .iter()
         .zip([("RequestReceived", Value::Null), ("ResponseComplete", 200.into())])
@@ -127,8 +127,8 @@ async fn restore_is_admin_only_and_audited() {
 
 #[tokio::test]
 async fn invalid_restore_is_rejected_and_failure_is_reported() {
-    let (world, files) = world().await;
-    let admin = world.admin();
+    let (fixture, files) = fixture().await;
+    let admin = fixture.admin();
     let rejection = admin.post(RESTORE, &json!("cut")).await.fails(400);
     assert!(
         rejection["message"].as_str().unwrap().contains("truncated"),
@@ -146,6 +146,6 @@ async fn invalid_restore_is_rejected_and_failure_is_reported() {
     let response = admin.post(RESTORE, &json!("worse")).await;
     let last: Value = serde_json::from_str(response.text.lines().last().unwrap()).unwrap();
     assert!(last["failed"].as_str().unwrap().contains("quota"), "{last}");
-    let events = restore_events(&world, 2).await;
+    let events = restore_events(&fixture, 2).await;
     assert_eq!(events[1]["responseStatus"]["code"], 500, "{events:?}");
 }

@@ -1,7 +1,7 @@
 //! Tests of authorization: teams, project and management roles, access lists on objects, and key scopes. Lists and
 //! watches contain exactly what the caller may see, even while that changes.
 
-use crate::fixture::{API, Client, DEMO, World, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, soon, until};
 use hanse_api::access::{GROUP_ADMINS, GROUP_TENANT_ADMINS};
 use hanse_api::kinds::{PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
@@ -15,17 +15,17 @@ fn member(kind: &str, name: &str, role: &str) -> Value {
     json!({ "kind": kind, "name": name, "clusterRole": format!("loft-management-project-{role}") })
 }
 
-async fn set_members(world: &World, members: &[Value]) {
+async fn set_members(fixture: &Fixture, members: &[Value]) {
     let spec =
         json!({ "members": members, "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true } });
-    world.put(&PROJECTS, "", "default", spec).await;
+    fixture.put(&PROJECTS, "", "default", spec).await;
 }
 
 /// Creates a user with an access key, and returns a client for it.
-async fn create_user(world: &World, name: &str) -> Client {
-    world.user(name, &[]).await;
-    world.key(name, name).await;
-    world.client(Some(access_key(name, &format!("{name}-secret"))))
+async fn create_user(fixture: &Fixture, name: &str) -> Client {
+    fixture.user(name, &[]).await;
+    fixture.key(name, name).await;
+    fixture.client(Some(access_key(name, &format!("{name}-secret"))))
 }
 
 fn named(name: &str) -> Value {
@@ -39,10 +39,10 @@ fn names(list: &Value) -> Vec<&str> {
 
 #[tokio::test]
 async fn members_create_tenants_and_see_only_their_own() {
-    let world = World::start().await;
-    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
+    let fixture = Fixture::start().await;
+    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
     set_members(
-        &world,
+        &fixture,
         &[member("User", "bob", "user"), member("User", "eve", "viewer")],
     )
     .await;
@@ -88,25 +88,25 @@ async fn members_create_tenants_and_see_only_their_own() {
 
 #[tokio::test]
 async fn project_that_requires_templates_rejects_tenants_without_one() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let spec = json!({ "members": [member("User", "bob", "user"), member("Team", "x", "admin")], "allowedClusters": [{ "name": "*" }] });
-    world.put(&PROJECTS, "", "default", spec).await;
-    let rejected = world.bob().post(VCIS, &named("a")).await.fails(403);
+    fixture.put(&PROJECTS, "", "default", spec).await;
+    let rejected = fixture.bob().post(VCIS, &named("a")).await.fails(403);
     assert!(
         rejected["message"].as_str().unwrap().contains("restricted"),
         "{rejected}"
     );
-    world.admin().post(VCIS, &named("a")).await.ok();
+    fixture.admin().post(VCIS, &named("a")).await.ok();
 }
 
 /// Roles inside a tenant cluster are asserted as groups, which are bound to the roles there.
 #[tokio::test]
 async fn access_rules_determine_roles_inside_a_tenant() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let (bob, eve, ann) = (
-        world.bob(),
-        create_user(&world, "eve").await,
-        create_user(&world, "ann").await,
+        fixture.bob(),
+        create_user(&fixture, "eve").await,
+        create_user(&fixture, "ann").await,
     );
     let spec = json!({
         "clusterRef": { "cluster": "eu" }, "owner": { "user": "bob" },
@@ -114,22 +114,22 @@ async fn access_rules_determine_roles_inside_a_tenant() {
             { "users": ["eve"], "clusterRole": "view" }, { "users": ["ann"], "clusterRole": "loft-cluster-space-admin" },
         ],
     });
-    world
+    fixture
         .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec.clone())
         .await;
     let groups = async |client: &Client| {
         assert_eq!(client.get(&format!("{DEMO}/version")).await.code, 200);
-        world.agent.last().verified.claims.principal.groups
+        fixture.agent.last().verified.claims.principal.groups
     };
     assert!(groups(&bob).await.contains(&GROUP_TENANT_ADMINS.to_owned()));
     let seen = groups(&eve).await;
     assert!(seen.contains(&"hanse:tenant-role:view".to_owned()), "{seen:?}");
     assert!(!seen.contains(&GROUP_TENANT_ADMINS.to_owned()), "{seen:?}");
     assert!(groups(&ann).await.contains(&"hanse:tenant-role:admin".to_owned()));
-    assert!(groups(&world.admin()).await.contains(&GROUP_TENANT_ADMINS.to_owned()));
+    assert!(groups(&fixture.admin()).await.contains(&GROUP_TENANT_ADMINS.to_owned()));
     // A stream ends when the rule that authorized it is removed.
     let client = eve.clone();
-    world.agent.respond(|_, _| {
+    fixture.agent.respond(|_, _| {
         let endless = http_body_util::StreamBody::new(futures::stream::pending());
         http::Response::new(http_body_util::BodyExt::boxed_unsync(endless))
     });
@@ -138,7 +138,7 @@ async fn access_rules_determine_roles_inside_a_tenant() {
         .await;
     let mut without = spec;
     without["extraAccessRules"] = json!([]);
-    world
+    fixture
         .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", without)
         .await;
     let end = soon(http_body_util::BodyExt::frame(&mut open.into_body())).await;
@@ -148,11 +148,11 @@ async fn access_rules_determine_roles_inside_a_tenant() {
 
 #[tokio::test]
 async fn teams_have_permissions_and_keys() {
-    let world = World::start().await;
-    let (bob, admin) = (world.bob(), world.admin());
+    let fixture = Fixture::start().await;
+    let (bob, admin) = (fixture.bob(), fixture.admin());
     let team = json!({ "metadata": { "name": "ops" }, "spec": { "displayName": "Ops", "users": ["bob"] } });
     admin.post(&format!("{API}/teams"), &team).await.ok();
-    set_members(&world, &[member("Team", "ops", "admin")]).await;
+    set_members(&fixture, &[member("Team", "ops", "admin")]).await;
     until("bob is in the team", async || bob.get(VCIS).await.code == 200).await;
     let me = bob.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["user"]["teams"][0]["displayName"], "Ops");
@@ -174,7 +174,7 @@ async fn teams_have_permissions_and_keys() {
         )
         .await
         .ok();
-    let robot = world.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
+    let robot = fixture.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
     let me = robot.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["team"]["name"], "ops");
     assert!(me["status"].get("user").is_none(), "{me}");
@@ -195,10 +195,10 @@ async fn teams_have_permissions_and_keys() {
     until("the team is gone", async || robot.get(VCIS).await.code == 401).await;
 }
 
-async fn create_role(world: &World, name: &str, rules: Value, labels: Value) {
+async fn create_role(fixture: &Fixture, name: &str, rules: Value, labels: Value) {
     let spec = json!({ "management": true, "clusterRoleTemplate": { "rules": rules } });
     let body = json!({ "metadata": { "name": name, "labels": labels }, "spec": spec });
-    world
+    fixture
         .admin()
         .post(&format!("{API}/clusterroletemplates"), &body)
         .await
@@ -207,8 +207,8 @@ async fn create_role(world: &World, name: &str, rules: Value, labels: Value) {
 
 #[tokio::test]
 async fn privilege_escalation_is_rejected() {
-    let world = World::start().await;
-    let (bob, admin) = (world.bob(), world.admin());
+    let fixture = Fixture::start().await;
+    let (bob, admin) = (fixture.bob(), fixture.admin());
     let rules = json!([
         { "verbs": ["*"], "apiGroups": ["management.loft.sh"], "resources": ["users", "teams", "clusterroletemplates"] },
         { "verbs": ["*"], "apiGroups": ["storage.loft.sh"], "resources": ["accesskeys"] },
@@ -225,9 +225,9 @@ async fn privilege_escalation_is_rejected() {
             rule
         })
         .collect();
-    create_role(&world, "people", json!(rules), json!({})).await;
+    create_role(&fixture, "people", json!(rules), json!({})).await;
     let bob_spec = json!({ "username": "bob", "clusterRoles": [{ "name": "people" }] });
-    world.put(&USERS, "", "bob", bob_spec).await;
+    fixture.put(&USERS, "", "bob", bob_spec).await;
     until("bob has the role", async || {
         bob.get(&format!("{API}/users")).await.code == 200
     })
@@ -260,7 +260,7 @@ async fn privilege_escalation_is_rejected() {
         .await
         .fails(422);
     // Adding a member to a team requires the team's permissions.
-    world.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["admin"] })).await;
     bob.merge(
         &format!("{API}/teams/ops"),
         &json!({ "spec": { "users": ["admin", "bob"] } }),
@@ -290,7 +290,7 @@ async fn privilege_escalation_is_rejected() {
     bob.post(&path, &inside).await.fails(403);
     let everywhere =
         json!([{ "verbs": ["use"], "apiGroups": ["management.loft.sh"], "resources": ["virtualclusterinstances"] }]);
-    create_role(&world, "everywhere", everywhere, json!({})).await;
+    create_role(&fixture, "everywhere", everywhere, json!({})).await;
     let both = json!({ "clusterRoles": [{ "name": "people" }, { "name": "everywhere" }] });
     admin
         .merge(&format!("{API}/users/bob"), &json!({ "spec": both }))
@@ -310,7 +310,7 @@ async fn privilege_escalation_is_rejected() {
         .await
         .ok();
     assert!(created["spec"]["key"].as_str().unwrap().starts_with("hak1.new."));
-    let key = world.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
+    let key = fixture.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
     key.post(&format!("{API}/selves"), &json!({})).await.ok();
     let shown = bob.get(KEYS).await;
     assert!(!shown.text.contains("ecretSha256"), "{}", shown.text);
@@ -332,9 +332,9 @@ async fn privilege_escalation_is_rejected() {
 
 #[tokio::test]
 async fn project_admins_can_change_members_but_not_limits() {
-    let world = World::start().await;
-    set_members(&world, &[member("User", "bob", "admin")]).await;
-    let (bob, project) = (world.bob(), format!("{API}/projects/default"));
+    let fixture = Fixture::start().await;
+    set_members(&fixture, &[member("User", "bob", "admin")]).await;
+    let (bob, project) = (fixture.bob(), format!("{API}/projects/default"));
     let more = json!({ "spec": { "members": [member("User", "bob", "admin"), member("User", "eve", "viewer")] } });
     bob.merge(&project, &more).await.ok();
     for spec in [
@@ -361,19 +361,19 @@ async fn project_admins_can_change_members_but_not_limits() {
 
 #[tokio::test]
 async fn custom_project_roles_apply_when_labelled() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let rules = json!([{ "verbs": ["get", "list", "watch", "use"], "apiGroups": ["management.loft.sh"], "resources": ["virtualclusterinstances"] }]);
     create_role(
-        &world,
+        &fixture,
         "support",
         rules.clone(),
         json!({ "loft.sh/project-role": "true" }),
     )
     .await;
-    create_role(&world, "unmarked", rules, json!({})).await;
-    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
+    create_role(&fixture, "unmarked", rules, json!({})).await;
+    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
     let with = |user: &str, role: &str| json!({ "kind": "User", "name": user, "clusterRole": role });
-    set_members(&world, &[with("bob", "support"), with("eve", "unmarked")]).await;
+    set_members(&fixture, &[with("bob", "support"), with("eve", "unmarked")]).await;
     until("the role counts", async || bob.get(VCIS).await.code == 200).await;
     assert_eq!(names(&bob.get(VCIS).await.ok()), ["demo"]);
     assert_eq!(bob.get(&format!("{DEMO}/version")).await.code, 200);
@@ -383,8 +383,8 @@ async fn custom_project_roles_apply_when_labelled() {
 
 #[tokio::test]
 async fn a_scope_narrows_a_key_and_its_watches() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     admin.post(&format!("{API}/projects"), &named("other")).await.ok();
     let other = format!("{API}/namespaces/p-other/virtualclusterinstances");
     admin.post(&other, &named("web")).await.ok();
@@ -397,7 +397,7 @@ async fn a_scope_narrows_a_key_and_its_watches() {
         .await
         .ok();
     assert_eq!(created["spec"]["scope"], scope);
-    let scoped = world.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
+    let scoped = fixture.client(Some(created["spec"]["key"].as_str().unwrap().to_owned()));
     let me = scoped.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["accessKeyScope"], scope);
     assert_eq!(
@@ -429,9 +429,9 @@ async fn a_scope_narrows_a_key_and_its_watches() {
 
 #[tokio::test]
 async fn member_watch_is_filtered_and_expires_when_membership_changes() {
-    let world = World::start().await;
-    let (bob, admin) = (world.bob(), world.admin());
-    set_members(&world, &[member("User", "bob", "user")]).await;
+    let fixture = Fixture::start().await;
+    let (bob, admin) = (fixture.bob(), fixture.admin());
+    set_members(&fixture, &[member("User", "bob", "user")]).await;
     for path in [
         format!("{API}/virtualclusterinstances?watch=1"),
         format!("{VCIS}?watch=1"),
@@ -447,14 +447,18 @@ async fn member_watch_is_filtered_and_expires_when_membership_changes() {
         admin.merge(&format!("{VCIS}/theirs"), &to("bob")).await.ok();
         assert_eq!(watch.brief().await, "ADDED theirs");
         // A change to another user's membership does not affect the watch.
-        set_members(&world, &[member("User", "bob", "user"), member("User", "ann", "admin")]).await;
+        set_members(
+            &fixture,
+            &[member("User", "bob", "user"), member("User", "ann", "admin")],
+        )
+        .await;
         bob.merge(&format!("{VCIS}/theirs"), &json!({ "spec": { "displayName": "x" } }))
             .await
             .ok();
         assert_eq!(watch.brief().await, "MODIFIED theirs");
         // A change to the caller's own membership may reveal objects that were never sent, so the watch ends with 410
         // to force a relist.
-        set_members(&world, &[member("User", "bob", "admin")]).await;
+        set_members(&fixture, &[member("User", "bob", "admin")]).await;
         let end = watch.next().await.unwrap();
         assert_eq!(
             (&end["type"], &end["object"]["code"]),
@@ -463,9 +467,9 @@ async fn member_watch_is_filtered_and_expires_when_membership_changes() {
         );
         assert_eq!(watch.next().await, None);
         assert_eq!(bob.get(VCIS).await.ok()["items"].as_array().unwrap().len(), 3);
-        set_members(&world, &[member("User", "bob", "user")]).await;
+        set_members(&fixture, &[member("User", "bob", "user")]).await;
         for name in ["mine", "theirs"] {
-            world.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", name).await;
+            fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", name).await;
         }
     }
 }
@@ -473,13 +477,13 @@ async fn member_watch_is_filtered_and_expires_when_membership_changes() {
 /// A watch that resumes from a revision notices role changes since that revision.
 #[tokio::test]
 async fn a_membership_that_changed_between_list_and_watch_is_noticed() {
-    let world = World::start().await;
-    let bob = world.bob();
-    set_members(&world, &[member("User", "bob", "user")]).await;
+    let fixture = Fixture::start().await;
+    let bob = fixture.bob();
+    set_members(&fixture, &[member("User", "bob", "user")]).await;
     let list = bob.get(&format!("{API}/virtualclusterinstances")).await.ok();
     let at = list["metadata"]["resourceVersion"].as_str().unwrap();
-    set_members(&world, &[member("User", "bob", "admin")]).await;
-    set_members(&world, &[member("User", "bob", "user")]).await;
+    set_members(&fixture, &[member("User", "bob", "admin")]).await;
+    set_members(&fixture, &[member("User", "bob", "user")]).await;
     let mut watch = bob
         .watch(&format!("{API}/virtualclusterinstances?watch=1&resourceVersion={at}"))
         .await;
@@ -488,33 +492,33 @@ async fn a_membership_that_changed_between_list_and_watch_is_noticed() {
 
 #[tokio::test]
 async fn project_watch_shows_only_the_callers_projects() {
-    let world = World::start().await;
-    let (bob, admin) = (world.bob(), world.admin());
+    let fixture = Fixture::start().await;
+    let (bob, admin) = (fixture.bob(), fixture.admin());
     let mut watch = bob.watch(&format!("{API}/projects?watch=1")).await;
     admin.post(&format!("{API}/projects"), &named("other")).await.ok();
-    set_members(&world, &[member("User", "bob", "viewer")]).await;
+    set_members(&fixture, &[member("User", "bob", "viewer")]).await;
     assert_eq!(watch.brief().await, "ADDED default");
-    set_members(&world, &[member("User", "bob", "admin")]).await;
+    set_members(&fixture, &[member("User", "bob", "admin")]).await;
     assert_eq!(watch.brief().await, "MODIFIED default");
-    set_members(&world, &[]).await;
+    set_members(&fixture, &[]).await;
     assert_eq!(watch.brief().await, "DELETED default");
     // Joining a team may grant access to other projects.
-    world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     assert_eq!(watch.next().await.unwrap()["object"]["code"], 410);
 }
 
 #[tokio::test]
 async fn subject_access_review_requires_permission_and_includes_teams() {
-    let world = World::start().await;
-    set_members(&world, &[member("Team", "ops", "admin")]).await;
-    world.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    let fixture = Fixture::start().await;
+    set_members(&fixture, &[member("Team", "ops", "admin")]).await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
     let attributes = json!({
         "verb": "delete", "group": "management.loft.sh", "resource": "virtualclusterinstances", "namespace": "p-default",
         "name": "demo",
     });
     let review = |user: &str| json!({ "spec": { "user": user, "resourceAttributes": attributes } });
-    world.bob().post(REVIEW, &review("admin")).await.fails(403);
-    let admin = world.admin();
+    fixture.bob().post(REVIEW, &review("admin")).await.fails(403);
+    let admin = fixture.admin();
     until("bob may", async || {
         admin.post(REVIEW, &review("bob")).await.ok()["status"]["allowed"] == true
     })

@@ -1,6 +1,6 @@
 //! Tests of short-lived scoped tokens that are derived from access keys.
 
-use crate::fixture::{API, DEMO, World, until};
+use crate::fixture::{API, DEMO, Fixture, until};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_gateway::access_key;
 use serde_json::{Value, json};
@@ -13,19 +13,19 @@ fn for_demo() -> Value {
 
 #[tokio::test]
 async fn token_is_limited_to_its_scope_and_ends_with_its_key() {
-    let world = World::start().await;
-    world.key("laptop", "admin").await;
-    let laptop = world.client(Some(access_key("laptop", "laptop-secret")));
+    let fixture = Fixture::start().await;
+    fixture.key("laptop", "admin").await;
+    let laptop = fixture.client(Some(access_key("laptop", "laptop-secret")));
     let created = laptop.post(TOKENS, &for_demo()).await.ok();
     let token = created["status"]["token"].as_str().unwrap().to_owned();
     assert!(
         created["status"]["expirationTimestamp"].is_string() && !token.contains("laptop"),
         "{created}"
     );
-    let bearer = world.client(Some(token.clone()));
+    let bearer = fixture.client(Some(token.clone()));
     let pods = format!("{DEMO}/api/v1/pods");
     assert_eq!(bearer.get(&pods).await.code, 200);
-    let seen = world.agent.last().verified.claims.principal;
+    let seen = fixture.agent.last().verified.claims.principal;
     assert_eq!(seen.user, "admin");
     // The token grants nothing else, and cannot create more credentials.
     for path in [
@@ -43,31 +43,31 @@ async fn token_is_limited_to_its_scope_and_ends_with_its_key() {
     let mut forged = token.into_bytes();
     let middle = forged.len() / 2;
     forged[middle] = if forged[middle] == b'A' { b'B' } else { b'A' };
-    let forged = world.client(Some(String::from_utf8(forged).unwrap()));
+    let forged = fixture.client(Some(String::from_utf8(forged).unwrap()));
     forged.get(&pods).await.fails(401);
     // Issuing a token is audited.
     until("the audit log has the event", async || {
-        let events = world.admin().get(&format!("{API}/events")).await.ok();
+        let events = fixture.admin().get(&format!("{API}/events")).await.ok();
         let all = events["items"].as_array().unwrap();
         all.iter()
             .any(|event| event["status"]["objectRef"]["resource"] == "scopedtokens")
     })
     .await;
 
-    world.remove(&ACCESS_KEYS, "", "laptop").await;
+    fixture.remove(&ACCESS_KEYS, "", "laptop").await;
     bearer.get(&pods).await.fails(401);
 }
 
 #[tokio::test]
 async fn token_requires_a_scope_and_cannot_exceed_its_owner() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     admin.post(TOKENS, &json!({ "spec": {} })).await.fails(422);
     let as_bob = admin.request("POST", TOKENS, &[("impersonate-user", "bob")], for_demo().to_string());
     admin.send(as_bob).await.fails(403);
     // A token grants nothing that its owner does not have.
-    let created = world.bob().post(TOKENS, &for_demo()).await.ok();
+    let created = fixture.bob().post(TOKENS, &for_demo()).await.ok();
     let token = created["status"]["token"].as_str().unwrap().to_owned();
-    let bearer = world.client(Some(token));
+    let bearer = fixture.client(Some(token));
     bearer.get(&format!("{DEMO}/api/v1/pods")).await.fails(403);
 }

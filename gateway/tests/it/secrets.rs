@@ -1,6 +1,6 @@
 //! Tests of project secrets and shared secrets: they are sealed in the store and returned only to authorized users.
 
-use crate::fixture::{API, Client, World};
+use crate::fixture::{API, Client, Fixture};
 use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
@@ -21,9 +21,9 @@ fn secret(name: &str) -> Value {
     })
 }
 
-async fn stored(world: &World, kind: &KindName, namespace: &str, name: &str) -> (i64, Value) {
+async fn stored(fixture: &Fixture, kind: &KindName, namespace: &str, name: &str) -> (i64, Value) {
     let key = ObjectKey::new(kind, namespace, name);
-    let stored = world.objects.get(&key).await.unwrap().unwrap();
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
     let text = String::from_utf8(stored.value.to_vec()).unwrap();
     assert!(
         !text.contains(VALUE) && !text.contains(PLAIN),
@@ -34,15 +34,15 @@ async fn stored(world: &World, kind: &KindName, namespace: &str, name: &str) -> 
 
 #[tokio::test]
 async fn secret_is_stored_sealed_and_returned_in_plaintext() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for (kind, namespace) in [(&PROJECT_SECRETS, "p-default"), (&SHARED_SECRETS, "vcluster-platform")] {
         let all = secrets(namespace, kind.plural);
         let one = format!("{all}/foo");
         let mut watch = admin.watch(&format!("{all}?watch=true&resourceVersion=0")).await;
         let created = admin.post(&all, &secret("foo")).await.ok();
         assert_eq!(created["spec"]["data"]["token"], VALUE);
-        let (_, raw) = stored(&world, kind, namespace, "foo").await;
+        let (_, raw) = stored(&fixture, kind, namespace, "foo").await;
         assert_eq!(
             raw["spec"]["displayName"], "For the registry",
             "only secret fields are sealed"
@@ -61,7 +61,7 @@ async fn secret_is_stored_sealed_and_returned_in_plaintext() {
             (&json!(VALUE), &json!(2))
         );
         assert_eq!(more["metadata"]["annotations"], created["metadata"]["annotations"]);
-        stored(&world, kind, namespace, "foo").await;
+        stored(&fixture, kind, namespace, "foo").await;
         let form = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
         let table = admin.send(admin.request("GET", &all, &form, "")).await.ok();
         assert_eq!(table["rows"][0]["cells"][1], "more,token");
@@ -71,20 +71,20 @@ async fn secret_is_stored_sealed_and_returned_in_plaintext() {
 
 #[tokio::test]
 async fn sealed_data_is_bound_to_its_object() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let all = secrets("p-default", "projectsecrets");
     admin.post(&all, &secret("foo")).await.ok();
     admin.post(&all, &secret("bar")).await.ok();
-    let (_, foo) = stored(&world, &PROJECT_SECRETS, "p-default", "foo").await;
-    let (expected, mut bar) = stored(&world, &PROJECT_SECRETS, "p-default", "bar").await;
+    let (_, foo) = stored(&fixture, &PROJECT_SECRETS, "p-default", "foo").await;
+    let (expected, mut bar) = stored(&fixture, &PROJECT_SECRETS, "p-default", "bar").await;
     bar["sealed"] = foo["sealed"].clone();
     let moved = Op::Update {
         key: ObjectKey::new(&PROJECT_SECRETS, "p-default", "bar"),
         value: bar.to_string().into(),
         expected,
     };
-    world.objects.commit(vec![moved]).await.unwrap();
+    fixture.objects.commit(vec![moved]).await.unwrap();
     let status = admin.get(&format!("{all}/bar")).await.fails(500);
     assert!(
         status["message"].as_str().unwrap().contains("cannot be read"),
@@ -95,8 +95,8 @@ async fn sealed_data_is_bound_to_its_object() {
 
 #[tokio::test]
 async fn validation_errors_do_not_contain_the_value() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let all = secrets("p-default", "projectsecrets");
     let bad = json!({ "metadata": { "name": "bad" }, "spec": { "data": { "a/b": "YQ==", "x": PLAIN } } });
     let status = admin.post(&all, &bad).await.fails(422);
@@ -118,13 +118,13 @@ async fn validation_errors_do_not_contain_the_value() {
 /// shared with them.
 #[tokio::test]
 async fn secret_access_follows_role_and_access_list() {
-    let world = World::start().await;
-    let (admin, bob) = (world.admin(), world.bob());
+    let fixture = Fixture::start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
     let all = secrets("p-default", "projectsecrets");
     let member = |role: &str| json!({ "members": [{ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") }] });
     admin.post(&all, &secret("foo")).await.ok();
     bob.get(&format!("{all}/foo")).await.fails(403);
-    world.put(&PROJECTS, "", "default", member("viewer")).await;
+    fixture.put(&PROJECTS, "", "default", member("viewer")).await;
     bob.get(&format!("{all}/foo")).await.fails(404);
     assert_eq!(bob.get(&all).await.ok()["items"], json!([]));
     let share = json!({ "spec": { "access": [{ "users": ["bob"], "verbs": ["get"] }] } });
@@ -136,7 +136,7 @@ async fn secret_access_follows_role_and_access_list() {
     assert_eq!(bob.get(&all).await.ok()["items"].as_array().unwrap().len(), 1);
     let change = json!({ "spec": { "data": { "token": "YQ==" } } });
     bob.merge(&format!("{all}/foo"), &change).await.fails(403);
-    world.put(&PROJECTS, "", "default", member("user")).await;
+    fixture.put(&PROJECTS, "", "default", member("user")).await;
     bob.merge(&format!("{all}/foo"), &change).await.fails(403);
     let owned = bob.post(&all, &secret("his")).await.ok();
     assert_eq!(owned["spec"]["owner"]["user"], "bob");
@@ -156,12 +156,12 @@ async fn assert_shared_secret_access(admin: &Client, bob: &Client) {
 
 #[tokio::test]
 async fn secret_reads_are_audited() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let all = secrets("p-default", "projectsecrets");
     admin.post(&all, &secret("foo")).await.ok();
     admin.get(&format!("{all}/foo")).await.ok();
-    world.bob().get(&format!("{all}/foo")).await.fails(403);
+    fixture.bob().get(&format!("{all}/foo")).await.fails(403);
     // No need to wait: the event was stored before the response was sent.
     let audit_log = admin.get(&format!("{API}/events")).await.ok();
     let events: Vec<(&str, &str)> = audit_log["items"]

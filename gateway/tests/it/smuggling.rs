@@ -3,7 +3,7 @@
 //! A request with ambiguous framing is either rejected and its connection closed, or reaches the agent as a single
 //! request with exactly the intended body.
 
-use crate::fixture::{DEMO, World, soon};
+use crate::fixture::{DEMO, Fixture, soon};
 use hanse_gateway::access_key;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Writes `bytes` to a new connection, and reads until it closes or `enough` responses have started.
-async fn send_raw(world: &World, bytes: &[u8], enough: usize) -> String {
-    let mut stream = world.admin().tls(b"http/1.1").await;
+async fn send_raw(fixture: &Fixture, bytes: &[u8], enough: usize) -> String {
+    let mut stream = fixture.admin().tls(b"http/1.1").await;
     // The gateway may already have rejected the request and closed the connection.
     let written = stream.write_all(bytes).await.and(stream.flush().await);
     let (mut text, mut part) = (Vec::new(), [0; 4096]);
@@ -39,7 +39,7 @@ fn post(lines: &str, body: &str) -> String {
 /// Requests with ambiguous framing are rejected. Neither they nor the bytes after them are forwarded.
 #[tokio::test]
 async fn ambiguous_framing_is_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let second = format!("GET {DEMO}/smuggled HTTP/1.1\r\nHost: gateway\r\n\r\n");
     for lines in [
         "Content-Length: 0\r\nContent-Length: 5",
@@ -62,10 +62,10 @@ async fn ambiguous_framing_is_rejected() {
         " X: y",
         ": y",
     ] {
-        let response = send_raw(&world, post(lines, &second).as_bytes(), 2).await;
+        let response = send_raw(&fixture, post(lines, &second).as_bytes(), 2).await;
         assert!(response.starts_with("HTTP/1.1 400"), "{lines:?}: {response}");
         assert_eq!(response.matches("HTTP/1.1 ").count(), 1, "{lines:?}: {response}");
-        assert_eq!(world.agent.count(), 0, "{lines:?}");
+        assert_eq!(fixture.agent.count(), 0, "{lines:?}");
     }
 }
 
@@ -73,21 +73,21 @@ async fn ambiguous_framing_is_rejected() {
 /// forwarded.
 #[tokio::test]
 async fn content_length_is_ignored_for_chunked_bodies() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     for lines in [
         "Content-Length: 6\r\nTransfer-Encoding: chunked",
         "Transfer-Encoding: chunked\r\nContent-Length: 6",
         "Content-Length: 0\r\nTransfer-Encoding: chunked",
     ] {
-        let before = world.agent.count();
-        let response = send_raw(&world, post(lines, "3\r\nabc\r\n0\r\n\r\n").as_bytes(), 1).await;
+        let before = fixture.agent.count();
+        let response = send_raw(&fixture, post(lines, "3\r\nabc\r\n0\r\n\r\n").as_bytes(), 1).await;
         if response.starts_with("HTTP/1.1 400") {
-            assert_eq!(world.agent.count(), before, "{lines:?}");
+            assert_eq!(fixture.agent.count(), before, "{lines:?}");
             continue;
         }
         assert!(response.starts_with("HTTP/1.1 200"), "{lines:?}: {response}");
-        let seen = world.agent.last();
-        assert_eq!(world.agent.count(), before + 1);
+        let seen = fixture.agent.last();
+        assert_eq!(fixture.agent.count(), before + 1);
         for name in ["content-length", "transfer-encoding"] {
             let header = seen.head.headers.get(name);
             assert!(header.is_none_or(|value| value == "3"), "{lines:?}: {name}: {header:?}");
@@ -97,17 +97,17 @@ async fn content_length_is_ignored_for_chunked_bodies() {
 
 #[tokio::test]
 async fn content_length_is_normalized_and_forwarded() {
-    let world = World::start().await;
-    let response = send_raw(&world, post("Content-Length: 003", "abc").as_bytes(), 1).await;
+    let fixture = Fixture::start().await;
+    let response = send_raw(&fixture, post("Content-Length: 003", "abc").as_bytes(), 1).await;
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-    assert_eq!(world.agent.last().head.headers["content-length"], "3");
+    assert_eq!(fixture.agent.last().head.headers["content-length"], "3");
 }
 
 /// Malformed chunks abort the request. It is never applied with a partial body, and the following bytes are not parsed
 /// as a new request.
 #[tokio::test]
 async fn malformed_chunks_close_the_connection() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let second = format!("GET {DEMO}/smuggled HTTP/1.1\r\nHost: gateway\r\n\r\n");
     for body in [
         "zz\r\nabc\r\n",
@@ -117,11 +117,11 @@ async fn malformed_chunks_close_the_connection() {
         "3 3\r\nabc\r\n",
     ] {
         let bytes = post("Transfer-Encoding: chunked", &format!("{body}{second}"));
-        let response = send_raw(&world, bytes.as_bytes(), 2).await;
+        let response = send_raw(&fixture, bytes.as_bytes(), 2).await;
         assert!(response.matches("HTTP/1.1 ").count() <= 1, "{body:?}: {response}");
-        if world.agent.count() > 0 {
+        if fixture.agent.count() > 0 {
             assert!(
-                !world.agent.last().head.path_and_query.as_str().contains("smuggled"),
+                !fixture.agent.last().head.path_and_query.as_str().contains("smuggled"),
                 "{body:?}"
             );
         }
@@ -131,7 +131,7 @@ async fn malformed_chunks_close_the_connection() {
 /// Covers malformed request lines, and targets that name another host.
 #[tokio::test]
 async fn malformed_request_lines_are_rejected() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let key = access_key("admin", "admin-secret");
     for first in [
         "CONNECT 127.0.0.1:22 HTTP/1.1",
@@ -144,46 +144,46 @@ async fn malformed_request_lines_are_rejected() {
         "OPTIONS * HTTP/1.1",
     ] {
         let bytes = format!("{first}\r\nHost: gateway\r\nAuthorization: Bearer {key}\r\n\r\n");
-        let response = send_raw(&world, bytes.as_bytes(), 1).await;
+        let response = send_raw(&fixture, bytes.as_bytes(), 1).await;
         let rejected =
             response.is_empty() || response.starts_with("HTTP/1.1 4") || response.starts_with("HTTP/1.1 505");
         assert!(rejected, "{first}: {response}");
-        assert_eq!(world.agent.count(), 0, "{first}");
+        assert_eq!(fixture.agent.count(), 0, "{first}");
     }
     // A host in the request target is ignored. Only the path determines the destination.
     let bytes = format!(
         "GET https://evil.example{DEMO}/version HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {key}\r\n\r\n"
     );
-    let response = send_raw(&world, bytes.as_bytes(), 1).await;
+    let response = send_raw(&fixture, bytes.as_bytes(), 1).await;
     assert!(
         response.starts_with("HTTP/1.1 200") || response.starts_with("HTTP/1.1 400"),
         "{response}"
     );
-    if world.agent.count() == 1 {
-        assert_eq!(world.agent.last().head.path_and_query, "/version");
+    if fixture.agent.count() == 1 {
+        assert_eq!(fixture.agent.last().head.path_and_query, "/version");
     }
 }
 
 /// HTTP/2 is available only through ALPN. An `h2c` upgrade is not granted, and a bare connection preface is rejected.
 #[tokio::test]
 async fn http2_requires_alpn() {
-    let world = World::start().await;
+    let fixture = Fixture::start().await;
     let key = access_key("admin", "admin-secret");
     for path in [DEMO, "/kubernetes/management/version", "/healthz"] {
         let bytes = format!(
             "GET {path} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {key}\r\nConnection: Upgrade, HTTP2-Settings\r\n\
              Upgrade: h2c\r\nHTTP2-Settings: AAMAAABkAAQ\r\n\r\n"
         );
-        let response = send_raw(&world, bytes.as_bytes(), 1).await;
+        let response = send_raw(&fixture, bytes.as_bytes(), 1).await;
         assert!(
             !response.is_empty() && !response.starts_with("HTTP/1.1 101"),
             "{path}: {response}"
         );
     }
-    let response = send_raw(&world, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0", 1).await;
+    let response = send_raw(&fixture, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0", 1).await;
     assert!(
         response.is_empty() || response.starts_with("HTTP/1.1 4") || response.starts_with("HTTP/1.1 505"),
         "{response}"
     );
-    assert_eq!(world.agent.count(), 0);
+    assert_eq!(fixture.agent.count(), 0);
 }

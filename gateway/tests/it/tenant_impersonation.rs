@@ -1,14 +1,14 @@
 //! Tests of impersonation inside tenant clusters (`kubectl --as`) by their administrators.
 
-use crate::fixture::{API, Client, DEMO, World};
+use crate::fixture::{API, Client, DEMO, Fixture};
 use hanse_api::kinds::{TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::json;
 
-async fn create_user(world: &World, name: &str) -> Client {
-    world.user(name, &[]).await;
-    world.key(name, name).await;
-    world.client(Some(access_key(name, &format!("{name}-secret"))))
+async fn create_user(fixture: &Fixture, name: &str) -> Client {
+    fixture.user(name, &[]).await;
+    fixture.key(name, name).await;
+    fixture.client(Some(access_key(name, &format!("{name}-secret"))))
 }
 
 /// Lists pods with the given impersonation headers, and returns the status code.
@@ -20,17 +20,17 @@ async fn pods(client: &Client, headers: &[(&str, &str)]) -> u16 {
 
 #[tokio::test]
 async fn tenant_admin_can_impersonate_only_inside_the_cluster() {
-    let world = World::start().await;
-    let (bob, eve) = (world.bob(), create_user(&world, "eve").await);
-    world.user("ann", &[]).await;
-    world.put(&TEAMS, "", "ops", json!({ "users": ["eve", "ann"] })).await;
+    let fixture = Fixture::start().await;
+    let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
+    fixture.user("ann", &[]).await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["eve", "ann"] })).await;
     let spec = json!({
         "clusterRef": { "cluster": "eu" }, "owner": { "user": "bob" },
         "extraAccessRules": [{ "users": ["eve"], "clusterRole": "edit" }],
     });
-    world.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
     let seen = || {
-        let principal = world.agent.last().verified.claims.principal;
+        let principal = fixture.agent.last().verified.claims.principal;
         let original = principal.extra["original-user.hanse.dev"][0].clone();
         assert!(original.contains("bob"), "{original}");
         (principal.user, principal.groups)

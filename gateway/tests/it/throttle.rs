@@ -1,7 +1,7 @@
 //! Tests of throttling after failed authentications. Failures get a 429, are counted in metrics and aggregated in the
 //! audit log. Valid credentials are always accepted.
 
-use crate::fixture::{API, Client, World, soon};
+use crate::fixture::{API, Client, Fixture, soon};
 use crate::oidc_fixture::{authority, settings};
 use hanse_gateway::{LoginLimits, Oidc, OidcFiles, Rate, access_key};
 use hanse_runtime::clock::{Clock as _, SystemClock};
@@ -37,15 +37,15 @@ async fn audited_failures(client: &Client) -> u64 {
 
 #[tokio::test]
 async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
-    let world = World::with(|parts| {
+    let fixture = Fixture::with(|parts| {
         parts.limits.logins = LoginLimits {
             by_address: SLOW,
             ..LoginLimits::default()
         };
     })
     .await;
-    let (admin, path) = (world.admin(), format!("{API}/projects"));
-    let wrong = world.client(Some(access_key("admin", "guess-c4n4ry")));
+    let (admin, path) = (fixture.admin(), format!("{API}/projects"));
+    let wrong = fixture.client(Some(access_key("admin", "guess-c4n4ry")));
     let mut attempts = 0;
     let mut throttled = None;
     while throttled.is_none() {
@@ -61,9 +61,9 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
     throttled.fails(429);
     // The key's owner, other users at the same address, and requests without credentials are unaffected.
     admin.get(&path).await.ok();
-    world.bob().get("/kubernetes/management/version").await.ok();
+    fixture.bob().get("/kubernetes/management/version").await.ok();
     for _ in 0..20 {
-        world.client(None).get(&path).await.fails(401);
+        fixture.client(None).get(&path).await.fails(401);
     }
     let metrics = admin.get("/metrics").await.text;
     assert!(
@@ -94,19 +94,19 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
 
 #[tokio::test]
 async fn failures_are_counted_per_account() {
-    let world = World::with(|parts| parts.limits.logins.by_account = NO_REFILL).await;
+    let fixture = Fixture::with(|parts| parts.limits.logins.by_account = NO_REFILL).await;
     let path = format!("{API}/projects");
-    let wrong = |id: &str| world.client(Some(access_key(id, "wrong")));
+    let wrong = |id: &str| fixture.client(Some(access_key(id, "wrong")));
     for code in [401, 401, 429, 429] {
         wrong("admin").get(&path).await.fails(code);
     }
     wrong("bob").get(&path).await.fails(401);
-    world.admin().get(&path).await.ok();
+    fixture.admin().get(&path).await.ok();
 }
 
 #[tokio::test]
 async fn login_requests_are_rate_limited_before_any_work() {
-    let world = World::with(|parts| {
+    let fixture = Fixture::with(|parts| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         // Nothing listens on this port.
@@ -128,7 +128,7 @@ async fn login_requests_are_rate_limited_before_any_work() {
         parts.limits.logins.requests = NO_REFILL;
     })
     .await;
-    let stranger = world.client(None);
+    let stranger = fixture.client(None);
     for code in [503, 503, 429] {
         let response = stranger.get("/auth/corp/login").await;
         assert_eq!(response.code, code, "{}", response.text);

@@ -1,6 +1,6 @@
 //! Watches of the management API.
 
-use crate::fixture::{World, soon};
+use crate::fixture::{Fixture, soon};
 use hanse_runtime::shutdown::Phase;
 use serde_json::json;
 
@@ -8,8 +8,8 @@ const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projec
 
 #[tokio::test]
 async fn events_are_ordered_from_any_revision() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let start = admin.get(PROJECTS).await.ok()["metadata"]["resourceVersion"]
         .as_str()
         .unwrap()
@@ -46,8 +46,8 @@ async fn events_are_ordered_from_any_revision() {
 
 #[tokio::test]
 async fn objects_enter_and_leave_a_selection() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let mut watch = admin
         .watch(&format!("{PROJECTS}?watch=1&labelSelector=team%3Dred"))
         .await;
@@ -82,8 +82,8 @@ async fn objects_enter_and_leave_a_selection() {
 
 #[tokio::test]
 async fn initial_events_end_with_their_bookmark() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let streamed = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut watch = admin.watch(&format!("{PROJECTS}?{streamed}")).await;
     assert_eq!(watch.brief().await, "ADDED default");
@@ -119,8 +119,8 @@ async fn initial_events_end_with_their_bookmark() {
 
 #[tokio::test]
 async fn watch_times_out_with_a_bookmark() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let mut watch = admin
         .watch(&format!("{PROJECTS}?watch=1&timeoutSeconds=1&allowWatchBookmarks=true"))
         .await;
@@ -131,16 +131,16 @@ async fn watch_times_out_with_a_bookmark() {
 
 #[tokio::test]
 async fn compacted_and_future_revisions_are_rejected() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     for i in 0..3 {
         admin
             .post(PROJECTS, &json!({ "metadata": { "name": format!("n{i}") } }))
             .await
             .ok();
     }
-    let now = world.objects.store().revision();
-    world
+    let now = fixture.objects.store().revision();
+    fixture
         .objects
         .store()
         .compact(&hanse_state::Access::registry(), now)
@@ -165,22 +165,22 @@ async fn compacted_and_future_revisions_are_rejected() {
 
 #[tokio::test]
 async fn drain_ends_watches_cleanly_and_closes_the_listener() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let mut watch = admin
         .watch(&format!("{PROJECTS}?watch=1&allowWatchBookmarks=true"))
         .await;
     assert_eq!(watch.brief().await, "ADDED default");
-    let shutdown = world.supervisor.shutdown_token();
+    let shutdown = fixture.supervisor.shutdown_token();
     shutdown.begin(Phase::Refuse);
     // The watch continues until the drain phase.
-    world.put(&hanse_api::kinds::PROJECTS, "", "more", json!({})).await;
+    fixture.put(&hanse_api::kinds::PROJECTS, "", "more", json!({})).await;
     assert_eq!(watch.brief().await, "ADDED more");
     shutdown.begin(Phase::Drain);
     assert_eq!(watch.brief().await, "BOOKMARK ");
     assert_eq!(watch.next().await, None);
     soon(async {
-        while tokio::net::TcpStream::connect(world.addr).await.is_ok() {
+        while tokio::net::TcpStream::connect(fixture.addr).await.is_ok() {
             tokio::task::yield_now().await;
         }
     })
@@ -189,8 +189,8 @@ async fn drain_ends_watches_cleanly_and_closes_the_listener() {
 
 #[tokio::test]
 async fn namespaces_follow_their_projects() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let mut watch = admin.watch("/kubernetes/management/api/v1/namespaces?watch=1").await;
     assert_eq!(watch.brief().await, "ADDED p-default");
     admin.post(PROJECTS, &json!({ "metadata": { "name": "a" } })).await.ok();
@@ -201,8 +201,8 @@ async fn namespaces_follow_their_projects() {
 
 #[tokio::test]
 async fn one_change_reaches_many_watches_each_in_its_own_format() {
-    let world = World::start().await;
-    let admin = world.admin();
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-viewer" });
     let created = json!({ "metadata": { "name": "a", "labels": { "team": "red" } }, "spec": { "members": [member] } });
     let start = admin.post(PROJECTS, &created).await.ok()["metadata"]["resourceVersion"].clone();
@@ -213,7 +213,7 @@ async fn one_change_reaches_many_watches_each_in_its_own_format() {
     let mut unfiltered = [
         admin.watch(&path).await,
         admin.watch(&path).await,
-        world.bob().watch(&path).await,
+        fixture.bob().watch(&path).await,
     ];
     let mut red = admin.watch(&format!("{path}&labelSelector=team%3Dred")).await;
     let mut blue = admin.watch(&format!("{path}&labelSelector=team%3Dblue")).await;

@@ -58,7 +58,7 @@ pub struct HubConfig {
     /// Transport settings.
     pub settings: Settings,
     /// Lower-priority threads for the store calls of noisy tenants.
-    pub lanes: CpuIsolation,
+    pub cpu_isolation: CpuIsolation,
 }
 
 /// Dependencies of the hub and the dialer.
@@ -105,7 +105,7 @@ struct Inner {
     settings: Settings,
     deps: TunnelDeps,
     listener: Listener,
-    lanes: CpuIsolation,
+    cpu_isolation: CpuIsolation,
     events: Arc<dyn ServerEvents>,
     sessions: RwLock<BTreeMap<String, AgentSessions>>,
     agent_keys: RwLock<AgentKeys>,
@@ -158,7 +158,7 @@ impl Hub {
             settings: config.settings,
             deps,
             listener,
-            lanes: config.lanes,
+            cpu_isolation: config.cpu_isolation,
             events,
             sessions: RwLock::default(),
             agent_keys: RwLock::default(),

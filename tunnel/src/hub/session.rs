@@ -302,7 +302,7 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
         let task = async move {
             let outcome = match session.protocol {
                 Protocol::Store => {
-                    let caller = hub.lanes.connection();
+                    let caller = hub.cpu_isolation.connection();
                     let called = store_call(Arc::clone(&hub), Arc::clone(&session), (streams, guard), caller.clone());
                     caller.run(called).await
                 }

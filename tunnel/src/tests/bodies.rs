@@ -23,8 +23,8 @@ fn megabytes(count: u64, taken: Arc<AtomicU64>) -> Body {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_carry_bodies_and_trailers() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     let handler: Handler = Box::new(|head, body| {
         Box::pin(async move {
             let got = body.collect().await.unwrap();
@@ -38,7 +38,7 @@ async fn requests_carry_bodies_and_trailers() {
                 .unwrap()
         })
     });
-    let agent = world.agent("eu", &[("s1", server.address)], handler);
+    let agent = fixture.agent("eu", &[("s1", server.address)], handler);
     server.wait_for_agents(&["eu"]).await;
     let mut trailers = HeaderMap::new();
     trailers.insert("sent", "1".parse().unwrap());
@@ -68,8 +68,8 @@ async fn requests_carry_bodies_and_trailers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_reader_blocks_only_its_own_stream() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     let taken = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&taken);
     let handler: Handler = Box::new(move |head, _| {
@@ -80,7 +80,7 @@ async fn slow_reader_blocks_only_its_own_stream() {
         };
         Box::pin(async move { Response::new(body) })
     });
-    let _agent = world.agent("eu", &[("s1", server.address)], handler);
+    let _agent = fixture.agent("eu", &[("s1", server.address)], handler);
     server.wait_for_agents(&["eu"]).await;
     let mut big = soon("head", server.hub.request("eu", request("/big"), empty_body()))
         .await
@@ -110,9 +110,9 @@ async fn slow_reader_blocks_only_its_own_stream() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uploads_stream_too() {
-    let world = World::new();
-    let server = world.server("s1");
-    let _agent = world.agent("eu", &[("s1", server.address)], echo());
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let _agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     let body = megabytes(10, Arc::default());
     let response = soon("answer", server.hub.request("eu", request("/up"), body))
@@ -131,9 +131,9 @@ async fn uploads_stream_too() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgraded_connections_are_bidirectional_and_half_close() {
-    let world = World::new();
-    let server = world.server("s1");
-    let _agent = world.agent("eu", &[("s1", server.address)], echo());
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let _agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     let rejected = soon("refusal", server.hub.upgrade("eu", request("/other")))
         .await
@@ -210,14 +210,14 @@ fn breaking(events_in: mpsc::Sender<String>, when: Arc<Notify>) -> Handler {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn aborts_and_cancellations_reach_the_peer() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     let (events_in, mut events) = mpsc::channel(4096);
     // A reset may overtake earlier data, so fail the body only after that data has been read.
     let now = Arc::new(Notify::new());
     let when = Arc::clone(&now);
     let handler = breaking(events_in, when);
-    let _agent = world.agent("eu", &[("s1", server.address)], handler);
+    let _agent = fixture.agent("eu", &[("s1", server.address)], handler);
     server.wait_for_agents(&["eu"]).await;
     let mut expect = async |want: &str| assert_eq!(soon(want, events.recv()).await.unwrap(), want);
     // The upstream fails midway, so the stream must not end cleanly.
@@ -254,9 +254,9 @@ async fn aborts_and_cancellations_reach_the_peer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_head_is_rejected_before_it_is_sent() {
-    let world = World::new();
-    let server = world.server("s1");
-    let _agent = world.agent("eu", &[("s1", server.address)], echo());
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let _agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     let big = RequestHead {
         assertion: vec![0; 2 * MIB],

@@ -10,15 +10,15 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
 /// Starts a server that enrols the cluster `us` once per token.
-fn enrolling(world: &World) -> (ServerHandle, EnrolmentToken) {
-    issuing(world, "hanse://agent/us")
+fn enrolling(fixture: &Fixture) -> (ServerHandle, EnrolmentToken) {
+    issuing(fixture, "hanse://agent/us")
 }
 
 /// Starts a server that issues one certificate with the identity `uri` per token, to any requester.
-fn issuing(world: &World, uri: &str) -> (ServerHandle, EnrolmentToken) {
+fn issuing(fixture: &Fixture, uri: &str) -> (ServerHandle, EnrolmentToken) {
     let uri = uri.to_owned();
-    let ca = world.pki.authority();
-    let pin = pki::sha256_hex(&world.pki.ca().unwrap());
+    let ca = fixture.pki.authority();
+    let pin = pki::sha256_hex(&fixture.pki.ca().unwrap());
     let token = EnrolmentToken::compose("id1", "secret", &pin).unwrap();
     let authority = pki::Ca::load(ca.cert_pem(), &ca.key_pair().key).unwrap();
     let good = token.text().to_owned();
@@ -49,12 +49,12 @@ fn issuing(world: &World, uri: &str) -> (ServerHandle, EnrolmentToken) {
     let events = TestServer {
         name: "s1".into(),
         handler: echo_store("s1"),
-        reports: world.reports_in.clone(),
+        reports: fixture.reports_in.clone(),
         enrol: Box::new(enrol),
     };
-    let server = world
+    let server = fixture
         .server_with(
-            world.pki.server("s1").unwrap(),
+            fixture.pki.server("s1").unwrap(),
             any_port(),
             Supervisor::default(),
             Arc::new(events),
@@ -69,27 +69,27 @@ fn clock() -> SharedClock {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_enrols_exactly_one_agent() {
-    let world = World::new();
-    let (server, token) = enrolling(&world);
+    let fixture = Fixture::new();
+    let (server, token) = enrolling(&fixture);
     let address = server.address.to_string();
     let (key, _) = pki::generate_csr("x").unwrap();
-    let enrolled = soon("enrolment", enrol(&address, &token, &key, &world.settings, &clock()))
+    let enrolled = soon("enrolment", enrol(&address, &token, &key, &fixture.settings, &clock()))
         .await
         .unwrap();
     assert_eq!(enrolled.cluster, "us");
     let credentials = Credentials::from_pem(&enrolled.cert_pem, &key, &enrolled.ca_pem).unwrap();
-    let _agent = world.agent_with(credentials, &[("s1", server.address)], echo());
+    let _agent = fixture.agent_with(credentials, &[("s1", server.address)], echo());
     server.wait_for_agents(&["us"]).await;
     soon("answer", server.hub.request("us", request("/"), empty_body()))
         .await
         .unwrap();
     // The token has been used.
-    let again = soon("refusal", enrol(&address, &token, &key, &world.settings, &clock()))
+    let again = soon("refusal", enrol(&address, &token, &key, &fixture.settings, &clock()))
         .await
         .unwrap_err();
     assert!(again.to_string().contains("used already"), "{again}");
     let unknown = EnrolmentToken::compose("id2", "secret", token.ca_pin()).unwrap();
-    let error = soon("refusal", enrol(&address, &unknown, &key, &world.settings, &clock()))
+    let error = soon("refusal", enrol(&address, &unknown, &key, &fixture.settings, &clock()))
         .await
         .unwrap_err();
     assert!(matches!(error, TunnelError::EnrolmentRefused { .. }), "{error}");
@@ -97,28 +97,28 @@ async fn token_enrols_exactly_one_agent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_is_not_sent_to_a_server_of_another_ca() {
-    let world = World::new();
-    let (server, token) = enrolling(&world);
+    let fixture = Fixture::new();
+    let (server, token) = enrolling(&fixture);
     let other = pki::sha256_hex(&TestPki::new(SystemClock::new().wall()).unwrap().ca().unwrap());
     let wrong = EnrolmentToken::compose(token.id(), token.secret(), &other).unwrap();
     let (key, _) = pki::generate_csr("x").unwrap();
     let address = server.address.to_string();
-    let error = soon("refusal", enrol(&address, &wrong, &key, &world.settings, &clock()))
+    let error = soon("refusal", enrol(&address, &wrong, &key, &fixture.settings, &clock()))
         .await
         .unwrap_err();
     assert!(matches!(error, TunnelError::Connect { .. }), "{error}");
     // The real token still works, so it was never sent.
-    soon("enrolment", enrol(&address, &token, &key, &world.settings, &clock()))
+    soon("enrolment", enrol(&address, &token, &key, &fixture.settings, &clock()))
         .await
         .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_without_certificate_can_only_enrol() {
-    let world = World::new();
-    let (server, token) = enrolling(&world);
+    let fixture = Fixture::new();
+    let (server, token) = enrolling(&fixture);
     let address = server.address.to_string();
-    let conn = connect_to_enrol(&address, token.ca_pin(), &world.settings)
+    let conn = connect_to_enrol(&address, token.ca_pin(), &fixture.settings)
         .await
         .unwrap();
     let (mut send, _recv) = conn.open(0).await.unwrap();
@@ -127,8 +127,8 @@ async fn client_without_certificate_can_only_enrol() {
     tokio::io::AsyncWriteExt::write_all(&mut send, &hello).await.unwrap();
     soon("end", conn.closed()).await;
     for protocol in [Protocol::Control, Protocol::Store] {
-        let trust = ServerTrust::Authority(ChainVerifier::new(&world.pki.ca().unwrap()).unwrap());
-        let conn = connect_without_certificate(&address, trust, protocol, &world.settings)
+        let trust = ServerTrust::Authority(ChainVerifier::new(&fixture.pki.ca().unwrap()).unwrap());
+        let conn = connect_without_certificate(&address, trust, protocol, &fixture.settings)
             .await
             .unwrap();
         let ended = soon("end", conn.closed()).await;
@@ -143,16 +143,16 @@ async fn client_without_certificate_can_only_enrol() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_enrols_and_accepts_only_its_own_name() {
-    let world = World::new();
-    let (clock, limit) = (clock(), world.settings.handshake_timeout);
+    let fixture = Fixture::new();
+    let (clock, limit) = (clock(), fixture.settings.handshake_timeout);
     let (key, _) = pki::generate_csr("x").unwrap();
     let newcomer = JoiningServer {
         name: "us-1".into(),
         description: Bytes::from_static(b"me"),
     };
-    let (server, token) = issuing(&world, "hanse://server/us-1");
+    let (server, token) = issuing(&fixture, "hanse://server/us-1");
     let address = server.address.to_string();
-    let joining = join(&address, &token, &key, &newcomer, &world.settings, (limit, &clock));
+    let joining = join(&address, &token, &key, &newcomer, &fixture.settings, (limit, &clock));
     let admitted = soon("place", joining).await.unwrap();
     assert_eq!(
         (admitted.name.as_str(), &admitted.join_info[..]),
@@ -161,14 +161,14 @@ async fn server_enrols_and_accepts_only_its_own_name() {
     let credentials = Credentials::from_pem(&admitted.cert_pem, &key, &admitted.ca_pem).unwrap();
     assert_eq!(credentials.identity().unwrap(), Identity::Server("us-1".into()));
     for uri in ["hanse://server/us-2", "hanse://agent/us-1"] {
-        let (server, token) = issuing(&world, uri);
+        let (server, token) = issuing(&fixture, uri);
         let address = server.address.to_string();
-        let joining = join(&address, &token, &key, &newcomer, &world.settings, (limit, &clock));
+        let joining = join(&address, &token, &key, &newcomer, &fixture.settings, (limit, &clock));
         let error = soon("place", joining).await.unwrap_err();
         assert!(matches!(error, TunnelError::Identity { .. }), "{uri}: {error}");
     }
-    let (server, token) = issuing(&world, "hanse://server/us");
+    let (server, token) = issuing(&fixture, "hanse://server/us");
     let address = server.address.to_string();
-    let error = soon("enrolment", enrol(&address, &token, &key, &world.settings, &clock)).await;
+    let error = soon("enrolment", enrol(&address, &token, &key, &fixture.settings, &clock)).await;
     assert!(matches!(error, Err(TunnelError::Identity { .. })), "{error:?}");
 }

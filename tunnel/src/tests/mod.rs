@@ -114,7 +114,7 @@ impl ServerEvents for TestServer {
 }
 
 /// A whole installation in one process.
-struct World {
+struct Fixture {
     pki: TestPki,
     settings: Settings,
     reports: mpsc::Receiver<(String, String, Bytes)>,
@@ -161,7 +161,7 @@ fn echo_store(name: &str) -> StoreHandler {
     })
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let (reports_in, reports) = mpsc::channel(4096);
         let settings = Settings {
@@ -202,7 +202,7 @@ impl World {
             credentials,
             version: "v-test".into(),
             settings,
-            lanes: CpuIsolation::start(SystemClock::shared()).unwrap(),
+            cpu_isolation: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
         let hub = Hub::start(config, deps(&supervisor), events)?;
         let address = hub.local_addr()?;

@@ -9,14 +9,14 @@ use http_body_util::BodyExt;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_and_mismatched_certificates_are_rejected() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     let address = server.address.to_string();
     let other = TestPki::new(SystemClock::new().wall()).unwrap();
-    let ours = world.pki.agent("eu").unwrap();
+    let ours = fixture.pki.agent("eu").unwrap();
     let theirs = other.agent("eu").unwrap();
     let connect = async |credentials: Credentials, name: &str| {
-        let connector = Connector::new(&credentials, &world.settings, None).unwrap();
+        let connector = Connector::new(&credentials, &fixture.settings, None).unwrap();
         let conn = connector.connect(name, &address, Protocol::Control).await?;
         // The server verifies the client after the client's handshake has completed, so wait for the close.
         let ended = soon("verdict", conn.closed()).await;
@@ -36,7 +36,7 @@ async fn foreign_and_mismatched_certificates_are_rejected() {
         "{error}"
     );
     // A server's certificate cannot be used as an agent's.
-    let error = connect(world.pki.server("s2").unwrap(), "s1").await.unwrap_err();
+    let error = connect(fixture.pki.server("s2").unwrap(), "s1").await.unwrap_err();
     assert!(error.to_string().contains("must not connect as an agent"), "{error}");
     // The server is not the one that was dialed.
     let error = connect(ours, "s2").await.unwrap_err();
@@ -47,16 +47,16 @@ async fn foreign_and_mismatched_certificates_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_newest_session_of_an_agent_wins() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     let responding_with = |name: &'static str| -> Handler {
         Box::new(move |_, _| Box::pin(async move { Response::new(full_body(name)) }))
     };
-    let old = world.agent("eu", &[("s1", server.address)], responding_with("old"));
+    let old = fixture.agent("eu", &[("s1", server.address)], responding_with("old"));
     server.wait_for_agents(&["eu"]).await;
     old.connected(2).await;
     let first = server.hub.sessions().remove(0).boot_id;
-    let new = world.agent("eu", &[("s1", server.address)], responding_with("new"));
+    let new = fixture.agent("eu", &[("s1", server.address)], responding_with("new"));
     new.connected(2).await;
     let mut changes = server.hub.changes();
     soon("take-over", async {
@@ -84,10 +84,10 @@ async fn the_newest_session_of_an_agent_wins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn intents_reach_the_agent_and_the_latest_wins() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     assert!(!server.hub.send_intent("eu", Bytes::from_static(b"early")));
-    let mut agent = world.agent("eu", &[("s1", server.address)], echo());
+    let mut agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     let large = Bytes::from(vec![1; 3 << 20]);
     assert!(server.hub.send_intent("eu", large.clone()));
@@ -107,17 +107,17 @@ async fn intents_reach_the_agent_and_the_latest_wins() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_go_to_the_preferred_server_and_else_to_another() {
-    let mut world = World::new();
-    let (one, two) = (world.server("s1"), world.server("s2"));
-    let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
+    let mut fixture = Fixture::new();
+    let (one, two) = (fixture.server("s1"), fixture.server("s2"));
+    let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     use crate::interface::Uplink;
     agent.dialer.report(Bytes::from_static(b"a"));
-    let got = soon("report", world.reports.recv()).await.unwrap();
+    let got = soon("report", fixture.reports.recv()).await.unwrap();
     assert_eq!(got, ("s1".into(), "eu".into(), Bytes::from_static(b"a")));
     one.supervisor.shut_down(Duration::from_secs(5)).await;
     agent.dialer.report(Bytes::from_static(b"b"));
-    let got = soon("report", world.reports.recv()).await.unwrap();
+    let got = soon("report", fixture.reports.recv()).await.unwrap();
     assert_eq!(got, ("s2".into(), "eu".into(), Bytes::from_static(b"b")));
     // With no server left, the report is retained until one is available.
     two.supervisor.shut_down(Duration::from_secs(5)).await;
@@ -125,16 +125,16 @@ async fn reports_go_to_the_preferred_server_and_else_to_another() {
     agent.dialer.report(Bytes::from_static(b"c"));
     let address = two.address;
     drop(two);
-    let _two = world.restart_server("s2", address).await;
-    let got = soon("report", world.reports.recv()).await.unwrap();
+    let _two = fixture.restart_server("s2", address).await;
+    let got = soon("report", fixture.reports.recv()).await.unwrap();
     assert_eq!(got.2, "c");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_reconnect_after_a_clean_restart() {
-    let world = World::new();
-    let server = world.server("s1");
-    let agent = world.agent("eu", &[("s1", server.address)], echo());
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
     server.supervisor.shut_down(Duration::from_secs(5)).await;
@@ -147,7 +147,7 @@ async fn agents_reconnect_after_a_clean_restart() {
     assert!(matches!(rejected, TunnelError::Draining { .. }) && rejected.certainly_not_delivered());
     let address = server.address;
     drop(server);
-    let again = world.restart_server("s1", address).await;
+    let again = fixture.restart_server("s1", address).await;
     again.wait_for_agents(&["eu"]).await;
     soon("answer", again.hub.request("eu", request("/"), empty_body()))
         .await
@@ -163,14 +163,14 @@ async fn agents_reconnect_after_a_clean_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_reconnect_after_a_crash() {
-    let world = World::new();
-    let credentials = world.pki.server("s1").unwrap();
-    let server = world.server_of(credentials.clone());
+    let fixture = Fixture::new();
+    let credentials = fixture.pki.server("s1").unwrap();
+    let server = fixture.server_of(credentials.clone());
     let relay = Relay::to(server.address).await;
-    let agent = world.agent("eu", &[("s1", relay.address)], echo());
+    let agent = fixture.agent("eu", &[("s1", relay.address)], echo());
     agent.connected(2).await;
     // The restarted server does not know the old connections, and sends stateless resets for them.
-    let next = world.server_of(credentials);
+    let next = fixture.server_of(credentials);
     relay.redirect_to(next.address);
     let began = tokio::time::Instant::now();
     next.wait_for_agents(&["eu"]).await;
@@ -183,10 +183,10 @@ async fn agents_reconnect_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_to_an_unresponsive_agent_fails() {
-    let world = World::new();
-    let server = world.server("s1");
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
     let relay = Relay::to(server.address).await;
-    let agent = world.agent("eu", &[("s1", relay.address)], echo());
+    let agent = fixture.agent("eu", &[("s1", relay.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
     relay.cut();
@@ -207,15 +207,15 @@ async fn request_to_an_unresponsive_agent_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_limit_grows_with_use() {
-    let mut world = World::new();
-    world.settings.request_streams = 8;
-    let server = world.server("s1");
+    let mut fixture = Fixture::new();
+    fixture.settings.request_streams = 8;
+    let server = fixture.server("s1");
     let (arrived_in, mut arrived) = mpsc::channel(4096);
     let handler: Handler = Box::new(move |_, _| {
         arrived_in.try_send(()).unwrap();
         Box::pin(std::future::pending())
     });
-    let _agent = world.agent("eu", &[("s1", server.address)], handler);
+    let _agent = fixture.agent("eu", &[("s1", server.address)], handler);
     server.wait_for_agents(&["eu"]).await;
     let waiting: Vec<_> = (0..100)
         .map(|_| {
@@ -233,9 +233,9 @@ async fn stream_limit_grows_with_use() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_that_breaks_the_protocol_is_closed() {
-    let world = World::new();
-    let server = world.server("s1");
-    let connector = Connector::new(&world.pki.agent("eu").unwrap(), &world.settings, None).unwrap();
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();
     let conn = connector
         .connect("s1", &server.address.to_string(), Protocol::Control)
         .await
@@ -258,14 +258,14 @@ fn destination_id(packet: &[u8]) -> Option<&[u8]> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
-    let mut world = World::new();
-    world.settings.dial_timeout = Duration::from_millis(300);
+    let mut fixture = Fixture::new();
+    fixture.settings.dial_timeout = Duration::from_millis(300);
     let never = Duration::from_secs(600);
-    world.settings.handshake_timeout = never;
-    (world.settings.control.idle, world.settings.store.idle) = (never, never);
+    fixture.settings.handshake_timeout = never;
+    (fixture.settings.control.idle, fixture.settings.store.idle) = (never, never);
     let silent = tokio::net::UdpSocket::bind(any_port()).await.unwrap();
     let address = silent.local_addr().unwrap();
-    let agent = world.agent("eu", &[("s1", address)], echo());
+    let agent = fixture.agent("eu", &[("s1", address)], echo());
     // One attempt each for the control and the store connection, followed by new attempts.
     let mut attempts = std::collections::BTreeSet::new();
     let mut packet = [0; 2048];
@@ -274,16 +274,16 @@ async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
         attempts.extend(destination_id(&packet[..length]).map(<[u8]>::to_vec));
     }
     drop(silent);
-    let server = world.server_at("s1", address, echo_store("s1"));
+    let server = fixture.server_at("s1", address, echo_store("s1"));
     server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_follows_changes_to_the_server_list() {
-    let world = World::new();
-    let (one, two) = (world.server("s1"), world.server("s2"));
-    let mut agent = world.agent("eu", &[("s1", one.address)], echo());
+    let fixture = Fixture::new();
+    let (one, two) = (fixture.server("s1"), fixture.server("s2"));
+    let mut agent = fixture.agent("eu", &[("s1", one.address)], echo());
     one.hub.set_members(Bytes::from_static(b"first"));
     assert_eq!(soon("list", agent.members.recv()).await.unwrap(), "first");
     one.hub.set_members(Bytes::from_static(b"second"));
@@ -310,15 +310,15 @@ async fn agent_follows_changes_to_the_server_list() {
     assert!(follow(Vec::new(), None).is_err(), "an empty server list is rejected");
     // The key of a removed server is rejected, even with a valid certificate.
     let key = |name: &str| {
-        let own = world.pki.server(name).unwrap();
+        let own = fixture.pki.server(name).unwrap();
         let key = hanse_runtime::pki::cert_key_sha256(&own.chain[0]).unwrap();
         (own, key)
     };
     let (own, stolen) = key("s3");
-    let thief = world.server_of(own);
+    let thief = fixture.server_of(own);
     follow(vec![server("s3", thief.address)], Some(stolen)).unwrap();
     agent.connected(0).await;
-    let connector = Connector::new(&world.pki.agent("eu").unwrap(), &world.settings, None).unwrap();
+    let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();
     let address = thief.address.to_string();
     // The server is reachable, and its certificate would otherwise be accepted.
     let conn = soon("thief", connector.connect("s3", &address, Protocol::Control)).await;
@@ -328,12 +328,12 @@ async fn agent_follows_changes_to_the_server_list() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoked_agent_is_rejected_until_it_has_a_new_key() {
-    let world = World::new();
-    let server = world.server("s1");
-    let (old, new) = (world.pki.agent("eu").unwrap(), world.pki.agent("eu").unwrap());
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let (old, new) = (fixture.pki.agent("eu").unwrap(), fixture.pki.agent("eu").unwrap());
     let hash = |credentials: &Credentials| hanse_runtime::pki::cert_key_sha256(&credentials.chain[0]).unwrap();
-    let agent = world.agent_with(old.clone(), &[("s1", server.address)], echo());
-    let bystander = world.agent("us", &[("s1", server.address)], echo());
+    let agent = fixture.agent_with(old.clone(), &[("s1", server.address)], echo());
+    let bystander = fixture.agent("us", &[("s1", server.address)], echo());
     agent.connected(2).await;
     bystander.connected(2).await;
     server.hub.set_agent_keys([("eu".to_owned(), hash(&old))].into());
@@ -345,7 +345,7 @@ async fn revoked_agent_is_rejected_until_it_has_a_new_key() {
         .unwrap();
     server.wait_for_agents(&["us"]).await;
     server.hub.set_agent_keys([("eu".to_owned(), hash(&new))].into());
-    assert!(agent.dialer.renew(&world.pki.agent("us").unwrap()).is_err());
+    assert!(agent.dialer.renew(&fixture.pki.agent("us").unwrap()).is_err());
     agent.dialer.renew(&new).unwrap();
     server.wait_for_agents(&["eu", "us"]).await;
     soon("good again", revoked.wait_for(|revoked| !*revoked)).await.unwrap();

@@ -36,9 +36,9 @@ fn streaming(name: &'static str) -> StoreHandler {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_run_both_ways_and_end_with_trailers() {
-    let world = World::new();
-    let server = world.server_at("s1", any_port(), streaming("s1"));
-    let agent = world.agent("eu", &[("s1", server.address)], echo());
+    let fixture = Fixture::new();
+    let server = fixture.server_at("s1", any_port(), streaming("s1"));
+    let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     agent.connected(2).await;
     let (feed, fed) = mpsc::channel(1);
     let fed = futures::stream::unfold(fed, |mut fed| async move { Some((fed.recv().await?, fed)) });
@@ -69,10 +69,10 @@ async fn streams_run_both_ways_and_end_with_trailers() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_watches_fit_at_once() {
-    let mut world = World::new();
-    world.settings.store_streams = 16;
-    let server = world.server_at("s1", any_port(), streaming("s1"));
-    let agent = world.agent("eu", &[("s1", server.address)], echo());
+    let mut fixture = Fixture::new();
+    fixture.settings.store_streams = 16;
+    let server = fixture.server_at("s1", any_port(), streaming("s1"));
+    let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     agent.connected(2).await;
     let mut watches = Vec::new();
     for _ in 0..400 {
@@ -95,16 +95,16 @@ async fn many_watches_fit_at_once() {
 }
 
 struct ThreeServers {
-    _world: World,
+    _world: Fixture,
     servers: Vec<ServerHandle>,
     relays: Vec<Relay>,
     agent: AgentHandle,
 }
 
 async fn three_servers() -> ThreeServers {
-    let world = World::new();
+    let fixture = Fixture::new();
     let names = ["s1", "s2", "s3"];
-    let servers: Vec<ServerHandle> = names.iter().map(|name| world.server(name)).collect();
+    let servers: Vec<ServerHandle> = names.iter().map(|name| fixture.server(name)).collect();
     let mut relays = Vec::new();
     for server in &servers {
         relays.push(Relay::to(server.address).await);
@@ -113,10 +113,10 @@ async fn three_servers() -> ThreeServers {
         .into_iter()
         .zip(relays.iter().map(|relay| relay.address))
         .collect();
-    let agent = world.agent("eu", &addresses, echo());
+    let agent = fixture.agent("eu", &addresses, echo());
     agent.connected(6).await;
     ThreeServers {
-        _world: world,
+        _world: fixture,
         servers,
         relays,
         agent,
@@ -192,7 +192,7 @@ async fn draining_server_loses_no_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_whose_store_is_unavailable_is_avoided() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let cut_off: StoreHandler = Box::new(|_, _| {
         let response = Response::builder()
             .header("server", "s1")
@@ -200,25 +200,25 @@ async fn server_whose_store_is_unavailable_is_avoided() {
             .header("grpc-status", "14");
         Box::pin(async move { response.body(full_body("q")).unwrap() })
     });
-    let one = world.server_at("s1", any_port(), cut_off);
-    let lonely = world.agent("us", &[("s1", one.address)], echo());
+    let one = fixture.server_at("s1", any_port(), cut_off);
+    let lonely = fixture.agent("us", &[("s1", one.address)], echo());
     lonely.connected(2).await;
     // With no other server to try, the UNAVAILABLE response is returned.
     assert_eq!(soon("read", call_store(&lonely, READ)).await.unwrap(), "s1");
-    let two = world.server("s2");
-    let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
+    let two = fixture.server("s2");
+    let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     // A write is not retried, because the store may have applied it. Later calls avoid the server for a while.
     assert_eq!(soon("write", call_store(&agent, WRITE)).await.unwrap(), "s1");
     assert_eq!(soon("write", call_store(&agent, WRITE)).await.unwrap(), "s2");
-    let agent = world.agent("ap", &[("s1", one.address), ("s2", two.address)], echo());
+    let agent = fixture.agent("ap", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     assert_eq!(soon("read", call_store(&agent, READ)).await.unwrap(), "s2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_call_is_retried_on_the_next_server() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let behind: StoreHandler = Box::new(|_, _| {
         let error = TunnelError::NotDialed {
             peer: "s1".into(),
@@ -226,9 +226,9 @@ async fn rejected_call_is_retried_on_the_next_server() {
         };
         Box::pin(async move { crate::interface::refuse(error) })
     });
-    let one = world.server_at("s1", any_port(), behind);
-    let two = world.server("s2");
-    let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
+    let one = fixture.server_at("s1", any_port(), behind);
+    let two = fixture.server("s2");
+    let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     for method in [READ, WRITE] {
         assert_eq!(soon("call", call_store(&agent, method)).await.unwrap(), "s2");
@@ -237,10 +237,10 @@ async fn rejected_call_is_retried_on_the_next_server() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_any_server_a_call_fails_as_undelivered() {
-    let mut world = World::new();
-    world.settings.connect_timeout = Duration::from_millis(100);
+    let mut fixture = Fixture::new();
+    fixture.settings.connect_timeout = Duration::from_millis(100);
     let unused_socket = std::net::UdpSocket::bind(any_port()).unwrap();
-    let agent = world.agent("eu", &[("s1", unused_socket.local_addr().unwrap())], echo());
+    let agent = fixture.agent("eu", &[("s1", unused_socket.local_addr().unwrap())], echo());
     for method in [READ, WRITE, WATCH] {
         let error = soon("failure", call_store(&agent, method)).await.unwrap_err();
         assert!(error.certainly_not_delivered(), "{error}");
@@ -265,12 +265,12 @@ fn leaderless(name: &'static str, no_leader: &Arc<AtomicBool>, waiting_calls: &A
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaderless_server_is_avoided_unless_all_are_leaderless() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let (one_leaderless, two_leaderless) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
     let waiting_calls = Arc::new(AtomicUsize::new(0));
-    let one = world.server_at("s1", any_port(), leaderless("s1", &one_leaderless, &waiting_calls));
-    let two = world.server_at("s2", any_port(), leaderless("s2", &two_leaderless, &waiting_calls));
-    let agent = world.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
+    let one = fixture.server_at("s1", any_port(), leaderless("s1", &one_leaderless, &waiting_calls));
+    let two = fixture.server_at("s2", any_port(), leaderless("s2", &two_leaderless, &waiting_calls));
+    let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
     for method in [WRITE, READ, WRITE] {
         assert_eq!(soon("call", call_store(&agent, method)).await.unwrap(), "s2");
@@ -289,11 +289,11 @@ async fn leaderless_server_is_avoided_unless_all_are_leaderless() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn during_an_election_no_call_goes_to_the_dead_leader() {
     for elected in [true, false] {
-        let mut world = World::new();
+        let mut fixture = Fixture::new();
         if elected {
             // The calls must succeed because a new leader was elected, not because the old one timed out.
-            world.settings.suspect_after = Duration::from_secs(600);
-            world.settings.hedge_after = Duration::from_secs(600);
+            fixture.settings.suspect_after = Duration::from_secs(600);
+            fixture.settings.hedge_after = Duration::from_secs(600);
         }
         let refusals = if elected { 8 } else { usize::MAX };
         let electing = |name: &'static str| {
@@ -306,12 +306,12 @@ async fn during_an_election_no_call_goes_to_the_dead_leader() {
                 }
                 echo(head, body)
             });
-            world.server_at(name, any_port(), handler)
+            fixture.server_at(name, any_port(), handler)
         };
-        let (one, two, leader) = (electing("s1"), electing("s2"), world.server("s3"));
+        let (one, two, leader) = (electing("s1"), electing("s2"), fixture.server("s3"));
         let relay = Relay::to(leader.address).await;
         let servers = [("s1", one.address), ("s2", two.address), ("s3", relay.address)];
-        let agent = world.agent("eu", &servers, echo());
+        let agent = fixture.agent("eu", &servers, echo());
         agent.connected(6).await;
         relay.cut();
         for methods in [[WRITE, READ], [WRITE, WATCH]] {

@@ -9,6 +9,9 @@ const MAX_COLUMNS: usize = 120;
 /// This file, which has to spell the words that it rejects.
 const EXEMPT_FILE: &str = "xtask/src/tidy/prose.rs";
 
+/// Directory of generated Markdown, whose lines are not wrapped.
+const GENERATED_DOCS: &str = "docs/api";
+
 /// Words that are rejected in names, strings and prose, with their replacements. Plurals are rejected too.
 const RETIRED_WORDS: &[(&str, &str)] = &[
     ("council", "management group"),
@@ -92,7 +95,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
         // Table rows, indented code in Markdown and long links cannot be wrapped.
         let can_wrap =
             !(trimmed.starts_with('|') || extension == "md" && line.starts_with("    ")) && trimmed.contains(' ');
-        if is_prose && can_wrap && line.chars().count() > MAX_COLUMNS {
+        if is_prose && can_wrap && !file.starts_with(GENERATED_DOCS) && line.chars().count() > MAX_COLUMNS {
             add("line-length", format!("wrap prose at {MAX_COLUMNS} columns"));
         }
     }
