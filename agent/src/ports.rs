@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(
             open().get("a", "api").unwrap(),
             a,
-            "the port is the same after a restart"
+            "the port must be the same after a restart"
         );
         let other = allocator.replace("a", "api").unwrap();
         assert_ne!(other, a);

@@ -194,7 +194,11 @@ mod tests {
         known.update("us-1", &Bytes::from_static(b"{"));
         assert_eq!(names(&known), ["us-1", "ap-1"]);
         std::fs::write(&path, serde_json::to_vec(&known.state.lock().persisted).unwrap()).unwrap();
-        assert_eq!(names(&open()), ["us-1", "ap-1"], "the configured one is gone");
+        assert_eq!(
+            names(&open()),
+            ["us-1", "ap-1"],
+            "the received list must replace the configured server"
+        );
         std::fs::write(&path, "{").unwrap();
         assert_eq!(names(&open()), ["eu-1"]);
     }

@@ -134,13 +134,13 @@ mod tests {
         assert_eq!(
             saved.initial_servers(endpoints(&["a"])),
             endpoints(&["a"]),
-            "no list was received yet"
+            "the configured servers apply until a list is received"
         );
         assert!(saved.update(server_list(7, &["b", "c"])));
         assert_eq!(
             saved.initial_servers(endpoints(&["a"])),
             endpoints(&["b", "c"]),
-            "a was removed"
+            "the removed server a must not be used"
         );
         let mut moved = endpoints(&["b", "d"]);
         moved[0].tunnel = "elsewhere:1".to_owned();

@@ -351,7 +351,7 @@ impl Processes {
 }
 
 async fn tables(routes: &[Route], processes: &Processes, namespace: &str, requests: usize) -> Result<()> {
-    let direct = routes.first().context("no route")?;
+    let direct = routes.first().context("no route is configured")?;
     let maps: Api<ConfigMap> = Api::namespaced(direct.client.clone(), namespace);
     for number in 0..LISTED_OBJECTS {
         maps.create(&PostParams::default(), &config_map(&format!("listed-{number}")))

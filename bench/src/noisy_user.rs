@@ -117,7 +117,10 @@ async fn preload(admin: &mut Connection, projects: usize) -> Result<String> {
         .try_for_each(|()| async { Ok(()) })
         .await
         .context("preload the data")?;
-    key["spec"]["key"].as_str().map(str::to_owned).context("no key")
+    key["spec"]["key"]
+        .as_str()
+        .map(str::to_owned)
+        .context("the response contains no access key")
 }
 
 /// Runs `work` on dedicated threads with the given priority, to approximate a separate machine.

@@ -88,7 +88,7 @@ impl ApiServer {
             .arg(format!("--service-account-signing-key-file={key}"))
             .args(flags)
             .stdin(Stdio::null())
-            .stdout(output.try_clone().context("share the log")?)
+            .stdout(output.try_clone().context("duplicate the log file handle")?)
             .stderr(output);
         let mut config = kube::Config::new(format!("https://{address}").parse()?);
         config.root_cert = Some(load_certs(ca.cert_pem())?.iter().map(|cert| cert.to_vec()).collect());

@@ -72,7 +72,7 @@ impl HanseServers {
             let mut command = Command::new(program);
             command.args(["server", "--config"]).arg(config).stdin(Stdio::null());
             command
-                .stdout(output.try_clone().context("share the log")?)
+                .stdout(output.try_clone().context("duplicate the log file handle")?)
                 .stderr(output);
             let child = command
                 .spawn()
@@ -181,7 +181,7 @@ impl SharedConfig<'_> {
         let write = |name: &str, text: &str| {
             let path = dir.join(name);
             fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).context("keep a file private")?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).context("restrict the file's permissions")?;
             Ok::<_, anyhow::Error>(path)
         };
         let spec = LeafSpec {

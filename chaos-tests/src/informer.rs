@@ -34,7 +34,7 @@ impl Informer {
         command.args(["--context", context, "--resource", "projects.v1.management.loft.sh"]);
         command.args(["--dial", &installation.gateways().join(",")]);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start the informer")?;
-        let stdout = BufReader::new(child.stdout.take().context("read the informer")?);
+        let stdout = BufReader::new(child.stdout.take().context("capture the informer's stdout")?);
         let output: Arc<Mutex<Vec<Value>>> = Arc::default();
         let sink = output.clone();
         // The thread ends when the process exits.
@@ -106,7 +106,7 @@ impl Informer {
         let resumes = requests.len() - 1;
         ensure!(
             resumes >= min_resumes,
-            "the informer's watch did not break: {requests:?}"
+            "the informer resumed its watch too few times: {requests:?}"
         );
         println!(
             "the informer resumed its watch {resumes} times, saw all {} objects once, and listed once",

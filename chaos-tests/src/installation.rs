@@ -344,7 +344,7 @@ impl Installation {
             bail!("`down --delete` left {}", self.home().display());
         }
         let dir = self.dir.take();
-        dir.map_or(Ok(()), |dir| dir.close().context("remove the folder"))
+        dir.map_or(Ok(()), |dir| dir.close().context("remove the directory"))
     }
 }
 

@@ -113,7 +113,7 @@ impl JoiningServer {
     ///
     /// Returns an error if it was never started or does not exit in time.
     pub fn stop(&mut self, installation: &Installation) -> Result<()> {
-        let child = self.child.as_ref().context("it was never started")?;
+        let child = self.child.as_ref().context("the server was never started")?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
         kill_process(pid.context("invalid PID")?, Signal::TERM)?;
         installation.wait_until(&format!("stop of {}", self.name), TIMEOUT, || {
@@ -128,10 +128,10 @@ impl JoiningServer {
     ///
     /// Returns an error if it was never started or is still running.
     pub fn exit_log(&mut self) -> Result<String> {
-        let child = self.child.as_mut().context("it was never started")?;
+        let child = self.child.as_mut().context("the server was never started")?;
         match child.try_wait()? {
             None => bail!("{} is still running", self.name),
-            Some(_) => fs::read_to_string(self.dir.join("log")).context("read its log"),
+            Some(_) => fs::read_to_string(self.dir.join("log")).context("read the server's log"),
         }
     }
 }
@@ -166,7 +166,7 @@ pub fn voters(installation: &Installation) -> Result<Vec<String>> {
 pub fn wait_for_voters(installation: &Installation, expected: &[&str]) -> Result<()> {
     let elapsed = installation.wait_until(&format!("voters {expected:?}"), TIMEOUT, || {
         let current = voters(installation)?;
-        ensure!(current == expected, "the voters are {current:?}");
+        ensure!(current == expected, "unexpected voters: {current:?}");
         Ok(())
     })?;
     println!("voters {expected:?} after {elapsed:.1?}");

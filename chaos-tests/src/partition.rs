@@ -86,7 +86,7 @@ mod tests {
         let mut late = TcpStream::connect(address).await.unwrap();
         late.write_all(b"c").await.unwrap();
         let silent = tokio::time::timeout(Duration::from_millis(200), server.accept()).await;
-        assert!(silent.is_err(), "a new connection went through");
+        assert!(silent.is_err(), "a new connection crossed the partition");
         assert!(
             tokio::time::timeout(Duration::from_millis(50), client.read_u8())
                 .await

@@ -44,7 +44,7 @@ impl Process {
         let deadline = Instant::now() + KILL_TIMEOUT;
         while self.is_alive() {
             if Instant::now() > deadline {
-                bail!("process {} is still there after kill -9", self.pid);
+                bail!("process {} is still running after SIGKILL", self.pid);
             }
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -39,7 +39,7 @@ pub struct SmallDiskRun {
 ///
 /// Returns an error if `unshare` cannot mount the file system, or the list of remaining files cannot be read.
 pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Result<SmallDiskRun> {
-    let list = tempfile::NamedTempFile::new().context("make a file")?;
+    let list = tempfile::NamedTempFile::new().context("create a temporary file")?;
     let mut shell = Command::new(hanse_testkit::tool("unshare"));
     if !rustix::process::geteuid().is_root() {
         shell.args(["--user", "--map-root-user"]);
@@ -61,7 +61,7 @@ pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Re
         output.status.code() != Some(MOUNT_FAILED) && !stderr.starts_with("unshare:"),
         "cannot mount a file system; run as root or allow unprivileged user namespaces: {stderr}"
     );
-    let leftovers = std::fs::read_to_string(list.path()).context("read what was left")?;
+    let leftovers = std::fs::read_to_string(list.path()).context("read the list of leftover files")?;
     let leftovers = leftovers.lines().map(str::to_owned).collect();
     Ok(SmallDiskRun { output, leftovers })
 }

@@ -185,7 +185,7 @@ impl StoreCluster {
             .context("open a log")?;
         command
             .stdin(Stdio::null())
-            .stdout(log.try_clone().context("share the log")?)
+            .stdout(log.try_clone().context("duplicate the log file handle")?)
             .stderr(log);
         let child = command
             .spawn()
@@ -367,7 +367,7 @@ impl StoreCluster {
     /// Returns an error if all members are excluded.
     pub fn any_channel(&self, n: usize) -> Result<Channel> {
         let serving: Vec<usize> = (0..self.members.len()).filter(|n| !self.members[*n].excluded).collect();
-        ensure!(!serving.is_empty(), "no member serves");
+        ensure!(!serving.is_empty(), "no member is serving");
         self.channel(serving[n % serving.len()])
     }
 
@@ -424,7 +424,7 @@ impl StoreCluster {
                 Ok(hashes) => return Ok(hashes),
                 // A member may be behind that revision, or the revision may have been compacted.
                 Err(error) if started.elapsed() > FORMATION_TIMEOUT => {
-                    return Err(error.context("no hashes of one revision"));
+                    return Err(error.context("get the members' hashes at a common revision"));
                 }
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
@@ -436,7 +436,10 @@ impl StoreCluster {
             key: "ready".into(),
             ..Default::default()
         };
-        let reply = KvClient::new(self.channel(0)?).range(range).await.context("read")?;
+        let reply = KvClient::new(self.channel(0)?)
+            .range(range)
+            .await
+            .context("read the current revision")?;
         let revision = reply.into_inner().header.context("response without a header")?.revision;
         let mut hashes = Vec::new();
         for n in 0..self.members.len() {

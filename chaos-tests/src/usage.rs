@@ -80,7 +80,10 @@ mod tests {
         })
         .await;
         assert!(checksum > 0 && usage.cpu >= Duration::from_millis(50), "{usage:?}");
-        assert!(before > 0 && usage.memory_mib >= before, "{usage:?} after {before} MiB");
-        assert_eq!(memory_mib(&[u32::MAX]), 0, "this PID does not exist");
+        assert!(
+            before > 0 && usage.memory_mib >= before,
+            "unexpected usage {usage:?}; memory was {before} MiB before"
+        );
+        assert_eq!(memory_mib(&[u32::MAX]), 0, "a nonexistent PID must report no memory");
     }
 }

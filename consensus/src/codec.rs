@@ -695,7 +695,7 @@ mod tests {
         assert!(apply(1, &[&[1, 2, 3]]).is_empty());
         assert!(
             apply(2, &[&[1, 2, 3], &[1, 2]]).is_empty(),
-            "a member is not removed during joint consensus"
+            "a member must not be removed during joint consensus"
         );
         assert_eq!(apply(3, &[&[1, 2]]), [3]);
         assert_eq!(apply(4, &[&[1]]), [2, 3]);

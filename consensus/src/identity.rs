@@ -210,7 +210,7 @@ mod tests {
         fs::write(dir.path().join(ID_FILE), "x\n").unwrap();
         assert!(
             stored_id(dir.path()).is_err(),
-            "a corrupt ID file is not treated as missing"
+            "a corrupt ID file must not be treated as missing"
         );
     }
 

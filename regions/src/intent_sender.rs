@@ -226,7 +226,7 @@ mod tests {
         assert_eq!((intent.revision, intent.tenants.len()), (revision, 2));
         assert!(intent.tenants.iter().all(|tenant| tenant.pki.is_some()));
         assert!(sender.deliver(&mut sent));
-        assert_eq!(agent.last_intent(), None, "sent once");
+        assert_eq!(agent.last_intent(), None, "the intent must be sent only once");
         hub.disconnect("eu");
         assert!(sender.deliver(&mut sent));
         connect();
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(
             agent.last_intent().unwrap().revision,
             revision,
-            "a new session gets it again"
+            "a new session must receive the intent again"
         );
     }
 }

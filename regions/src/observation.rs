@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(
             later.compare(&report(20_000, 5, Ready, "x")),
             Difference::State,
-            "a clock that was set back"
+            "wrong result after the clock was set back"
         );
     }
 

@@ -652,7 +652,11 @@ mod tests {
         assert_eq!(revoked().await, Vec::<String>::new());
         let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
         retire(&objects, "us-1", 4).await.unwrap();
-        assert_eq!(revoked().await, Vec::<String>::new(), "another id");
+        assert_eq!(
+            revoked().await,
+            Vec::<String>::new(),
+            "retiring another ID must not revoke the key"
+        );
         retire(&objects, "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, [spec.key_sha256]);
         let fresh = issue(&objects, "b", "us").await;

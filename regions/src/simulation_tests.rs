@@ -194,7 +194,11 @@ async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
     assert_eq!(before.0, "eu-1");
     sim.kill("eu");
     sim.advance(TTL - Duration::from_secs(1)).await;
-    assert_eq!(sim.lease(&region("eu")).await, before, "no server takes over early");
+    assert_eq!(
+        sim.lease(&region("eu")).await,
+        before,
+        "no server may take over before the lease expires"
+    );
     sim.run_until_quiet().await;
     let taken = sim.lease(&region("eu")).await;
     assert_eq!(taken.0, "ap-1", "the first server in name order takes over");
@@ -367,7 +371,7 @@ async fn partitioned_server_steps_down_and_takes_no_other_lease_on_return() {
     assert_eq!(
         sim.lease(&region("eu")).await,
         eu,
-        "its stale cache did not make it take another region's lease"
+        "a stale cache must not make a server take another region's lease"
     );
 }
 
@@ -383,7 +387,7 @@ async fn agent_loss_is_reported_but_a_short_disconnect_is_not() {
     sim.agents.insert("us".into(), agent);
     sim.cluster_online("us");
     sim.run_until_quiet().await;
-    assert_eq!(sim.writes(), writes, "a short break writes nothing");
+    assert_eq!(sim.writes(), writes, "a short disconnection must not cause writes");
 
     sim.cluster_offline("us");
     sim.advance(Duration::from_secs(11)).await;

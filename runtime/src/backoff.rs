@@ -50,7 +50,10 @@ mod tests {
         for n in 0..40u32 {
             let bound = Duration::from_millis(100 << n.min(10)).min(Duration::from_secs(5));
             let wait = backoff.next(&rng);
-            assert!(wait <= bound && wait >= bound / 11, "try {n}: {wait:?} of {bound:?}");
+            assert!(
+                wait <= bound && wait >= bound / 11,
+                "attempt {n}: delay {wait:?} is out of range for bound {bound:?}"
+            );
         }
         backoff.reset();
         assert!(backoff.next(&rng) <= Duration::from_millis(100));

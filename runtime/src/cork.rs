@@ -320,6 +320,6 @@ mod tests {
         let (driven, read) = tokio::join!(cork.drive(connection.as_mut()), far.read_to_end(&mut received));
         driven.unwrap();
         read.unwrap();
-        assert!(received == sent, "{} bytes of {}", received.len(), sent.len());
+        assert!(received == sent, "received {} bytes of {}", received.len(), sent.len());
     }
 }

@@ -415,7 +415,7 @@ mod tests {
         let mut codes = std::collections::BTreeSet::new();
         for error in all_errors() {
             let encoded = error.to_command_error();
-            assert!(codes.insert(encoded.code), "code of {error:?} is taken");
+            assert!(codes.insert(encoded.code), "the code of {error:?} is not unique");
             assert_eq!(StoreError::from_command_error(encoded), error);
         }
     }

@@ -529,7 +529,7 @@ mod tests {
         assert!(conf.into_iter().all(|(_, text)| !text.contains("SECRET")));
         assert!(
             rendered.files.keys().all(|path| !path.ends_with("admin.key")),
-            "the admin key stays in memory"
+            "the admin key must not be written to a file"
         );
     }
 

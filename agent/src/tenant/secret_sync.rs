@@ -434,11 +434,18 @@ mod tests {
         assert_eq!(pending(&state), ["a"]);
         let a = ("default".to_owned(), "a".to_owned());
         state.mark_synced(a.clone(), "5".into());
-        assert!(pending(&state).is_empty(), "even before its watch event arrives");
+        assert!(
+            pending(&state).is_empty(),
+            "nothing may be pending, even before the watch event arrives"
+        );
         state.apply_event(modified_event("a", "mail", "5")).unwrap();
         assert!(pending(&state).is_empty());
         state.apply_event(modified_event("a", "mail", "6")).unwrap();
-        assert_eq!(pending(&state), ["a"], "it was modified externally");
+        assert_eq!(
+            pending(&state),
+            ["a"],
+            "an externally modified secret must be pending again"
+        );
         state.mark_synced(a, "6".into());
         state.apply_update(secret_update("mail", None)).unwrap();
         assert_eq!(pending(&state), ["a"]);
@@ -467,10 +474,10 @@ mod tests {
         assert_eq!(
             desired_secret(&old, "other", &values("new")),
             None,
-            "it requests a different secret"
+            "no update is expected for an object that requests a different secret"
         );
         let annotated = desired_secret(&new, "mail", &None).unwrap();
-        assert_eq!(annotated.data, new.data, "the data is preserved");
+        assert_eq!(annotated.data, new.data, "the secret's data must be preserved");
         assert_eq!(annotated.annotations()[ERROR_ANNOTATION], NOT_FOUND_MESSAGE);
         assert_eq!(desired_secret(&annotated, "mail", &None), None);
         let recovered = desired_secret(&annotated, "mail", &values("new")).unwrap();

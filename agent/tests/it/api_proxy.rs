@@ -437,7 +437,7 @@ async fn requests_do_not_reach_a_target_that_is_not_open() {
     let response = setup.proxy.request(setup.get("/a"), empty_body()).await;
     let upgrade = setup.head(ann(), tenant(), "/switch", &SPDY);
     let UpgradeOutcome::NotSwitched(upgrade) = setup.proxy.upgrade(upgrade).await else {
-        panic!("switched")
+        panic!("unexpected protocol switch")
     };
     for response in [response, upgrade] {
         assert_eq!(
@@ -510,7 +510,7 @@ async fn connection_is_spliced_only_after_a_valid_101() {
     let setup = setup().await;
     let upgrade_status = async |head: RequestHead| match setup.proxy.upgrade(head).await {
         UpgradeOutcome::NotSwitched(response) => response.status(),
-        UpgradeOutcome::Switched { .. } => panic!("switched"),
+        UpgradeOutcome::Switched { .. } => panic!("unexpected protocol switch"),
     };
     assert_eq!(
         upgrade_status(setup.head(ann(), tenant(), "/plain", &SPDY)).await,

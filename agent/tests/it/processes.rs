@@ -65,7 +65,7 @@ async fn wait_until(mut condition: impl FnMut() -> bool) {
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    panic!("timed out");
+    panic!("timed out waiting for the condition");
 }
 
 /// Counts the live processes that have `mark` in their environment.
@@ -91,7 +91,10 @@ async fn output_is_logged_and_the_environment_is_not_inherited() {
         "hello none\n"
     );
     assert!(process::load_alive(&fixture.run()).unwrap().is_empty());
-    assert!(fixture.records().is_empty(), "records of ended processes are removed");
+    assert!(
+        fixture.records().is_empty(),
+        "records of exited processes must be removed"
+    );
 }
 
 #[tokio::test]

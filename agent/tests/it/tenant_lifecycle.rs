@@ -258,7 +258,7 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     assert_eq!(
         kubectl.statuses_until_ok().await,
         ["503"],
-        "users get 503 until the tenant is ready, not an authorization error"
+        "users must get 503, not an authorization error, until the tenant is ready"
     );
     fixture.log_step("requests are answered");
     wait_ready(&agent, &fixture).await;
@@ -276,12 +276,12 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     drop((agent, kubectl));
     assert!(
         before.values().all(|pid| is_running(*pid)),
-        "processes outlive the agent"
+        "tenant processes must outlive the agent"
     );
     fixture.log_step("the agent restarts");
     let (agent, supervisor) = fixture.agent().await;
     wait_ready(&agent, &fixture).await;
-    assert_eq!(fixture.pids(), before, "adopted, not restarted");
+    assert_eq!(fixture.pids(), before, "the processes must be adopted, not restarted");
     let kubectl = fixture.kubectl(&agent).await;
     wait_until("writes go on", async || {
         kubectl.run("create configmap after-restart").await.is_ok()
@@ -397,7 +397,7 @@ async fn fetch(address: &str, path: &str, is_complete: impl Fn(&str) -> bool) ->
     while !is_complete(&text) {
         let mut part = [0; 1024];
         let n = stream.read(&mut part).await.unwrap();
-        assert!(n > 0, "ended after {text:?}");
+        assert!(n > 0, "the stream ended after {text:?}");
         text.push_str(&String::from_utf8_lossy(&part[..n]));
     }
     text

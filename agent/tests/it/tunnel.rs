@@ -237,7 +237,7 @@ async fn startup_errors_explain_the_cause() {
     );
     assert!(
         !fixture.path("agent/agent.crt").exists(),
-        "a certificate of another cluster is not kept"
+        "a certificate of another cluster must not be stored"
     );
     std::fs::remove_file(fixture.path("tools/kube-scheduler")).unwrap();
     let mut config = fixture.config("eu");

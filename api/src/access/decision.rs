@@ -326,7 +326,7 @@ mod tests {
         }
         assert!(
             !is_allowed(&bob, "list", &vcis("p-x", None), &roles),
-            "an owner owns one object"
+            "owning one object must not allow listing all"
         );
         let viewer = in_project("x", &[ProjectRole::Viewer]);
         assert!(!is_allowed(&bob, "create", &vcis("p-x", None), &viewer));

@@ -26,7 +26,7 @@ pub(super) async fn run(deployment: &Deployment, plan: &Plan, window: Window) ->
         connections(deployment, plan.watchers).await?,
         connections(deployment, WRITERS).await?,
     );
-    let mut first = writing.first().context("no connection")?.clone();
+    let mut first = writing.first().context("no writer connection is open")?.clone();
     let list = first.send(ApiRequest::get(format!("{PROJECTS}?limit=1"))).await?;
     let from = revision(&list)?;
     let follow = |n: usize, watcher| follow(watching[n % watching.len()].clone(), from.clone(), watcher);
@@ -58,7 +58,7 @@ async fn follow(mut connection: Connection, from: String, mut watcher: WatchReco
         let frame = tokio::time::timeout(WATCH_TIMEOUT, stream.frame()).await;
         let frame = frame.with_context(|| watcher.progress())?;
         let frame = frame
-            .context("the server ended a watch")?
+            .context("the server closed the watch")?
             .context("read from a watch")?;
         if let Some(data) = frame.data_ref() {
             decoder.feed(data, |stamp| watcher.record(stamp))?;

@@ -122,7 +122,9 @@ pub(super) async fn connections(deployment: &Deployment, count: usize) -> Result
     let targets = deployment.targets();
     let mut all = Vec::new();
     for n in 0..count.min(MAX_CONNECTIONS) {
-        let target = targets.get(n % targets.len().max(1)).context("no server")?;
+        let target = targets
+            .get(n % targets.len().max(1))
+            .context("no server is available")?;
         all.push(Connection::open(target).await?);
     }
     Ok(all)

@@ -85,7 +85,7 @@ async fn wait_for_write(cluster: &StoreCluster, member: usize) -> Result<()> {
     loop {
         ensure!(
             started.elapsed() < RECOVERY_TIMEOUT,
-            "no write for {RECOVERY_TIMEOUT:?}"
+            "no write succeeded within {RECOVERY_TIMEOUT:?}"
         );
         tokio::select! {
             _ = ticks.tick() => {
@@ -121,7 +121,10 @@ pub(super) async fn measure_bulk(store: StoreKind, programs: &StorePrograms, key
     cluster.kill(0)?;
     let started = Instant::now();
     cluster.launch(0)?;
-    cluster.wait_ready().await.context("after the restart")?;
+    cluster
+        .wait_ready()
+        .await
+        .context("wait for the cluster to be ready after the restart")?;
     Ok(BulkStats {
         keys,
         memory_mib,

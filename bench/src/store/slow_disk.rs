@@ -104,7 +104,7 @@ impl Drop for SlowDisk {
 
 /// Measures the mean fdatasync latency of a thread in `group`.
 fn measure(dir: &Path, group: Option<&Path>) -> Result<Duration> {
-    let file = tempfile::NamedTempFile::new_in(dir).context("make a file")?;
+    let file = tempfile::NamedTempFile::new_in(dir).context("create a temporary file")?;
     let thread = std::thread::scope(|scope| {
         let measuring = scope.spawn(|| {
             if let Some(group) = group {
@@ -123,8 +123,8 @@ fn mean_sync_latency(mut file: &File) -> Result<Duration> {
     let mut sync_for = |time: Duration| {
         let (started, mut count) = (Instant::now(), 0_u32);
         while count == 0 || started.elapsed() < time {
-            file.write_all(&ENTRY).context("write")?;
-            file.sync_data().context("sync")?;
+            file.write_all(&ENTRY).context("write the probe file")?;
+            file.sync_data().context("sync the probe file")?;
             count += 1;
         }
         anyhow::Ok(started.elapsed() / count)

@@ -28,7 +28,7 @@ pub(super) async fn run(cluster: &StoreCluster, watchers: usize, rate: u32, wind
         value[..8].copy_from_slice(&stamp.to_le_bytes());
         let request = put(key(PREFIX, n as u64 % KEYS), value);
         let mut kv = KvClient::new(writers[n % WRITERS].clone());
-        async move { kv.put(request).await.map(|_| ()).context("put") }
+        async move { kv.put(request).await.map(|_| ()).context("put a key") }
     };
     fan_out.run(&cluster.pids(), follow, write).await
 }
@@ -49,13 +49,17 @@ async fn follow(channel: Channel, mut watcher: WatchRecorder) -> Result<WatchRec
     while !watcher.is_done() {
         let response = tokio::time::timeout(WATCH_TIMEOUT, responses.message()).await;
         let response = response.with_context(|| watcher.progress())??;
-        let response = response.context("the server ended a watch")?;
+        let response = response.context("the server closed the watch")?;
         ensure!(!response.canceled, "a watch was cancelled: {}", response.cancel_reason);
         if response.created {
             watcher.mark_established();
         }
         for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
-            ensure!(kv.mod_revision > last, "revision {} came after {last}", kv.mod_revision);
+            ensure!(
+                kv.mod_revision > last,
+                "revision {} arrived out of order, after {last}",
+                kv.mod_revision
+            );
             last = kv.mod_revision;
             let stamp = kv.value.first_chunk::<8>().context("value without a timestamp")?;
             watcher.record(u64::from_le_bytes(*stamp));

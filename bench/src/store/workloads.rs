@@ -206,7 +206,7 @@ impl Workload {
                 "list --prefix=/list/".to_owned()
             }
             WorkloadKind::Watch(rate) => format!("watch --prefix=/watch/ --watchers={clients} --rate={rate}"),
-            WorkloadKind::EtcdBenchmark(_) => bail!("only etcd's benchmark does this"),
+            WorkloadKind::EtcdBenchmark(_) => bail!("this workload is supported only by etcd's benchmark tool"),
         };
         let args = format!("{operation} --clients={clients} --val={VALUE_BYTES} --keyspace={KEYS}");
         etcd_load::run(program, cluster, args.split(' '), window).await

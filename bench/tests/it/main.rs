@@ -41,7 +41,7 @@ async fn both_systems_complete_every_workload() -> Result<()> {
     }
     ensure!(
         report.lines.len() == 7 && table.contains("| 20 watchers, 20/s |"),
-        "lines are missing"
+        "the report lacks expected lines"
     );
     for line in &report.lines {
         for runs in [&line.peer, &line.hanse] {
@@ -49,7 +49,7 @@ async fn both_systems_complete_every_workload() -> Result<()> {
             ensure!(succeeded, "{}: {runs:?}", line.title);
             ensure!(
                 runs.iter().all(|run| run.memory_mib > 0),
-                "{} has no memory",
+                "{} reports no memory usage",
                 line.title
             );
         }

@@ -304,7 +304,7 @@ async fn check_final_state(server: &ApiServer, histories: &BTreeMap<ResourceKind
 async fn check_watches(reflectors: &[Reflector], histories: &BTreeMap<ResourceKind, WriteHistory>) -> Result<()> {
     for reflector in reflectors {
         let kind = reflector.kind;
-        let history = histories.get(&kind).context("every kind has writers")?;
+        let history = histories.get(&kind).context("no write history for this kind")?;
         let started = Instant::now();
         loop {
             let log = reflector.log();

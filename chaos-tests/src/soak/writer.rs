@@ -231,7 +231,7 @@ impl Writer {
         let (started, mut indeterminate) = (Instant::now(), false);
         let api = self.api.clone();
         loop {
-            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "{name} cannot be deleted");
+            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out deleting {name}");
             match self.send("delete", api.delete(name, &params)).await? {
                 RequestOutcome::Success(_) => break,
                 RequestOutcome::Indeterminate => indeterminate = true,
@@ -250,7 +250,7 @@ impl Writer {
     async fn read(&self, name: &str) -> Result<Option<DynamicObject>> {
         let started = Instant::now();
         loop {
-            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "{name} cannot be read");
+            ensure!(started.elapsed() < RESOLVE_TIMEOUT, "timed out reading {name}");
             match self.send("get", self.api.get(name)).await? {
                 RequestOutcome::Success(found) => return Ok(Some(found)),
                 RequestOutcome::NotFound => return Ok(None),
@@ -283,7 +283,7 @@ impl Writer {
         let present = loop {
             ensure!(
                 started.elapsed() < RESOLVE_TIMEOUT,
-                "{}'s objects cannot be listed",
+                "timed out listing the objects of {}",
                 self.name
             );
             match self.send("list", self.pages(limit)).await? {
@@ -301,7 +301,10 @@ impl Writer {
         });
         let present: BTreeMap<_, _> = present.collect::<Result<_>>()?;
         let violations = check_state(&self.history, &present).lines();
-        ensure!(violations.is_empty(), "a list (pages: {limit:?}): {violations:?}");
+        ensure!(
+            violations.is_empty(),
+            "inconsistent list (page size {limit:?}): {violations:?}"
+        );
         Ok(())
     }
 

@@ -62,11 +62,11 @@ fn administrators_can_access_tenant_stores_and_place_leaders() -> Result<()> {
 /// Checks store errors with a Go client. Go's gRPC is stricter than Rust's about how a call ends, and API servers
 /// distinguish errors by their text.
 fn check_store_errors_are_forwarded(installation: &Installation) -> Result<()> {
-    let socket = installation.store_sockets().pop().context("no API server runs")?;
+    let socket = installation.store_sockets().pop().context("no API server is running")?;
     let inside = EtcdctlEnv(vec![("ETCDCTL_ENDPOINTS".to_owned(), socket)]);
     let expect_error = |outcome: Result<String>, expected: &str| {
         let message = outcome.err().map(|error| format!("{error:#}")).unwrap_or_default();
-        ensure!(message.contains(expected), "not `{expected}`, but: {message}");
+        ensure!(message.contains(expected), "expected `{expected}` in: {message}");
         Ok(())
     };
     expect_error(inside.etcdctl(&["get", "k", "--rev=99999999"]), "is a future revision")?;
@@ -118,7 +118,7 @@ fn check_leader_preference(installation: &Installation) -> Result<()> {
             let now = (installation.leader(0)?, installation.leader(1)?);
             ensure!(
                 now == (management.to_owned(), tenants.to_owned()),
-                "they are in {now:?}"
+                "the leaders are in unexpected regions: {now:?}"
             );
             Ok(())
         })
@@ -152,7 +152,7 @@ fn check_etcdctl_access(installation: &Installation) -> Result<()> {
     let file = installation.scratch_path("one.db").display().to_string();
     one.etcdctl(&["snapshot", "save", &file])?;
     let size = std::fs::metadata(&file).context("stat the snapshot file")?.len();
-    ensure!(size > 100_000, "{size} bytes are no tenant");
+    ensure!(size > 100_000, "the snapshot is too small for a tenant: {size} bytes");
     // A tenant that does not exist has no store, and the certificate does not allow membership changes.
     let none = EtcdctlEnv::for_tenant(installation, "none")?.etcdctl(&["get", "", "--prefix"]);
     let message = none.err().map(|error| format!("{error:#}")).unwrap_or_default();

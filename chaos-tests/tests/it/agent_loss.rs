@@ -74,7 +74,7 @@ fn kill_and_restart_region(installation: &Installation, context: &str) -> Result
     installation.hanse(&["kill", "us"])?;
     ensure!(
         installation.tenant_processes("us")?.is_empty(),
-        "hanse kill left {:?}",
+        "processes survived `hanse kill`: {:?}",
         installation.tenant_processes("us")?
     );
     ensure!(installation.process("server", "us").is_err() && installation.process("agent", "us").is_err());
@@ -82,7 +82,7 @@ fn kill_and_restart_region(installation: &Installation, context: &str) -> Result
         installation.status()?["servers"]
             .as_array()
             .is_some_and(|s| s.len() == 3),
-        "the other regions answer"
+        "the servers of the other regions must still respond"
     );
     let started = Instant::now();
     installation.hanse(&["start", "us"])?;

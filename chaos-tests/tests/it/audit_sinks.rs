@@ -79,7 +79,7 @@ fn wait_caught_up(installation: &Installation, receiver: &Receiver, when: &str) 
     let elapsed = installation.wait_until(when, CATCH_UP_TIMEOUT, || {
         let end = last_sequence(installation)?;
         let got = receiver.state().in_order().map_err(anyhow::Error::msg)?;
-        ensure!(got == end, "the webhook has {got} of {end}");
+        ensure!(got == end, "the webhook received {got} of {end} events");
         Ok(())
     })?;
     println!("{when}: the webhook has everything after {elapsed:.1?}");
@@ -112,7 +112,7 @@ fn check_no_token_in_logs(installation: &Installation) -> Result<()> {
         for entry in fs::read_dir(installation.region_dir(region).join("log"))? {
             let path = entry?.path();
             let text = String::from_utf8_lossy(&fs::read(&path)?).into_owned();
-            ensure!(!text.contains(TOKEN), "the token is in {}", path.display());
+            ensure!(!text.contains(TOKEN), "the token leaked into {}", path.display());
         }
     }
     Ok(())

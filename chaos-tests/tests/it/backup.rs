@@ -141,7 +141,10 @@ fn lose_and_restore(installation: &Installation, files: &BackupFiles, expected: 
         let args = ["restore", path_arg(&files.encrypted), "--config", path_arg(&config)];
         let passphrase = ["--passphrase-file", path_arg(&files.passphrase)];
         let restored = hanse_json(installation, &[args.as_slice(), &passphrase].concat())?;
-        ensure!(restored["hash"] == expected["hash"], "{restored} is not {expected}");
+        ensure!(
+            restored["hash"] == expected["hash"],
+            "the restored hash differs: got {restored}, expected {expected}"
+        );
     }
     let config = installation.region_dir("eu").join("server.toml");
     let again = installation.hanse(&["restore", path_arg(&files.plain), "--config", path_arg(&config)]);
@@ -167,7 +170,7 @@ fn check_tenant_backup(installation: &Installation, dir: &Path) -> Result<()> {
         let error = installation
             .hanse(&["backup", path_arg(&file), "--tenant", tenant])
             .err();
-        let error = format!("{:#}", error.context("the backup succeeded")?);
+        let error = format!("{:#}", error.context("the backup succeeded unexpectedly")?);
         ensure!(error.contains(expected), "{expected:?} is not in {error:?}");
     }
     Ok(())
@@ -246,7 +249,7 @@ async fn list_restored(
         };
         ensure!(
             started.elapsed() < RECOVERY_TIMEOUT,
-            "the tenant is not what was restored: {reason}"
+            "the tenant does not match the restored backup: {reason}"
         );
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -290,7 +293,7 @@ fn check_audit_export(installation: &Installation, dir: &Path) -> Result<()> {
     let error = installation
         .hanse(&["audit", "verify", "--file", path_arg(&file)])
         .err();
-    let error = format!("{:#}", error.context("a forged export verifies")?);
+    let error = format!("{:#}", error.context("a forged export passed verification")?);
     ensure!(error.contains("audit log verification failed"), "{error}");
     Ok(())
 }
@@ -309,7 +312,7 @@ fn check_audit_follow(installation: &Installation) -> Result<()> {
     ];
     let mut follow = installation.hanse_command().args(args).stdout(Stdio::piped()).spawn()?;
     let (sender, seen) = std::sync::mpsc::channel();
-    let out = follow.stdout.take().context("its output")?;
+    let out = follow.stdout.take().context("capture the child's stdout")?;
     let reader = std::thread::spawn(move || {
         let mut line = String::new();
         let read = BufReader::new(out).read_line(&mut line).map(|_| line);
@@ -323,7 +326,7 @@ fn check_audit_follow(installation: &Installation) -> Result<()> {
         match seen.recv_timeout(Duration::from_millis(500)) {
             Ok(line) => break line?,
             Err(_) if started.elapsed() < RECOVERY_TIMEOUT => {}
-            Err(error) => bail!("{created} users were made and `audit follow` showed none: {error}"),
+            Err(error) => bail!("{created} users were created, but `audit follow` showed none: {error}"),
         }
     };
     follow.kill()?;

@@ -33,7 +33,7 @@ struct CliUser {
 impl CliUser {
     fn new() -> Result<Self> {
         Ok(Self {
-            home: tempfile::tempdir().context("make a home")?,
+            home: tempfile::tempdir().context("create a home directory")?,
             program: tool("vcluster"),
         })
     }
@@ -97,7 +97,7 @@ impl CliUser {
     fn list(&self) -> Result<Vec<Value>> {
         let output = self.attempt(&["list", "--driver", "platform", "--output", "json"])?;
         let text = combined_output(&output);
-        ensure!(output.status.success(), "`vcluster list`: {text}");
+        ensure!(output.status.success(), "`vcluster list` failed: {text}");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         let value: Value = serde_json::from_str(&text).with_context(|| format!("`vcluster list` printed {text:?}"))?;
         Ok(value.as_array().cloned().unwrap_or_default())
@@ -123,7 +123,7 @@ fn load_balancer_url(installation: &Installation) -> Result<String> {
         .trim()
         .trim_end_matches('/')
         .trim_end_matches("/kubernetes/management");
-    ensure!(host.starts_with("https://"), "no address: {text:?}");
+    ensure!(host.starts_with("https://"), "expected an https address in {text:?}");
     Ok(host.to_owned())
 }
 
@@ -302,7 +302,10 @@ fn check_secrets(admin: &CliUser, bob: &CliUser) -> Result<()> {
 
 fn check_delete_and_logout(admin: &CliUser) -> Result<()> {
     admin.vcluster(&["delete", "demo", "--driver", "platform", "--project", "default"])?;
-    ensure!(admin.list()?.is_empty(), "it is gone when the command ends");
+    ensure!(
+        admin.list()?.is_empty(),
+        "the tenant must be deleted by the time the command exits"
+    );
     admin.vcluster(&["platform", "logout"])?;
     let text = admin.expect_failure(&["platform", "get", "current-user"])?;
     ensure!(text.contains("log"), "{text}");
@@ -327,7 +330,7 @@ fn create_bob(installation: &Installation) -> Result<String> {
     let key = key.trim().to_owned();
     ensure!(
         key.starts_with("hak1.laptop.") && !key.contains('\n'),
-        "nothing but the key is printed"
+        "the output must contain only the access key"
     );
     let who = installation.hanse(&["auth", "who-can", "create", "tenants"])?;
     ensure!(
@@ -399,7 +402,7 @@ fn check_as_member(installation: &Installation, host: &str, admin: &CliUser, bob
         .map(|e| format!("{e:#}"));
     ensure!(
         refused.as_ref().is_some_and(|e| e.contains("orbidden")),
-        "a viewer wrote: {refused:?}"
+        "a viewer's write was not forbidden: {refused:?}"
     );
     let created = bob.vcluster(&["platform", "create", "accesskey", "k1"])?;
     let own = created

@@ -26,10 +26,10 @@ fn check_fails_cleanly(
     ensure!(outcome.output.status.code() == Some(1), "{case}: {:?}", outcome.output);
     ensure!(
         stderr.contains(&mount_point.display().to_string()),
-        "{case} does not say where: {stderr}"
+        "{case}: the error does not name the mount point: {stderr}"
     );
     let advice = stderr.contains("free some space");
-    ensure!(advice, "{case} does not say what to do: {stderr}");
+    ensure!(advice, "{case}: the error has no hint: {stderr}");
     ensure!(
         stderr.lines().count() <= 2 && !stderr.contains("panicked"),
         "{case}: {stderr}"

@@ -14,7 +14,7 @@ fn up_resumes_after_an_interrupted_start() -> Result<()> {
     installation.hanse(&["down"])?;
     ensure!(
         installation.all_processes().is_empty(),
-        "down left: {:?}",
+        "processes survived `hanse down`: {:?}",
         installation.all_processes()
     );
     installation.interrupted_up(Duration::from_millis(900))?;

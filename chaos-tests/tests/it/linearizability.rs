@@ -43,7 +43,10 @@ async fn final_reads(clients: &HistoryClients) -> Result<Vec<Operation>> {
                 all.push(read);
                 break;
             }
-            ensure!(started.elapsed() < PROGRESS_TIMEOUT, "member {member} does not answer");
+            ensure!(
+                started.elapsed() < PROGRESS_TIMEOUT,
+                "member {member} is not responding"
+            );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }

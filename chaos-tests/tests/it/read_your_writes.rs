@@ -40,7 +40,7 @@ async fn check_all_pairs(installation: &Installation, prefix: &str, regions: &[&
                     .with_context(|| format!("create {name}"))?;
                 match read.get_opt(&name).await.with_context(|| format!("read {name}"))? {
                     Some(_) => checked += 1,
-                    None => bail!("{name} was acknowledged in {a} and is not there in {b}"),
+                    None => bail!("{name} was acknowledged in {a} but is missing in {b}"),
                 }
             }
         }

@@ -184,7 +184,7 @@ async fn one_tenant_is_restored_while_another_writes() -> Result<()> {
     installation.wait_until("the restored tenant takes writes", RESTORE_TIMEOUT, || {
         installation.kubectl(&damaged, &after).map(|_| ())
     })?;
-    check_restored(&installation, &damaged).context("and keeps what was restored")?;
+    check_restored(&installation, &damaged).context("check that the restored data is still intact")?;
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let acknowledged = writes.stop().await?;
     check_no_lost_writes(

@@ -136,7 +136,7 @@ impl Session {
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut child = command.spawn().context("start kubectl")?;
-        let stdout = BufReader::new(child.stdout.take().context("its output")?);
+        let stdout = BufReader::new(child.stdout.take().context("capture the child's stdout")?);
         let (sender, lines) = mpsc::channel();
         std::thread::spawn(move || {
             for line in stdout.lines().map_while(|line| line.ok()) {
@@ -161,14 +161,14 @@ impl Session {
             match self.lines.recv_timeout(end.saturating_duration_since(Instant::now())) {
                 Ok(line) if line.contains(word) => return Ok(()),
                 Ok(_) => {}
-                Err(error) => bail!("{} did not say {word:?}: {error}", self.what),
+                Err(error) => bail!("the error of {} does not contain {word:?}: {error}", self.what),
             }
         }
     }
 
     /// Sends a line to `cat` in the pod and waits for the echo.
     fn check_echo(&mut self, word: &str) -> Result<()> {
-        let stdin = self.stdin.as_mut().context("its input")?;
+        let stdin = self.stdin.as_mut().context("the session has no stdin")?;
         writeln!(stdin, "{word}").with_context(|| format!("write to {}", self.what))?;
         self.wait_for_line(word)
     }
@@ -248,7 +248,10 @@ impl Sessions {
                     ended.push((session.what.clone(), acknowledged.elapsed()));
                 }
             }
-            ensure!(acknowledged.elapsed() < TIMEOUT, "only these ended: {ended:?}");
+            ensure!(
+                acknowledged.elapsed() < TIMEOUT,
+                "timed out waiting for the sessions to end; ended so far: {ended:?}"
+            );
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(ended)
@@ -268,7 +271,7 @@ async fn open_all_sessions(installation: &Installation, apis: &AccessApis, conte
     let mut name = String::new();
     installation.wait_until("a running pod", TIMEOUT, || {
         name = installation.kubectl(context, &pod)?;
-        ensure!(!name.is_empty(), "no pod runs");
+        ensure!(!name.is_empty(), "no pod is running");
         Ok(())
     })?;
     let mut all = Vec::new();
@@ -296,7 +299,7 @@ async fn open_all_sessions(installation: &Installation, apis: &AccessApis, conte
             watch
                 .lines
                 .recv_timeout(Duration::from_millis(100))
-                .context("it sees nothing")?;
+                .context("the watch received no events")?;
             Ok(())
         })?;
     }
@@ -321,7 +324,7 @@ async fn check_user_revocation(installation: &Installation) -> Result<()> {
         shell.check_echo("still here")?;
     }
     for session in bystander.iter_mut() {
-        ensure!(!session.has_exited()?, "{} of a bystander ended", session.what);
+        ensure!(!session.has_exited()?, "{} of an unaffected user exited", session.what);
     }
     Ok(())
 }
@@ -344,7 +347,7 @@ fn check_rejected(what: &str, expected: &[&str], outcome: Result<String>) -> Res
         Err(error) => format!("{error:#}"),
     };
     for word in expected {
-        ensure!(error.contains(word), "{word:?} is not in what {what} says: {error}");
+        ensure!(error.contains(word), "{what}: expected {word:?} in the error: {error}");
     }
     Ok(())
 }
@@ -386,7 +389,7 @@ fn check_agent_revocation(installation: &Installation) -> Result<()> {
     installation.hanse(&["delete", "late", "--wait"])?;
     installation.wait_until("the revocation in the agent's log", TIMEOUT, || {
         let log = fs::read_to_string(installation.region_dir("ap").join("log/agent.log"))?;
-        ensure!(log.contains(remedy), "the log does not have it");
+        ensure!(log.contains(remedy), "the log does not contain the hint");
         Ok(())
     })?;
     let token = installation.hanse(&["agent", "token", "create", "--cluster", "ap"])?;

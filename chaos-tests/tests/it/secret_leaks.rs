@@ -110,7 +110,7 @@ fn run(command: &mut Command) -> Result<Vec<u8>> {
 /// Extracts the secret part of a key or token.
 fn secret_of(key: &str) -> Result<String> {
     let secret = key.trim().split('.').nth(2).filter(|secret| secret.len() > 20);
-    secret.map(str::to_owned).context("this is not a key")
+    secret.map(str::to_owned).context("malformed access key")
 }
 
 /// Uses every kind of secret. Returns the generated secrets and the output of the commands that were meant to fail.
@@ -229,12 +229,12 @@ fn secrets_do_not_leak() -> Result<()> {
         let contains = |what: &str| text.contains(what);
         ensure!(
             contains(marker),
-            "{source}: {} bytes, and not even {marker:?} is there",
+            "{source} ({} bytes) lacks the marker {marker:?}",
             text.len()
         );
         for (index, secret) in secrets.iter().enumerate() {
             // Identify the secret by its index, so that this message does not leak it.
-            ensure!(!contains(secret), "secret {index} is in {source}");
+            ensure!(!contains(secret), "secret {index} leaked into {source}");
         }
     }
     installation.finish()

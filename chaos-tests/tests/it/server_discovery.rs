@@ -47,7 +47,7 @@ fn wait_for_agent_sessions(installation: &Installation, expected: &[&str]) -> Re
             .filter(has)
             .filter_map(|server| server["metadata"]["name"].as_str())
             .collect();
-        ensure!(names == expected, "they are with {names:?}");
+        ensure!(names == expected, "unexpected set of servers: {names:?}");
         Ok(())
     })?;
     println!("the agent is at {expected:?} after {elapsed:.1?}");

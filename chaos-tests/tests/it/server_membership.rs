@@ -27,7 +27,7 @@ fn wait_for_rejection(
 ) -> Result<()> {
     installation.wait_until(&format!("refusal by {expected:?}"), TIMEOUT, || {
         let error = match request() {
-            Ok(message) => bail!("it was not refused: {message}"),
+            Ok(message) => bail!("expected a rejection: {message}"),
             Err(error) => format!("{error:#}"),
         };
         for word in expected {
@@ -71,7 +71,7 @@ fn check_token_rules(installation: &Installation, used: &JoiningServer) -> Resul
     })?;
     ensure!(
         !thief.dir.join("server.toml").exists(),
-        "a refused server has a configuration"
+        "a rejected server wrote a configuration file"
     );
     installation.wait_until("no entry of the thief", TIMEOUT, || {
         let names: Vec<_> = servers(installation)?
@@ -226,12 +226,12 @@ async fn original_server_is_removed_through_its_own_gateway() -> Result<()> {
     installation.wait_until("one server", TIMEOUT, || {
         let all = servers(&installation)?;
         let names: Vec<&Value> = all.iter().map(|server| &server["metadata"]["name"]).collect();
-        ensure!(names == ["us-1"], "there are {names:?}");
+        ensure!(names == ["us-1"], "unexpected servers: {names:?}");
         Ok(())
     })?;
     wait_for_voters(&installation, &["us-1"])?;
     installation.wait_until("end of the founder", TIMEOUT, || {
-        ensure!(!original.is_alive(), "it still runs");
+        ensure!(!original.is_alive(), "the server is still running");
         Ok(())
     })?;
     installation.hanse(&["connect", "--management"])?;

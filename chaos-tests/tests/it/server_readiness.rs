@@ -26,7 +26,9 @@ async fn ready_server_can_reach_the_tenants() -> Result<()> {
     installation.hanse(&["connect", "--management"])?;
     let through_eu = installation.client(&format!("{context}_eu")).await?;
     let eu = installation.client("hanse_management_eu").await?;
-    get(&through_eu, "/version").await.context("before the fault")?;
+    get(&through_eu, "/version")
+        .await
+        .context("request /version before the fault")?;
     installation.process("server", "eu")?.kill()?;
     tokio::time::sleep(DOWNTIME).await;
     let mut command = installation.hanse_command();
@@ -37,11 +39,13 @@ async fn ready_server_can_reach_the_tenants() -> Result<()> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    ready.await.context("the server did not get ready")?;
+    ready.await.context("the server did not become ready")?;
     println!("eu is ready {:.1?} after its start", started.elapsed());
-    get(&through_eu, "/version").await.context("right after /readyz")?;
+    get(&through_eu, "/version")
+        .await
+        .context("request /version right after /readyz succeeded")?;
     let status = start.wait().context("wait for hanse start")?;
-    anyhow::ensure!(status.success(), "hanse start eu: {status}");
+    anyhow::ensure!(status.success(), "`hanse start eu` failed: {status}");
     installation.finish()
 }
 
@@ -54,7 +58,9 @@ async fn started_region_can_reach_the_tenants() -> Result<()> {
     installation.process("server", "eu")?.kill()?;
     tokio::time::sleep(DOWNTIME).await;
     installation.hanse(&["start", "eu"])?;
-    get(&through_eu, "/version").await.context("right after the start")?;
+    get(&through_eu, "/version")
+        .await
+        .context("request /version right after `hanse start`")?;
     installation.finish()
 }
 

@@ -37,7 +37,7 @@ fn wait_for_voter(installation: &Installation, name: &str, id: u64) -> Result<()
         let server = server_named(installation, name)?;
         let status = &server["status"];
         let is_voter = server["spec"]["id"] == id && status["role"] == "Voter" && status["online"] == true;
-        ensure!(is_voter, "it is {server}");
+        ensure!(is_voter, "the server is not a voter: {server}");
         Ok(())
     })?;
     println!("{name} votes under the id {id} after {elapsed:.1?}");
@@ -52,10 +52,13 @@ fn pick_regions(installation: &Installation) -> Result<(&'static str, String)> {
         let idle = REGIONS
             .into_iter()
             .find(|region| leaders.iter().all(|leader| leader != region));
-        found = Some((idle.context("every server leads something")?, leaders[0].clone()));
+        found = Some((
+            idle.context("every server is the leader of some group")?,
+            leaders[0].clone(),
+        ));
         Ok(())
     })?;
-    found.context("no leaders")
+    found.context("no leaders were found")
 }
 
 /// Starts the server of a region, retrying until the killed process has released its ports.
@@ -96,7 +99,7 @@ fn run_once(installation: &Installation, region: &str) -> Result<String> {
         .spawn()
         .context("start a server")?;
     let ended = installation.wait_until("its end", TIMEOUT, || {
-        ensure!(child.try_wait()?.is_some(), "it still runs");
+        ensure!(child.try_wait()?.is_some(), "the server is still running");
         Ok(())
     });
     if ended.is_err() {
@@ -164,7 +167,10 @@ async fn check_rejoin_after_corruption(
     fs::write(manifest, bytes)?;
     start(installation, region)?;
     wait_for_voter(installation, name, 5)?;
-    ensure!(data.join("lost-data/store").is_dir(), "the damaged store is not there");
+    ensure!(
+        data.join("lost-data/store").is_dir(),
+        "the damaged store was not moved to lost-data"
+    );
     load.wait_for_acks(ACKS_PER_PHASE).await
 }
 
@@ -176,7 +182,11 @@ fn check_hashes_equal(installation: &Installation) -> Result<()> {
         let engine = RocksEngine::open(&store, &RocksOptions::default())?;
         machines.push(Machine::open(GroupId::MANAGEMENT, Arc::new(engine))?);
     }
-    let newest = machines.iter().map(Machine::revision).min().context("no server")?;
+    let newest = machines
+        .iter()
+        .map(Machine::revision)
+        .min()
+        .context("no server is available")?;
     let hashes: Result<Vec<u64>, _> = machines
         .iter()
         .map(|machine| machine.hash_at(&Access::registry(), newest).map(|sum| sum.hash))
@@ -201,7 +211,10 @@ async fn check_rejoin_after_log_loss(
     wait_for_voter(installation, name, 4)?;
     load.wait_for_acks(ACKS_PER_PHASE).await?;
     ensure!(fs::read_to_string(data.join("lost-data/raft/server-id"))?.starts_with("hanse server id"));
-    ensure!(data.join("lost-data/store").is_dir(), "the damaged store is not there");
+    ensure!(
+        data.join("lost-data/store").is_dir(),
+        "the damaged store was not moved to lost-data"
+    );
     // The new ID survives a restart with the same command line.
     installation.process("server", region)?.kill()?;
     start(installation, region)?;

@@ -104,7 +104,11 @@ async fn rejection_messages(channel: &Channel) -> Result<Vec<String>> {
 async fn check_put_is_served(channel: &Channel) -> Result<i64> {
     let result = tokio::time::timeout(TIMEOUT / 6, KvClient::new(channel.clone()).put(put("other", 10))).await;
     let response = result.context("the put timed out")?.context("the put failed")?;
-    Ok(response.into_inner().header.context("no header")?.revision)
+    Ok(response
+        .into_inner()
+        .header
+        .context("the response has no header")?
+        .revision)
 }
 
 /// Checks that overly deep transactions are rejected. An entry that could not be decoded from the log would stop the
@@ -144,7 +148,10 @@ async fn check_watch_limit(cluster: &StoreCluster) -> Result<()> {
         }
         created += 1;
     };
-    ensure!(created == MAX_WATCHES, "{created} watches, then {rejection}");
+    ensure!(
+        created == MAX_WATCHES,
+        "unexpected number of watches ({created}) before the rejection: {rejection}"
+    );
     ensure!(rejection == "etcdserver: too many requests", "{rejection}");
     println!("{created} watches on one stream in {:.1?}", started.elapsed());
     let started = Instant::now();
@@ -183,7 +190,7 @@ async fn check_unread_watches(cluster: &StoreCluster) -> Result<()> {
     println!("{UNREAD_WATCHES} unread watches: {before} MiB before, {peak} MiB at most");
     ensure!(
         peak < before + 900,
-        "{UNREAD_WATCHES} silent watches took {} MiB",
+        "{UNREAD_WATCHES} unread watches used {} MiB",
         peak - before
     );
     drop(unread);
@@ -222,11 +229,16 @@ async fn check_unread_lists(cluster: &StoreCluster) -> Result<()> {
     check_put_is_served(&cluster.channel(0)?).await?;
     println!("{LISTS} unread lists of {KEYS} MB: {before} MiB before, {peak} MiB at most");
     // The limit is 1 GiB. Lists under construction and memory retained by the allocator add to that.
-    ensure!(peak < before + 1800, "unread lists took {} MiB", peak - before);
+    ensure!(peak < before + 1800, "unread lists used {} MiB", peak - before);
     let first = unread.remove(0).message().await;
-    let status = first.err().context("the first list is still there")?;
+    let status = first.err().context("the oldest unread list was not evicted")?;
     ensure!(status.code() == tonic::Code::ResourceExhausted, "{status}");
-    let last = unread.pop().context("no list")?.message().await?.context("no answer")?;
+    let last = unread
+        .pop()
+        .context("no list was started")?
+        .message()
+        .await?
+        .context("the list stream returned no response")?;
     ensure!(last.kvs.len() > KEYS, "{} keys", last.kvs.len());
     Ok(())
 }
@@ -235,7 +247,7 @@ async fn check_unread_lists(cluster: &StoreCluster) -> Result<()> {
 async fn check_connection_limit(cluster: &StoreCluster) -> Result<()> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).context("let this test open many connections")?;
+    setrlimit(Resource::Nofile, limit).context("raise the limit on open files")?;
     let address = cluster.urls()[0].trim_start_matches("http://").to_owned();
     let existing = cluster.channel(0)?;
     check_put_is_served(&existing).await?;
@@ -291,7 +303,7 @@ async fn excessive_requests_are_rejected_like_etcd_or_bounded() -> Result<()> {
     );
     drop(etcd);
     if ours != theirs {
-        bail!("refusals\nours: {ours:#?}\netcd's: {theirs:#?}");
+        bail!("the rejections differ\nHanse: {ours:#?}\netcd: {theirs:#?}");
     }
     check_deep_transactions(&mut cluster).await?;
     check_watch_limit(&cluster).await?;

@@ -58,7 +58,7 @@ fn lose_entries(data: &Path) -> Result<()> {
     batch.delete_range(Cf::Log, first, end);
     engine.write(batch, true)?;
     let mark = format!("hanse log mark 1\n{}\n", index + 1);
-    fs::write(data.join("raft/log-management.mark"), mark).context("write the mark")
+    fs::write(data.join("raft/log-management.mark"), mark).context("write the watermark file")
 }
 
 /// Returns the member called `name`, as member `via` lists it.
@@ -88,7 +88,7 @@ async fn wait_for_rejoin(cluster: &StoreCluster, (n, via): (usize, usize), old: 
         }
         ensure!(
             started.elapsed() < TIMEOUT,
-            "it is listed as {listed:?} and reports the ID {reported_id:?}; end of its log: {}",
+            "the member is listed as {listed:?} but reports ID {reported_id:?}; end of its log: {}",
             cluster.log_tail(n)
         );
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -100,7 +100,7 @@ async fn wait_for_exit(cluster: &mut StoreCluster, n: usize) -> Result<String> {
     while !cluster.has_exited(n)? {
         ensure!(
             started.elapsed() < TIMEOUT,
-            "it is still running; end of its log: {}",
+            "timed out waiting for the member to exit; end of its log: {}",
             cluster.log_tail(n)
         );
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -133,7 +133,7 @@ async fn member_that_lost_entries_rejoins_without_a_failed_put() -> Result<()> {
     cluster.kill(lost)?;
     cluster.launch(lost)?;
     cluster.wait_member_ready(lost).await?;
-    ensure!(cluster.id(lost).await? == second, "it has another id again");
+    ensure!(cluster.id(lost).await? == second, "the member's ID changed again");
     // It rejoins only once, until an administrator moves the old data away.
     cluster.kill(lost)?;
     lose_entries(&data)?;

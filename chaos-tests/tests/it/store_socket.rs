@@ -55,7 +55,7 @@ async fn kube_apiserver_connects_to_the_store_over_a_unix_socket() -> Result<()>
     let stored = api.get("by-socket").await?;
     ensure!(
         stored.metadata.resource_version.is_some(),
-        "it has no revision: {stored:?}"
+        "the object has no resource version: {stored:?}"
     );
     Ok(())
 }

@@ -31,13 +31,13 @@ async fn watch(channel: Channel) -> Result<u64> {
         .message()
         .await?
         .context("the stream ended without a response")?;
-    Ok(created.header.context("no header")?.raft_term)
+    Ok(created.header.context("the response has no header")?.raft_term)
 }
 
 /// Opens watches one after another until one is created in a term after `term`.
 async fn watch_until_new_term(channel: Channel, term: u64) -> Result<()> {
     let started = Instant::now();
-    while watch(channel.clone()).await.context("begin a watch")? <= term {
+    while watch(channel.clone()).await.context("start a watch")? <= term {
         ensure!(
             started.elapsed() < ELECTION_TIMEOUT,
             "no election within {ELECTION_TIMEOUT:?}"
@@ -69,6 +69,9 @@ async fn watch_created_during_an_election_is_not_rejected() -> Result<()> {
         key: "k".into(),
         ..Default::default()
     };
-    KvClient::new(first).put(put).await.context("write afterwards")?;
+    KvClient::new(first)
+        .put(put)
+        .await
+        .context("write after the election")?;
     Ok(())
 }

@@ -143,7 +143,7 @@ fn check_roles(installation: &Installation, context: &str) -> Result<()> {
     ];
     ensure!(
         installation.kubectl(context, &label)? == "web",
-        "its labels are missing"
+        "the expected labels are missing"
     );
 
     // A cluster administrator can check other users' permissions, as in any cluster.
@@ -299,7 +299,10 @@ fn cluster_access(role: &str) -> Value {
 /// Tests access to a connected cluster's own Kubernetes API with the roles that ClusterAccess objects grant.
 fn check_connected_cluster(installation: &Installation) -> Result<()> {
     let none = installation.hanse(&["connect", "--cluster", "eu", "--no-switch"]);
-    let error = none.err().context("a plain host has a Kubernetes API")?.to_string();
+    let error = none
+        .err()
+        .context("a plain host must not have a Kubernetes API")?
+        .to_string();
     ensure!(error.contains("no Kubernetes API of its own"), "{error}");
     // Any API server can stand in for the cluster's. This one is run by the same agent and outlives it.
     let tenants = installation.region_dir("eu").join("agent/tenants");
@@ -315,7 +318,10 @@ fn check_connected_cluster(installation: &Installation) -> Result<()> {
     installation.hanse(&["start", "eu"])?;
     installation.wait_until("the agent runs without the file, and says so", TIMEOUT, || {
         let none = installation.hanse(&["connect", "--cluster", "eu", "--no-switch"]);
-        let error = none.err().context("there is no kubeconfig")?.to_string();
+        let error = none
+            .err()
+            .context("expected the command to fail without a kubeconfig")?
+            .to_string();
         ensure!(error.contains("later.kubeconfig"), "{error}");
         Ok(())
     })?;
@@ -333,7 +339,7 @@ fn check_connected_cluster(installation: &Installation) -> Result<()> {
     let check_denied = || -> Result<()> {
         let output = cat.kubectl(&["get", "pods"]).output()?;
         let message = String::from_utf8_lossy(&output.stderr);
-        ensure!(message.contains("cannot"), "the user has access: {message}");
+        ensure!(message.contains("cannot"), "expected a permission error: {message}");
         Ok(())
     };
     check_denied()?;
@@ -375,7 +381,7 @@ fn check_status_and_events(installation: &Installation) -> Result<()> {
     installation.hanse(&["connect", "inner", "--no-key", "--kubeconfig", &file])?;
     let text = std::fs::read_to_string(&file)?;
     ensure!(text.contains("ExecCredential") || text.contains("exec:"), "{text}");
-    ensure!(!text.contains("hak1."), "a key is in the kubeconfig");
+    ensure!(!text.contains("hak1."), "an access key leaked into the kubeconfig");
     let mut keyless = installation.kubectl_command("", &[]);
     let output = keyless
         .env("KUBECONFIG", &file)
@@ -387,7 +393,9 @@ fn check_status_and_events(installation: &Installation) -> Result<()> {
     );
     ensure!(message.contains("namespace/default"), "{message}{error}");
     let described = management("describe vci inner -n p-default")?;
-    let (_, events) = described.split_once("Events:").context("no events")?;
+    let (_, events) = described
+        .split_once("Events:")
+        .context("the output has no Events section")?;
     ensure!(events.contains("ClusterChosen"), "{events}");
     Ok(())
 }

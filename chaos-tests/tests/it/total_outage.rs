@@ -71,7 +71,10 @@ fn up_is_idempotent_and_data_survives_down() -> Result<()> {
     println!("up when all runs already: {again:.1?}");
     let mut started = installation.all_processes();
     started.retain(|(process, _)| !before.iter().any(|(p, _)| p == process));
-    ensure!(started.is_empty(), "the second up started something: {started:?}");
+    ensure!(
+        started.is_empty(),
+        "the second `hanse up` started processes: {started:?}"
+    );
     let context = installation.create_tenant("work", "eu")?;
     installation.kubectl(&context, &["create", "configmap", "kept"])?;
     let started = Instant::now();
@@ -79,7 +82,7 @@ fn up_is_idempotent_and_data_survives_down() -> Result<()> {
     println!("down: {:.1?}", started.elapsed());
     ensure!(
         installation.all_processes().is_empty(),
-        "down left: {:?}",
+        "processes survived `hanse down`: {:?}",
         installation.all_processes()
     );
     println!("up, warm: {:.1?}", installation.ensure_up()?);

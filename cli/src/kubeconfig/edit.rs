@@ -210,7 +210,7 @@ users:
         for section in Section::ALL {
             assert_eq!(entry(&parse(&after).unwrap(), section, "hanse_x"), Some(&content));
         }
-        assert_eq!(apply(&after, &changes).unwrap(), after, "the edit is idempotent");
+        assert_eq!(apply(&after, &changes).unwrap(), after, "the edit must be idempotent");
         let undo = Changes {
             set: vec![],
             remove: Section::ALL.map(|s| (s, "hanse_x".into())).to_vec(),

@@ -297,7 +297,7 @@ mod tests {
         let both = connected(&connected(KIND_CONFIG, &tenant("a")), &tenant("a-b"));
         let config = edit::parse(&both).unwrap();
         let changes = remove_contexts(&config, |context, cluster| tenant("a").owns(context, cluster));
-        assert_eq!(changes.current, None, "a-b is current and stays");
+        assert_eq!(changes.current, None, "the current context a-b must not change");
         let left = edit::apply(&both, &changes).unwrap();
         let config = edit::parse(&left).unwrap();
         assert_eq!(
@@ -310,7 +310,10 @@ mod tests {
         let none = edit::apply(&left, &changes).unwrap();
         let config = edit::parse(&none).unwrap();
         assert_eq!(edit::names(&config, Section::Contexts), ["kind-a"]);
-        assert!(edit::names(&config, Section::Users).is_empty(), "no key is left behind");
+        assert!(
+            edit::names(&config, Section::Users).is_empty(),
+            "no user entry may be left behind"
+        );
         assert!(edit::names(&config, Section::Clusters).is_empty());
     }
 

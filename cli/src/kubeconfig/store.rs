@@ -288,7 +288,7 @@ mod tests {
         assert!(error.to_string().contains("config.lock") && error.remedy().unwrap().contains("remove"));
         assert!(
             dir.path().join("config.lock").exists(),
-            "the lock of another process is not removed"
+            "another process's lock must not be removed"
         );
     }
 

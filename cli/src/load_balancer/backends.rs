@@ -185,7 +185,7 @@ mod tests {
         backend.set_health(Health::NotReady);
         assert!(
             futures::poll!(&mut waiting).is_pending(),
-            "an unready backend is not reported as dead"
+            "an unready backend must not be reported as dead"
         );
         backend.set_health(Health::Dead);
         waiting.await;
@@ -197,7 +197,7 @@ mod tests {
         let first = backends.all();
         first[1].set_health(Health::Ready);
         let new = backends.replace(&[endpoint(2), endpoint(4), endpoint(4)]);
-        assert_eq!(names(&new), ["b4"], "each address once");
+        assert_eq!(names(&new), ["b4"], "each address must be added only once");
         assert_eq!(names(&backends.order()), ["b2", "b4"]);
         assert!(first[0].removed.is_cancelled() && !first[1].removed.is_cancelled());
     }

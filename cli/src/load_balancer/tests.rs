@@ -192,7 +192,11 @@ async fn fails_over_and_rebalances_when_gateway_returns() {
     assert_eq!(both, ["a", "b"]);
     let address = a.kill().await;
     for _ in 0..8 {
-        assert_eq!(balancer.backend_name().await.unwrap(), "b", "not one request is lost");
+        assert_eq!(
+            balancer.backend_name().await.unwrap(),
+            "b",
+            "every request must reach backend b"
+        );
     }
     balancer.wait_for_health(0, Health::Dead).await;
     let _again = FakeGateway::start(&ca, "a", &address.to_string()).await;

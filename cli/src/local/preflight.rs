@@ -75,7 +75,7 @@ mod tests {
     fn missing_home_is_checked_on_its_parent_file_system() {
         assert!(
             check_disk_space(Path::new("/proc/none/such")).is_err(),
-            "proc has no space at all"
+            "/proc has no free space, so the check must fail"
         );
     }
 }

@@ -160,7 +160,7 @@ mod tests {
         let identity = ProcessIdentity::from_pid(i32::try_from(child.id()).unwrap()).unwrap();
         let clock = SystemClock::new();
         assert!(identity.stop(&clock, Duration::from_millis(100)).await.unwrap());
-        assert!(!identity.is_alive(), "a zombie process does not count as alive");
+        assert!(!identity.is_alive(), "a zombie process must not count as alive");
         assert!(!identity.stop(&clock, Duration::ZERO).await.unwrap());
         child.wait().unwrap();
         assert!(!identity.signal(Signal::TERM).unwrap());

@@ -72,8 +72,11 @@ fn usage_errors_go_to_stderr_with_exit_code_2() {
         assert_eq!((run.code, run.out.as_str()), (2, ""), "{args:?}: {run:?}");
         assert!(run.err.contains("error:"), "{args:?}: {run:?}");
     }
-    assert!(user.run(&["craete"]).err.contains("create"), "a typo gets a suggestion");
-    assert!(!user.path("h").exists(), "nothing is left behind");
+    assert!(
+        user.run(&["craete"]).err.contains("create"),
+        "a typo must get a suggestion"
+    );
+    assert!(!user.path("h").exists(), "the command must leave no files behind");
 }
 
 #[test]
@@ -117,7 +120,7 @@ fn unreachable_server_error_has_its_address() {
         "{run:?}"
     );
     let run = user.run(&["login", &format!("https://{closed}")]);
-    assert_eq!(run.code, 6, "refused before any key is asked for: {run:?}");
+    assert_eq!(run.code, 6, "must fail before prompting for a key: {run:?}");
 }
 
 #[test]
@@ -140,7 +143,7 @@ fn login_stores_the_key_privately() {
     );
     assert!(
         !user.path(".config/hanse/config.toml").exists(),
-        "a login that failed leaves nothing"
+        "a failed login must not write a configuration file"
     );
     let run = user.run_with_stdin(&["login", &server.url, "--ca-file", ca], "\n");
     assert_eq!(run.code, 2, "{run:?}");
@@ -171,7 +174,7 @@ fn revoked_key_error_suggests_logging_in_again() {
         run.err.contains("rejected the access key") && run.err.contains("hanse login"),
         "{run:?}"
     );
-    assert!(!run.err.contains("revoked"), "the key is not shown: {run:?}");
+    assert!(!run.err.contains("revoked"), "the key must not be printed: {run:?}");
 }
 
 #[test]
@@ -293,7 +296,7 @@ fn key_auth_and_members_commands() {
         "{run:?}"
     );
     let run = user.run(&["members", "add", "--team", "ops", "--role", "custom"]);
-    assert_eq!(run.code, 5, "every attempt conflicts: {run:?}");
+    assert_eq!(run.code, 5, "expected a conflict after all retries: {run:?}");
     let run = user.run(&["members", "add", "--user", "bbo"]);
     assert!(run.code == 3 && run.err.contains("did you mean bob?"), "{run:?}");
     let run = user.run(&["members", "add", "--user", "bob", "--role", "king"]);
@@ -367,7 +370,7 @@ fn connect_and_disconnect_change_only_their_own_entries() {
     );
     assert!(
         !user.read(".kube/config").contains("hanse_management"),
-        "--print changes nothing"
+        "--print must not modify the kubeconfig"
     );
     let run = user.run(&["logout"]);
     assert_eq!(run.code, 0, "{run:?}");

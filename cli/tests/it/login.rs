@@ -181,9 +181,9 @@ impl Installation {
         for output in [rest, self.log()] {
             assert!(
                 !output.contains(key.rsplit('.').next().unwrap()),
-                "the key is shown: {output}"
+                "the key leaked into the output: {output}"
             );
-            assert!(!output.contains(SECRET), "the secret is shown: {output}");
+            assert!(!output.contains(SECRET), "the secret leaked into the output: {output}");
         }
         let mut keys = self.hanse(name, &["key", "list", "-o", "json"]);
         let keys = keys.stdout(Stdio::piped()).output().await.unwrap();

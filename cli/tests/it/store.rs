@@ -317,7 +317,7 @@ fn etcdctl_maintenance_commands() {
         .args(["--endpoints", &at, "move-leader", &old])
         .output()
         .unwrap();
-    assert!(!rejected.status.success(), "a follower rejects move-leader");
+    assert!(!rejected.status.success(), "a follower must reject move-leader");
 }
 
 #[test]

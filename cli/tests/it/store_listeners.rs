@@ -172,7 +172,10 @@ fn observe_unix_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
     let mode = |name: &str| fs::metadata(dir.join(name)).unwrap().permissions().mode();
     seen.extend(["plain", "secure"].map(|name| format!("{:o}", mode(name))));
     member.kill();
-    assert!(dir.join("plain").exists(), "a killed process leaves its socket behind");
+    assert!(
+        dir.join("plain").exists(),
+        "a killed process should leave its socket behind"
+    );
     let again = Process::ready(command, &dir.join("log"));
     seen.push(ok(&plain, &[], &["get", "k"]));
     again.stop();
@@ -309,7 +312,7 @@ impl MtlsMember {
     /// Returns true if the client is accepted. The client port and the metrics port must agree.
     fn admits(&self, who: &str) -> bool {
         let [calls, metrics] = [0, 2].map(|port| health(&self.ports[port], self.dir.path(), who).is_some());
-        assert_eq!(calls, metrics, "{who} at either port");
+        assert_eq!(calls, metrics, "{who}: both ports must give the same result");
         calls
     }
 
@@ -367,7 +370,7 @@ fn revoked_client_is_rejected_and_invalid_crl_admits_no_new_client() {
             read_log(&dir.join("log")).contains(cut).then_some(())
         });
         fs::write(&list, "nonsense").unwrap();
-        assert_eq!(admitted(), [false, true], "the previous list stays in effect");
+        assert_eq!(admitted(), [false, true], "the previous list must stay in effect");
         assert!(read_log(&dir.join("log")).contains("the previous one stays in effect"));
         revoke(&member.ca, &list, &[bad, good]);
         assert_eq!(admitted(), [false, false]);

@@ -346,6 +346,10 @@ fn watch_that_requires_a_leader_ends_without_one() {
             );
         }
         let old = ["get", "k", "--consistency=s", "--print-value-only"];
-        assert_eq!(ok(endpoint, &old), "v\n", "serializable reads work without a leader");
+        assert_eq!(
+            ok(endpoint, &old),
+            "v\n",
+            "serializable reads must work without a leader"
+        );
     }
 }

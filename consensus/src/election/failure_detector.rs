@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(
             positions(1, [2, 7, 9, 0]),
             [0, 1, 2, 4],
-            "a leader that was about to leave"
+            "wrong positions when the failed leader was about to leave"
         );
     }
 }

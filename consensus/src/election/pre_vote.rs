@@ -42,7 +42,7 @@ mod tests {
         assert_eq!(
             remaining(900),
             Duration::ZERO,
-            "that pre-vote was for the failed leader"
+            "a pre-vote for the failed leader must not cause a delay"
         );
         tracker.grant(5, ms(1000));
         assert_eq!([1000, 1100, 1175, 9000].map(remaining), [175, 75, 0, 0].map(ms));

@@ -365,7 +365,7 @@ mod tests {
             let late = ratios.iter().filter(|ratio| **ratio > allowed).count();
             // The limit is an integer.
             let steps = 2.0 * each / (alone + each);
-            prop_assert!(high < allowed * 1.1 + steps && late <= 200 / 3, "up to {high}, {late} late");
+            prop_assert!(high < allowed * 1.1 + steps && late <= 200 / 3, "the limit peaked at {high}, and {late} writes were late");
             prop_assert!(middle > 1.25 || limiter.limit >= 1024.0, "{middle} with {}", limiter.limit);
         }
 

@@ -274,7 +274,10 @@ mod tests {
     async fn only_contended_tenant_writes_are_rate_limited() {
         let controller = FlowController::new(Limits::default(), MAX_WAIT, Arc::new(ManualClock::default()));
         let is_admitted = |class| futures::FutureExt::now_or_never(controller.acquire(&'a', 1 << 20, class)).is_some();
-        assert!((0..10).all(|_| is_admitted(UNLIMITED)), "alone");
+        assert!(
+            (0..10).all(|_| is_admitted(UNLIMITED)),
+            "an uncontended key space must always be admitted"
+        );
         controller.record_remote_writes(&[('b', 1)]);
         assert!((0..10).all(|_| is_admitted(WriteClass::Admin)));
         assert_eq!(

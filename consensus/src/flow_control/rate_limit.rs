@@ -291,7 +291,11 @@ mod tests {
         assert!(throttled == 1 && rate > 15 * MIN_RATE, "{throttled} throttled, {rate}");
         let mut modest = Simulation::new(&[500]);
         modest.run(60, NEVER);
-        assert_eq!(modest.limiter.stats(modest.now).1, MIN_RATE, "no write has waited");
+        assert_eq!(
+            modest.limiter.stats(modest.now).1,
+            MIN_RATE,
+            "the rate must be the minimum if no write has waited"
+        );
     }
 
     /// Models an engine that flushes its memtable: the stall comes long after most of the writes that caused it.
@@ -352,7 +356,10 @@ mod tests {
         }
         assert!((rate / (MIN_RATE / 2) as f64 - 1.0).abs() < 0.1, "{rate}");
         simulation.run(10, ALWAYS);
-        assert!(!simulation.limiter.is_throttled(&1), "it has stopped writing");
+        assert!(
+            !simulation.limiter.is_throttled(&1),
+            "an idle key space must not stay throttled"
+        );
     }
 
     proptest! {

@@ -133,8 +133,16 @@ mod tests {
     fn log_is_bounded_and_retained_longer_for_the_slowest_member() {
         let log = hundred_entries();
         let purge = |settings: Settings, position| purge_index(&settings, &log, position);
-        assert_eq!(purge(settings(30, 1000, 2000), at(100, None)), Some(70), "by entries");
-        assert_eq!(purge(settings(1000, 20, 2000), at(100, None)), Some(80), "by bytes");
+        assert_eq!(
+            purge(settings(30, 1000, 2000), at(100, None)),
+            Some(70),
+            "purge by entry count"
+        );
+        assert_eq!(
+            purge(settings(1000, 20, 2000), at(100, None)),
+            Some(80),
+            "purge by size"
+        );
         assert_eq!(
             purge(settings(1000, 20, 2000), at(100, Some(95))),
             Some(80),
@@ -158,7 +166,7 @@ mod tests {
         assert_eq!(
             purge(settings(1000, 20, 2000), at(100, Some(0))),
             None,
-            "a learner that has nothing yet"
+            "nothing may be purged while a learner has no entries"
         );
         assert_eq!(
             purge(settings(1000, 20, 2000), at(60, None)),

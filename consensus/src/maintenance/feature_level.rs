@@ -96,7 +96,11 @@ mod tests {
             ..pb::StatusReply::default()
         };
         let (new, newer, old) = (at(MAX_LEVEL), at(MAX_LEVEL + 5), at(0));
-        assert_eq!(common_level([]), MAX_LEVEL, "alone");
+        assert_eq!(
+            common_level([]),
+            MAX_LEVEL,
+            "a member without peers must use the highest level"
+        );
         assert_eq!(common_level([Some(&new), Some(&newer)]), MAX_LEVEL);
         assert_eq!(common_level([Some(&new), Some(&old)]), FIRST_LEVEL);
         assert_eq!(

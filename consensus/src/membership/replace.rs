@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(
             desired.voters,
             BTreeSet::from([1, 2]),
-            "the old voter is removed, and its successor is not a voter yet"
+            "expected the old voter removed and its successor not yet a voter"
         );
         assert_eq!(desired.members.keys().copied().collect::<Vec<_>>(), [1, 2, 10]);
         let info = &desired.members[&10];
@@ -169,7 +169,10 @@ mod tests {
         let desired = replace(&current, &observed_state(&[1, 2], &[]), moved).unwrap();
         assert_eq!(desired.members[&4].member.address, "10.9.9.9:1");
         let learner = replace(&membership(&[1], &[3]), &observed_state(&[1], &[]), S3).unwrap();
-        assert!(!learner.members[&4].promoting, "a learner stays a learner");
+        assert!(
+            !learner.members[&4].promoting,
+            "a learner's replacement must not be promoted"
+        );
     }
 
     #[test]
@@ -254,7 +257,7 @@ mod tests {
         assert_eq!(
             retry(&up, &[1, 2]),
             Err(MembershipRejection::Gone { id: 3 }),
-            "the old id never comes back"
+            "the old ID must stay removed"
         );
         let mut left = done;
         left.members.remove(&4);

@@ -266,7 +266,7 @@ mod tests {
         let follower = |id| reply(id, Role::Follower, 5, three);
         let assert_waits = |replies: &[(usize, pb::StatusReply)], part: &str| match find_leader(3, 2, replies) {
             LeaderSearch::Wait(reason) => assert!(reason.contains(part), "{part:?} is not in {reason:?}"),
-            LeaderSearch::Leader(n) => panic!("{n} instead of {part:?}"),
+            LeaderSearch::Leader(n) => panic!("got {n}, expected an error with {part:?}"),
         };
         assert_eq!(
             find_leader(3, 2, &[(0, follower(1)), (1, leader(5))]),

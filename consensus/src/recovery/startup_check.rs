@@ -353,7 +353,11 @@ mod tests {
         for (case, replies, expected) in cases {
             assert_eq!(decide_startup(ME, 3, &empty, &replies), expected, "{case}");
         }
-        assert_eq!(decide_startup(ME, 1, &empty, &[]), StartupDecision::NewCluster, "alone");
+        assert_eq!(
+            decide_startup(ME, 1, &empty, &[]),
+            StartupDecision::NewCluster,
+            "a server without peers must start a new cluster"
+        );
     }
 
     #[test]
@@ -378,13 +382,22 @@ mod tests {
             is_removed(&[other.clone(), own(6)]),
             "this server has not yet learned of the new leader"
         );
-        assert!(!is_removed(&[other.clone(), own(8)]), "it leads that group itself");
+        assert!(
+            !is_removed(&[other.clone(), own(8)]),
+            "not removed while this server leads the group"
+        );
         other.groups = vec![
             management_status.clone(),
             with_own_member(leader_status(GroupId::TENANTS, 7), false),
         ];
-        assert!(!is_removed(&[other.clone()]), "a group still lists it");
+        assert!(
+            !is_removed(&[other.clone()]),
+            "not removed while a group lists this server"
+        );
         other.groups = vec![management_status, status(GroupId::TENANTS, Role::Candidate, 9)];
-        assert!(!is_removed(&[other]), "a group may need its vote to elect a leader");
+        assert!(
+            !is_removed(&[other]),
+            "not removed while a group may need this server's vote"
+        );
     }
 }

@@ -432,7 +432,10 @@ mod tests {
         let option = || RPCOption::new(Duration::from_secs(5));
         let idle = futures::stream::empty();
         let mut responses = network.stream_append(idle, option()).await.unwrap();
-        assert!(responses.next().await.is_none(), "no request, so no response");
+        assert!(
+            responses.next().await.is_none(),
+            "no response is expected without a request"
+        );
         drop(responses);
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(1, 1),

@@ -419,7 +419,7 @@ mod tests {
     fn head_of(frame: &pb::SnapshotFrame) -> pb::SnapshotHead {
         match &frame.frame {
             Some(Frame::Head(head)) => head.clone(),
-            other => panic!("no head: {other:?}"),
+            other => panic!("expected a head frame, got {other:?}"),
         }
     }
 
@@ -440,7 +440,7 @@ mod tests {
         let (group, dir) = (GroupId(5), tempfile::tempdir().unwrap());
         let from = filled_engine(group);
         let frames = frames(&transfer(&from, group).await, 0).await;
-        assert!(frames.len() > 5, "several chunks");
+        assert!(frames.len() > 5, "expected several chunks");
         let spool = Spool::new(dir.path(), group);
         let mut incoming = spool.receive(77).unwrap();
         let done = add_frames(&mut incoming, &frames);
@@ -479,7 +479,7 @@ mod tests {
         add_frames(incoming, &first[..3]);
         // A flipped byte is detected immediately, and earlier chunks are preserved.
         let Some(Frame::Chunk(chunk)) = &first[3].frame else {
-            panic!("no chunk")
+            panic!("expected a chunk frame")
         };
         let mut flipped = chunk.to_vec();
         flipped[1000] ^= 1;
@@ -496,7 +496,11 @@ mod tests {
         let expected = filled_engine(group);
         from.write(batch, false).unwrap();
         let rest = frames(&transfer, 2).await;
-        assert_eq!(rest[1..], first[3..], "the same chunks again, and the same tail");
+        assert_eq!(
+            rest[1..],
+            first[3..],
+            "a resumed transfer must send the same chunks and tail"
+        );
         // A wrong transfer ID or offset cannot resume, and leaves the partial transfer intact.
         for (transfer, from) in [(78, 2), (77, 1), (77, 3)] {
             let other = pb::SnapshotHead {
@@ -528,7 +532,7 @@ mod tests {
         let mut incoming = spool.receive(77).unwrap();
         add_frames(&mut incoming, &all[..all.len() - 2]);
         let Some(Frame::Tail(tail)) = &all[all.len() - 1].frame else {
-            panic!("no tail")
+            panic!("expected a tail frame")
         };
         assert!(
             incoming

@@ -198,7 +198,7 @@ mod tests {
         drop(waiter);
         assert!(local.is_empty());
         drop(local.register());
-        assert!(local.is_empty(), "a waiter that gave up leaves nothing behind");
+        assert!(local.is_empty(), "a cancelled waiter must be removed");
     }
 
     #[tokio::test]
@@ -208,7 +208,7 @@ mod tests {
         local.record_applied(3, 10);
         assert!(
             futures::FutureExt::now_or_never(waiter.final_outcome(3, 0)).is_none(),
-            "it may still commit in the same term"
+            "the proposal may still commit in the same term"
         );
         local.record_applied(4, 11);
         assert!(matches!(waiter.final_outcome(3, 0).await, ProposalOutcome::Discarded));

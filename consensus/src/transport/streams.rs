@@ -183,7 +183,7 @@ mod tests {
         let response = futures::FutureExt::now_or_never(reusable.send_request(7, slow));
         assert_eq!(
             response
-                .expect("the request completes without an extra round trip")
+                .expect("the request must complete without an extra round trip")
                 .unwrap(),
             (1, 7)
         );

@@ -395,10 +395,16 @@ mod tests {
         };
         assert!(verify("eu", &ours.cert));
         assert!(!verify("us", &ours.cert));
-        assert!(!verify("eu", &pem("hanse://server/eu").cert), "another CA");
+        assert!(
+            !verify("eu", &pem("hanse://server/eu").cert),
+            "a certificate of another CA must be rejected"
+        );
         let own = &hanse_runtime::pki::load_certs(&ours.cert).unwrap()[0];
         let own = hanse_runtime::pki::cert_key_sha256(own).unwrap();
         tls.revoked().set([own].into());
-        assert!(!verify("eu", &ours.cert), "the key of a removed server is rejected");
+        assert!(
+            !verify("eu", &ours.cert),
+            "the key of a removed server must be rejected"
+        );
     }
 }

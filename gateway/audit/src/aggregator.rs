@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(
             aggregator.time_until_flush(FLUSH_INTERVAL),
             Some(Duration::ZERO),
-            "the first is written at once"
+            "the first event must be due immediately"
         );
         aggregator.flush(FLUSH_INTERVAL);
         aggregator.add(denial("a", 403, 1));

@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(
             trim_count(&links, 1000, all, &retention(7, 100), now),
             10,
-            "no more than were read"
+            "must not trim more events than were read"
         );
         assert_eq!(trim_count(&[], 0, all, &retention(0, 0), now), 0);
         // Undelivered events are kept, but only up to the backlog limit.

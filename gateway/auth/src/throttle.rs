@@ -402,7 +402,7 @@ mod tests {
         assert_eq!(
             throttle.begin_attempt(client, "ann", SECOND * 14),
             Ok(()),
-            "one more after a while"
+            "one more attempt must be allowed after the refill"
         );
         assert_eq!(throttle.begin_attempt(client, "bob", SECOND), Ok(()));
     }

@@ -238,7 +238,11 @@ mod tests {
     fn limit_shrinks_only_on_a_shared_overloaded_server() {
         let mut limit = ConcurrencyLimit::new(1000);
         let (late, soon) = (MAX_SCHEDULING_DELAY * 2, MAX_SCHEDULING_DELAY / 2);
-        assert_eq!(limit.observe(late, 128, false), 1000, "alone");
+        assert_eq!(
+            limit.observe(late, 128, false),
+            1000,
+            "the limit must not shrink for a single flow"
+        );
         assert_eq!(limit.observe(late, 128, true), 96);
         for _ in 0..20 {
             limit.observe(late, 96, true);

@@ -145,7 +145,10 @@ mod tests {
         let first = body.attempt();
         assert!(body.intact());
         let second = body.attempt();
-        assert!(first.collect().await.is_err(), "the first attempt is over");
+        assert!(
+            first.collect().await.is_err(),
+            "the first attempt's body must fail after a retry"
+        );
         assert!(body.intact());
         assert_eq!(second.collect().await.unwrap().to_bytes(), "hello");
         assert!(!body.intact());

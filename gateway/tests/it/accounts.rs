@@ -326,7 +326,7 @@ async fn password_form_is_same_origin_only_and_continues_the_login() {
 fn between<'a>(text: &'a str, before: &str, after: char) -> &'a str {
     let (_, rest) = text
         .split_once(before)
-        .unwrap_or_else(|| panic!("no {before:?} in {text}"));
+        .unwrap_or_else(|| panic!("{before:?} is not in {text}"));
     rest.split(after).next().unwrap()
 }
 
@@ -406,7 +406,11 @@ async fn sign_out_ends_all_logins_but_not_access_keys() {
     let change = |current: &str| json!({ "currentPassword": current, "password": "a new horse battery" });
     second.post(&profile, &change("wrong")).await.fails(422);
     second.post(&profile, &change("correct horse battery")).await.ok();
-    assert_eq!(soon(watch.next()).await, None, "a watch ends when its login is revoked");
+    assert_eq!(
+        soon(watch.next()).await,
+        None,
+        "a watch must end when its login is revoked"
+    );
     assert_rejected(&first).await;
     whoami(&second).await;
     whoami(&fixture.bob()).await;

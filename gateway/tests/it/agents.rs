@@ -69,13 +69,13 @@ async fn agent_stays_revoked_when_its_cluster_is_recreated() {
     admin.delete(&format!("{clusters}/lab?dryRun=All")).await.ok();
     assert!(
         !stored_agent_key(&fixture, "lab").await.spec.is_revoked(),
-        "a dry run changes nothing"
+        "a dry run must not revoke the key"
     );
     admin.delete(&format!("{clusters}/lab")).await.ok();
     assert!(stored_agent_key(&fixture, "lab").await.spec.is_revoked());
     admin.post(&clusters, &cluster).await.ok();
     assert!(
         stored_agent_key(&fixture, "lab").await.spec.is_revoked(),
-        "another cluster of the same name"
+        "the key must stay revoked for a new cluster of the same name"
     );
 }

@@ -28,7 +28,7 @@ async fn every_example_request_is_accepted() {
         assert_eq!(
             commands.len(),
             page.matches("\n## ").count(),
-            "one for each kind of {file}"
+            "expected one command per kind in {file}"
         );
         for command in commands {
             let (path, body) = parse_command(command.split("\n```").next().unwrap());
@@ -72,7 +72,7 @@ fn committed_reference_is_up_to_date() {
         let wanted = wanted.remove(&name);
         assert!(
             wanted.is_some_and(|wanted| wanted == text),
-            "docs/api/{name} is not what is served: {remedy}"
+            "docs/api/{name} is out of date: {remedy}"
         );
     }
     let missing: Vec<&String> = wanted.keys().collect();

@@ -154,7 +154,11 @@ impl Oracle {
         let started = Instant::now();
         let pause = || async {
             let log = || std::fs::read_to_string(self.home.path().join("apiserver.log")).unwrap_or_default();
-            assert!(started.elapsed() < TIMEOUT, "kube-apiserver serves in time: {}", log());
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "timed out waiting for kube-apiserver: {}",
+                log()
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
         };
         while tokio::net::TcpStream::connect(addr).await.is_err() {

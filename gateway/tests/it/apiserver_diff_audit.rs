@@ -114,7 +114,10 @@ async fn wait_for_last_event(mut events: impl AsyncFnMut() -> Vec<Value>) -> Vec
         if all.iter().any(|e| e["objectRef"]["name"] == LAST) {
             return all;
         }
-        assert!(started.elapsed() < TIMEOUT, "the last event is not there: {all:#?}");
+        assert!(
+            started.elapsed() < TIMEOUT,
+            "timed out waiting for the last event: {all:#?}"
+        );
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
 }

@@ -18,7 +18,11 @@ async fn expect_lines(lines: &mut Lines<BufReader<ChildStdout>>, wanted: &[&[&st
     let mut wanted = wanted.to_vec();
     let wait = async {
         while !wanted.is_empty() {
-            let line = lines.next_line().await.unwrap().expect("the informer is still running");
+            let line = lines
+                .next_line()
+                .await
+                .unwrap()
+                .expect("the informer exited unexpectedly");
             wanted.retain(|words| !words.iter().all(|word| line.contains(word)));
         }
     };

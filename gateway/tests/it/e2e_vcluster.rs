@@ -54,7 +54,7 @@ async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
     let response = with_long_timeout(plain_get(back.url.trim_start_matches("http://"))).await;
     assert!(
         response.contains(&format!("{url}/spaces")),
-        "the response links to /spaces: {response}"
+        "the response must link to /spaces: {response}"
     );
     assert!(with_long_timeout(child.wait()).await.unwrap().success());
     drop(lock);

@@ -39,7 +39,7 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
     assert_eq!(rejected.headers["retry-after"], "1");
     fixture.agent.stalls.store(false, Ordering::SeqCst);
     fixture.agent.respond(|_, _| plain(200, "ok"));
-    assert_eq!(bob.get(&path).await.code, 200, "another caller is served");
+    assert_eq!(bob.get(&path).await.code, 200, "another caller must still be served");
     // The management API has a separate limit.
     admin.get(&format!("{API}/projects")).await.ok();
     flood.into_iter().for_each(|request| request.abort());

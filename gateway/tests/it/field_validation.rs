@@ -69,7 +69,7 @@ async fn patch_is_validated_only_for_the_fields_it_adds() {
     let admin = fixture.admin();
     let with_future_field = json!({ "metadata": { "name": "later" }, "spec": { "fromLater": true } });
     let created = admin.post(&format!("{API}/projects"), &with_future_field).await;
-    assert_eq!(created.ok()["spec"]["fromLater"], true, "kept");
+    assert_eq!(created.ok()["spec"]["fromLater"], true, "the field must be preserved");
     assert_eq!(warnings(&created).len(), 1);
     let path = format!("{API}/projects/later?fieldValidation=Strict");
     let fine = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;
@@ -111,7 +111,7 @@ async fn ignored_fields_produce_a_warning() {
     let limited = json!({ "metadata": { "name": "limited" }, "spec": { "quotas": quotas, "requireTemplate": { "disabled": true } } });
     let strict = "?fieldValidation=Strict";
     let created = admin.post(&format!("{API}/projects{strict}"), &limited).await;
-    assert_eq!(created.ok()["spec"]["quotas"], quotas, "kept");
+    assert_eq!(created.ok()["spec"]["quotas"], quotas, "the field must be preserved");
     assert_eq!(
         warnings(&created),
         ["299 - \"spec.quotas is stored but has no effect in this version\""]
@@ -176,7 +176,11 @@ async fn delete_collection_honours_selector_and_dry_run() {
     send(&admin, "DELETE", &red, JSON, r#"{"dryRun":["Some"]}"#)
         .await
         .fails(422);
-    assert_eq!(names(&admin.get(&red).await.ok()), ["a", "b"], "nothing happened");
+    assert_eq!(
+        names(&admin.get(&red).await.ok()),
+        ["a", "b"],
+        "the objects must be unchanged"
+    );
     let gone = admin.delete(&red).await.ok();
     assert_eq!((&gone["kind"], names(&gone)), (&json!("ProjectList"), vec!["a", "b"]));
     assert_eq!(names(&admin.get(&projects).await.ok()), ["c", "default"]);

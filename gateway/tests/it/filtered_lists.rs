@@ -98,7 +98,10 @@ async fn change(fixture: &Fixture, random: &Random) {
 
 async fn counter(fixture: &Fixture, name: &str) -> u64 {
     let text = fixture.admin().get("/metrics").await.text;
-    let line = text.lines().find(|line| line.starts_with(name)).expect("metric exists");
+    let line = text
+        .lines()
+        .find(|line| line.starts_with(name))
+        .expect("the metric is missing");
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
@@ -159,6 +162,6 @@ async fn list_contains_exactly_the_objects_the_caller_may_get() {
     );
     assert!(
         names > reading,
-        "{names} lists by names, {reading} by reading everything"
+        "expected more lists by name ({names}) than full scans ({reading})"
     );
 }

@@ -117,7 +117,7 @@ impl TestAgent {
         self.verifier
             .verify(&head.assertion, expected, self.clock.wall())
             .map(Arc::unwrap_or_clone)
-            .expect("the assertion is valid")
+            .expect("the assertion should be valid")
     }
 
     pub fn respond(
@@ -132,7 +132,7 @@ impl TestAgent {
     }
 
     pub fn last(&self) -> ReceivedRequest {
-        self.seen.lock().last().cloned().expect("the agent saw a request")
+        self.seen.lock().last().cloned().expect("the agent received no request")
     }
 
     pub fn count(&self) -> usize {
@@ -422,7 +422,9 @@ impl TestResponse {
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
+    tokio::time::timeout(TIMEOUT, future)
+        .await
+        .expect("timed out waiting for the condition")
 }
 
 /// Polls `condition` until it is true. Writes reach the authorizer through a watch, with a short delay.
@@ -607,7 +609,7 @@ impl WatchStream {
 
     /// Returns the next event as `TYPE name`.
     pub async fn brief(&mut self) -> String {
-        let event = self.next().await.expect("an event");
+        let event = self.next().await.expect("the watch ended without an event");
         let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
         format!("{} {name}", event["type"].as_str().unwrap())
     }

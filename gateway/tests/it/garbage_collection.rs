@@ -374,14 +374,17 @@ async fn new_leader_collects_existing_garbage() {
     for (kind, namespace) in [(&TEAMS, ""), (&VIRTUAL_CLUSTER_INSTANCES, "p-b")] {
         let key = ObjectKey::new(kind, namespace, "left");
         while fixture.objects.get(&key).await.unwrap().is_some() {
-            assert!(started.elapsed() < TIMEOUT, "{key} is collected");
+            assert!(
+                started.elapsed() < TIMEOUT,
+                "timed out waiting for {key} to be garbage-collected"
+            );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
     let set_owners = ObjectKey::new(&PROJECTS, "", "left");
     assert!(
         fixture.objects.get(&set_owners).await.unwrap().is_some(),
-        "its own owner"
+        "an object that owns itself must not be collected"
     );
 }
 

@@ -59,7 +59,7 @@ impl Kubectl {
     pub async fn run(&self, args: &[&str]) -> (bool, String) {
         let output = tokio::time::timeout(TIMEOUT, self.command(args).output())
             .await
-            .expect("kubectl ends")
+            .expect("timed out waiting for kubectl to exit")
             .unwrap();
         let text = [output.stdout, output.stderr]
             .map(|b| String::from_utf8_lossy(&b).into_owned())
@@ -238,9 +238,9 @@ async fn waiting_and_watching_through_kubectl() {
     let line = async |lines: &mut tokio::io::Lines<_>| {
         tokio::time::timeout(TIMEOUT, lines.next_line())
             .await
-            .expect("a line arrives before the timeout")
+            .expect("timed out waiting for a line of output")
             .unwrap()
-            .expect("a line")
+            .expect("the output ended unexpectedly")
     };
     assert!(line(&mut lines).await.contains("NAME"));
     let (first, second) = (line(&mut lines).await, line(&mut lines).await);

@@ -26,7 +26,7 @@ async fn object_lifecycle() {
     );
     assert_eq!(created["metadata"]["generation"], 1);
     assert_ne!(created["metadata"]["uid"], "forged");
-    assert_eq!(created["spec"]["extra"]["kept"], 1, "fields of others are kept");
+    assert_eq!(created["spec"]["extra"]["kept"], 1, "unknown fields must be preserved");
     assert!(created.get("status").is_none());
     admin.post(PROJECTS, &named("a")).await.fails(409);
     let got = admin.get(&format!("{PROJECTS}/a")).await.ok();
@@ -597,7 +597,7 @@ async fn servers_report_live_status() {
     assert_eq!(list["items"][0]["status"]["groups"][0]["role"], "Leader");
     assert_eq!(
         list["items"][1]["status"]["online"], false,
-        "the server did not respond"
+        "a server that did not respond must be listed as offline"
     );
     fixture
         .admin()

@@ -281,7 +281,7 @@ async fn concurrent_logins_in_one_browser_both_complete() {
     let second = browser.get(&locations[1]).await;
     let second = browser.at_provider(second, "ann-1").await;
     assert!(second.text.contains("Your code"), "{second:?}");
-    assert!(browser.cookies(&url).is_empty(), "the login cookies are cleared");
+    assert!(browser.cookies(&url).is_empty(), "the login cookies must be cleared");
 }
 
 #[tokio::test]
@@ -366,7 +366,11 @@ async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
     })
     .await;
     provider.kill().await;
-    assert_eq!(whoami(&renewed).await["user"]["name"], "ann", "its keys are known");
+    assert_eq!(
+        whoami(&renewed).await["user"]["name"],
+        "ann",
+        "the provider's cached keys must still work"
+    );
     let patch = json!({ "spec": { "disabled": true } });
     fixture.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
     // The failed attempts above may have triggered throttling.
@@ -467,7 +471,7 @@ async fn device_flow_issues_a_key_after_approval() {
         page.text.contains("Authorize this device?") && page.text.contains(code),
         "{page:?}"
     );
-    assert_eq!(poll(device).await.code, 202, "logging in is not an approval");
+    assert_eq!(poll(device).await.code, 202, "logging in must not approve the device");
     let form = format!("confirmation={}", page.between("name=\"confirmation\" value=\"", "\""));
     let confirm = format!("{url}/auth/device/confirm");
     let page = browser.post(&confirm, &form).await;

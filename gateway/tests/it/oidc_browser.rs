@@ -79,7 +79,7 @@ impl RealProvider {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()
-            .expect("node starts");
+            .expect("failed to start node");
         let mut provider = Self {
             issuer: String::new(),
             ca: authority.cert_pem().to_owned(),
@@ -101,7 +101,7 @@ impl RealProvider {
                     .next_line()
                     .await
                     .unwrap()
-                    .expect("the provider is still running");
+                    .expect("the provider exited unexpectedly");
                 if let Some(rest) = line.strip_prefix(start) {
                     return rest.to_owned();
                 }
@@ -109,7 +109,7 @@ impl RealProvider {
         };
         tokio::time::timeout(TIMEOUT, line)
             .await
-            .expect("the provider answers in time")
+            .expect("timed out waiting for the provider to respond")
     }
 
     async fn send_command(&mut self, command: &str) {
@@ -201,7 +201,11 @@ impl Browser {
     /// Sends one request, without following redirects.
     pub async fn step(&mut self, method: &str, url: &str, body: &str) -> (StatusCode, HeaderMap, String) {
         let (origin, path) = split(url);
-        let ca = self.authorities.get(origin).expect("a known origin").clone();
+        let ca = self
+            .authorities
+            .get(origin)
+            .expect("no CA is known for this origin")
+            .clone();
         let host: SocketAddr = origin.trim_start_matches("https://").parse().unwrap();
         let cookies: Vec<String> = self
             .cookies
@@ -249,7 +253,7 @@ impl Browser {
                 };
             }
             let (code, headers, text) = self.step(&method, &url, &body).await;
-            assert!(!text.contains(SECRET), "the client's secret is shown");
+            assert!(!text.contains(SECRET), "the client secret leaked into the response");
             let Some(to) = headers.get("location").filter(|_| code.is_redirection()) else {
                 return Page { url, code, text };
             };

@@ -252,7 +252,11 @@ async fn login_is_single_use_and_bound_to_browser_and_state() {
     let cookies = browser.cookies(&url);
     let callback = format!("{url}/auth/evil/callback?code=c&state={state}");
     let mut other = Browser::default().trust(&url, &fixture.ca_pem);
-    assert_eq!(other.get(&callback).await.code, 403, "another browser");
+    assert_eq!(
+        other.get(&callback).await.code,
+        403,
+        "a callback from another browser must be rejected"
+    );
     let honest = callback.replace("/auth/evil/", "/auth/honest/");
     for bad in [
         format!("{url}/auth/evil/callback?code=c&state=other"),
@@ -325,7 +329,7 @@ async fn invalid_bearer_tokens_are_rejected_and_key_refresh_is_rate_limited() {
     let more = issuer.request_count.load(Ordering::SeqCst) - requests_before;
     assert!(
         more as u64 <= 2 * refreshes && more < 100,
-        "50 made-up keys made {more} requests"
+        "50 unknown key IDs caused {more} requests"
     );
     for header in [json!({ "alg": "none" }), json!({ "alg": "HS256", "kid": "1" })] {
         let code = bearer(&header, &json!({})).get(&projects).await.code.as_u16();

@@ -61,7 +61,10 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
     for ended in [&first, &second] {
         ended.get(PROJECTS).await.fails(401);
     }
-    assert!(with_long_timeout(watch.next()).await.is_none(), "the watch ends");
+    assert!(
+        with_long_timeout(watch.next()).await.is_none(),
+        "the watch must end after the logout"
+    );
     let late = json!({ "code": code, "verifier": verifier });
     let late = fixture.client(None).post("/auth/exchange", &late).await.fails(403);
     assert!(
@@ -233,7 +236,7 @@ async fn session_id_comes_from_the_id_token_and_ended_sessions_stay_ended() {
     assert_eq!(
         whoami(&unsigned).await["user"]["name"],
         "mallory",
-        "the user info names no session"
+        "a logout must not match a session ID from the user info"
     );
     let (state, nonce) = begin_login(&mut browser, &url).await;
     let token = issuer.sign(&valid_header(), &claims(&issuer, &nonce, &json!({ "sid": "s1" })));

@@ -119,7 +119,10 @@ async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
         .unwrap()
         .items
     {
-        assert!(!String::from_utf8_lossy(&stored.value).contains(SECRET), "it is sealed");
+        assert!(
+            !String::from_utf8_lossy(&stored.value).contains(SECRET),
+            "the secret must not be stored in plaintext"
+        );
     }
     let audit_log = admin.get(&format!("{API}/events")).await;
     assert!(audit_log.text.contains("identityproviders") && !audit_log.text.contains(SECRET));
@@ -203,7 +206,7 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
         assert!(page.text.contains(part), "{part}: {page:?}");
     }
     let identities = fixture.objects.list(&IDENTITIES, None, Page::default()).await.unwrap();
-    assert!(identities.items.is_empty(), "nothing is changed");
+    assert!(identities.items.is_empty(), "no identity may be created");
     for (more, check, reason) in [
         (json!({ "clientSecret": "another" }), "client", "secret"),
         (json!({ "clientId": "nobody" }), "client", "secret"),

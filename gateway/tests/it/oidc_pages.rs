@@ -40,7 +40,7 @@ async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
         .kill_on_drop(true)
         .output();
     let visit = tokio::time::timeout(Duration::from_secs(240), visit).await;
-    let visit = visit.expect("the browser exits before the timeout").unwrap();
+    let visit = visit.expect("timed out waiting for the browser to exit").unwrap();
     assert!(visit.status.success(), "{}", String::from_utf8_lossy(&visit.stderr));
     let device = json!({ "deviceCode": begun["deviceCode"] });
     let key = fixture.client(None).post("/auth/device/poll", &device).await.ok();

@@ -38,7 +38,7 @@ fn decode_fields(mut rest: &[u8]) -> Vec<(u64, WireValue<'_>)> {
             }
             1 => 8,
             2 => usize::try_from(varint(&mut rest)).unwrap(),
-            other => panic!("wire type {other}"),
+            other => panic!("unexpected wire type {other}"),
         };
         let (value, after) = rest.split_at(length);
         rest = after;
@@ -73,7 +73,7 @@ fn named_entries(message: &[u8], read: impl Fn(&[u8]) -> Value) -> Map<String, V
             text(bytes(entry, 1)).as_str().unwrap().to_owned(),
             read(bytes(entry, 2)),
         ),
-        WireValue::Number(_) | WireValue::Double(_) => panic!("no entry"),
+        WireValue::Number(_) | WireValue::Double(_) => panic!("expected a map entry"),
     });
     entries.collect()
 }
@@ -107,7 +107,7 @@ fn schema(message: &[u8]) -> Value {
                 object["additionalProperties"] = match decode_fields(b).into_iter().next() {
                     Some((1, WireValue::Bytes(inner))) => schema(inner),
                     Some((2, WireValue::Number(any))) => (any == 1).into(),
-                    _ => panic!("additional properties"),
+                    _ => panic!("unexpected encoding of additional properties"),
                 }
             }
             (22, WireValue::Bytes(b)) => object["type"] = text(bytes(b, 1)),
@@ -118,7 +118,7 @@ fn schema(message: &[u8]) -> Value {
                 let name = text(bytes(b, 1));
                 object[name.as_str().unwrap()] = yaml_value(bytes(b, 2));
             }
-            (number, _) => panic!("field {number} of a schema"),
+            (number, _) => panic!("unexpected schema field {number}"),
         }
     }
     object
@@ -177,7 +177,7 @@ async fn protobuf_schemas_match_json_schemas() {
     let theirs = Oracle::start(vec![definition(&ours, &PROJECT).await]).await;
     assert!(
         compare_schemas(&theirs.client, "/openapi/v2").await > 500,
-        "schemas of Kubernetes"
+        "too few Kubernetes schemas were compared"
     );
     assert!(compare_schemas(&ours, "/kubernetes/management/openapi/v2").await > 20);
 }

@@ -152,7 +152,7 @@ async fn possibly_delivered_request_is_retried_only_if_safe() {
     assert_eq!(attempts.swap(0, Ordering::SeqCst), 1);
     let response = admin.get(&format!("{DEMO}/api/v1/namespaces/a/pods/p")).await;
     response.fails(504);
-    assert_eq!(attempts.load(Ordering::SeqCst), 2, "a read is tried once more");
+    assert_eq!(attempts.load(Ordering::SeqCst), 2, "a read must be retried once");
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn lost_access_aborts_streams_and_drain_ends_watches_cleanly() {
     let mut body = response.into_body();
     assert!(soon(body.frame()).await.unwrap().is_ok());
     fixture.supervisor.shutdown_token().begin(Phase::Drain);
-    assert!(soon(body.frame()).await.is_none(), "a clean end");
+    assert!(soon(body.frame()).await.is_none(), "the body must end without an error");
 }
 
 /// Responses without a body are forwarded.

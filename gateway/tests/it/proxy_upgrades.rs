@@ -155,7 +155,7 @@ async fn upgrade_to_an_unrequested_protocol_is_rejected() {
         assert_eq!(
             soon(end.read(&mut [0; 1])).await.unwrap_or(0),
             0,
-            "the stream was dropped"
+            "the stream must be closed"
         );
     }
     fixture

@@ -48,7 +48,7 @@ where
     let store = writer.as_reader();
     let events = watcher(api, config).reflect(writer);
     tokio::spawn(events.for_each(|event| async move {
-        event.expect("the watch goes on");
+        event.expect("the watch ended unexpectedly");
     }));
     soon(store.wait_until_ready()).await.unwrap();
     store

@@ -142,7 +142,7 @@ async fn access_rules_determine_roles_inside_a_tenant() {
         .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", without)
         .await;
     let end = soon(http_body_util::BodyExt::frame(&mut open.into_body())).await;
-    assert!(end.is_none_or(|f| f.is_err()), "the stream ends");
+    assert!(end.is_none_or(|f| f.is_err()), "the stream must end");
     eve.get(&format!("{DEMO}/version")).await.fails(403);
 }
 

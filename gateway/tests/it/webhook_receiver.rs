@@ -60,9 +60,11 @@ pub struct Receiver {
 impl Receiver {
     /// Listens on a free port of loopback.
     pub async fn start(tls: ServerConfig) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let listener = TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("failed to bind a free port");
         let mut receiver = Self {
-            address: listener.local_addr().expect("its address"),
+            address: listener.local_addr().expect("failed to get the listener's address"),
             tls: TlsAcceptor::from(Arc::new(tls)),
             state: Arc::default(),
             serving: None,
@@ -83,13 +85,15 @@ impl Receiver {
     pub async fn stop(&mut self) {
         if let Some(serving) = self.serving.take() {
             serving.abort();
-            assert!(serving.await.is_err(), "the server was still running");
+            assert!(serving.await.is_err(), "the server task should have been cancelled");
         }
     }
 
     /// Listens again on the same address.
     pub async fn restart(&mut self) {
-        let listener = TcpListener::bind(self.address).await.expect("the same port");
+        let listener = TcpListener::bind(self.address)
+            .await
+            .expect("failed to bind the same port again");
         self.serve(listener);
     }
 

@@ -428,7 +428,7 @@ mod tests {
             .iter()
             .map(|rule| rule.verbs[0].as_str())
             .collect();
-        assert_eq!(verbs, ["create", "list"], "no rules of management roles");
+        assert_eq!(verbs, ["create", "list"], "rules of management roles must not be sent");
         // The intent is written once, and again when a role changes. An undecodable role keeps its definition.
         let stored = |fixture: &mut Fixture, spec: IntentSpec| {
             fixture.put(

@@ -657,7 +657,7 @@ mod tests {
         assert_eq!(
             observed(&fixture).status.reason,
             "IntentPending",
-            "the intent still names it"
+            "the intent still lists the tenant"
         );
         let without = fixture.intent(EU, &[]);
         assert_eq!(

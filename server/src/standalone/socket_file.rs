@@ -61,7 +61,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("s");
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        assert!(path.exists(), "the stale socket file exists");
+        assert!(path.exists(), "the stale socket file should exist");
         let (listener, file) = listen(&path).await.unwrap();
         UnixStream::connect(&path).await.unwrap();
         let second = listen(&path).await.unwrap_err().to_string();

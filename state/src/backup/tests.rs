@@ -170,7 +170,7 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
         read(&before, &tenant("a"), 0).await.unwrap(),
         read(&after, &tenant("a"), 0).await.unwrap(),
     );
-    assert_eq!(old.kvs, new.kvs, "revisions and versions of keys stay");
+    assert_eq!(old.kvs, new.kvs, "key revisions and versions must be preserved");
     let stale = read(&after, &tenant("a"), before.revision()).await.unwrap_err();
     assert!(matches!(stale, StoreError::Compacted { .. }), "{stale}");
     // Limits, fences and dropped key spaces are preserved.
@@ -188,7 +188,7 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     run(&after, 500, &tenant("a"), change(vec![put("k\x00001", b"new", 0)]));
     let second_backup = verify(full_backup(&fresh).as_slice()).unwrap();
     assert_eq!(second_backup.spaces[2..], summary.spaces[2..]);
-    assert_ne!(second_backup.hash(), summary.hash(), "a change shows in the hash");
+    assert_ne!(second_backup.hash(), summary.hash(), "a write must change the hash");
 }
 
 #[test]
@@ -231,7 +231,10 @@ fn every_bit_flip_and_truncation_is_rejected() {
         for bit in 0..8 {
             let mut bad = file.clone();
             bad[at] ^= 1 << bit;
-            assert!(verify(bad.as_slice()).is_err(), "bit {bit} of byte {at}");
+            assert!(
+                verify(bad.as_slice()).is_err(),
+                "flipping bit {bit} of byte {at} was not detected"
+            );
         }
         let cut = verify(&file[..at]).unwrap_err();
         let expected = if at < format::MAGIC.len() {

@@ -450,7 +450,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || RocksEngine::open(dir.path(), &RocksOptions::default());
         let engine = open().unwrap();
-        assert!(matches!(open(), Err(EngineError::Open { .. })), "the store is locked");
+        assert!(
+            matches!(open(), Err(EngineError::Open { .. })),
+            "opening a locked store must fail"
+        );
         let mut batch = WriteBatch::new();
         batch.put(Cf::Meta, "a", "1");
         engine.write(batch, true).unwrap();

@@ -165,7 +165,10 @@ mod tests {
         assert!(all[3..].iter().all(|op| check(&space, op).is_ok()));
         assert_eq!(raise(&space, 2, AlarmType::Corrupt), Ok(true));
         assert!(all.iter().all(|op| check(&space, op) == Err(StoreError::CorruptAlarm)));
-        assert!(!disarm(&space, 1, AlarmType::Corrupt), "the other member's alarm");
+        assert!(
+            !disarm(&space, 1, AlarmType::Corrupt),
+            "must not disarm another member's alarm"
+        );
         assert!(disarm(&space, 2, AlarmType::None) && disarm(&space, 1, AlarmType::Nospace));
         assert!(all.iter().all(|op| check(&space, op).is_ok()));
     }

@@ -102,7 +102,7 @@ mod tests {
             }
         }
         let peak = peak.load(Ordering::SeqCst);
-        assert!((1..=MAX_WORKERS).contains(&peak), "{peak} at a time");
+        assert!((1..=MAX_WORKERS).contains(&peak), "unexpected peak concurrency {peak}");
         assert_eq!(pool.run(|| 1).await, Ok(1));
     }
 }

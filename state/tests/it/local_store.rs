@@ -129,7 +129,9 @@ async fn compacted_versions_are_pruned_from_the_engine() {
             clock.sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(&clock, Duration::from_secs(60), pruned).await.expect("pruned");
+    timeout(&clock, Duration::from_secs(60), pruned)
+        .await
+        .expect("timed out waiting for pruning");
     // The versions that can still be read or watched remain, including previous values.
     let req = WatchRequest {
         key: "k".into(),

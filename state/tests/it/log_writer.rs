@@ -74,7 +74,7 @@ async fn requests_share_syncs_and_complete_in_order() {
             writer.submit(batch(key), done).await;
         }
     };
-    futures::FutureExt::now_or_never(tokio::task::unconstrained(submit)).expect("the queue has capacity");
+    futures::FutureExt::now_or_never(tokio::task::unconstrained(submit)).expect("the queue should have capacity");
     drop(guard);
     for key in 0..REQUESTS {
         assert_eq!(receiver.recv().await, Some((key, Ok(()))));

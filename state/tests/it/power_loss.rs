@@ -105,7 +105,7 @@ fn stored(machine: &Machine, client: usize, end: &str) -> i64 {
     };
     let response = machine.read_txn(&access(), &txn).unwrap().responses.remove(0);
     let Some(pb::response_op::Response::ResponseRange(found)) = response.response else {
-        panic!("no range")
+        panic!("expected a range response")
     };
     let value = found
         .kvs
@@ -132,10 +132,10 @@ async fn acknowledged_writes_survive_power_failure_at_any_point() {
             let case = format!("power failed at call {call}, {survived} batches survived: {progress:?}");
             for (client, progress) in progress.iter().enumerate() {
                 let (a, b) = (stored(&machine, client, "a"), stored(&machine, client, "b"));
-                assert_eq!(a, b, "half a transaction of client {client}; {case}");
+                assert_eq!(a, b, "a transaction of client {client} was applied partially; {case}");
                 assert!(
                     (progress.acknowledged..=progress.sent).contains(&a),
-                    "{a} of client {client}; {case}"
+                    "recovered value {a} of client {client} is out of range; {case}"
                 );
             }
             assert!(!lease || machine.leases(&access()).unwrap() == [7], "{case}");

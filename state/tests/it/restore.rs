@@ -35,7 +35,7 @@ impl TestEnv {
         };
         timeout(&clock, TIMEOUT, level_raised)
             .await
-            .expect("the feature level rises");
+            .expect("timed out waiting for the feature level to rise");
         let dir = tempfile::tempdir().unwrap();
         Self { fixture, engine, dir }
     }
@@ -193,7 +193,7 @@ async fn restored_space_gets_new_revisions_and_its_watches_end() {
     assert_eq!((done.keys, done.leases), (201, 1));
     assert!(
         after.kvs.iter().all(|kv| kv.mod_revision > seen),
-        "revisions are not reused"
+        "revisions must not be reused"
     );
     let hash = store.machine().hash_at(&a, 0).unwrap();
     assert_eq!(hash.hash, done.hash);

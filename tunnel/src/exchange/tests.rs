@@ -181,7 +181,7 @@ async fn cancellation_reaches_the_handler_at_every_stage() {
         let calling = client::call(ours, "server", head(false), empty_body(), &supervisor);
         tokio::pin!(calling);
         tokio::select! {
-            _never = &mut calling => panic!("there is no answer"),
+            _never = &mut calling => panic!("expected a response"),
             () = tokio::task::yield_now() => {}
         }
     }
@@ -302,7 +302,7 @@ async fn rejected_upgrade_is_an_ordinary_response() {
             .await
     });
     let UpgradeOutcome::NotSwitched(response) = client::upgrade(ours, "server", head(true)).await.unwrap() else {
-        panic!("switched")
+        panic!("unexpected protocol switch")
     };
     assert_eq!(response.status(), 403);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "no");

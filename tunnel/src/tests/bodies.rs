@@ -139,7 +139,7 @@ async fn upgraded_connections_are_bidirectional_and_half_close() {
         .await
         .unwrap();
     let UpgradeOutcome::NotSwitched(rejected) = rejected else {
-        panic!("switched")
+        panic!("unexpected protocol switch")
     };
     assert_eq!(rejected.status(), 403);
     assert_eq!(

@@ -333,7 +333,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future)
         .await
-        .unwrap_or_else(|_| panic!("{what}: not within {TIMEOUT:?}"))
+        .unwrap_or_else(|_| panic!("{what}: timed out after {TIMEOUT:?}"))
 }
 
 impl ServerHandle {

@@ -70,7 +70,7 @@ mod tests {
         let version = manifest["dependencies"][PACKAGE].as_str().unwrap();
         assert!(
             version.chars().all(|c| c.is_ascii_digit() || c == '.'),
-            "{version} is a range"
+            "{version} must be an exact version, not a range"
         );
         assert!(key().unwrap().starts_with(version));
     }

@@ -74,7 +74,7 @@ impl Etcd {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("etcd does not listen");
+        panic!("etcd is not listening");
     }
 }
 

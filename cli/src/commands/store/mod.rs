@@ -504,7 +504,7 @@ mod tests {
         assert_eq!(config.clients, clients);
         assert_eq!(config.metrics, [listen(Address::Port("localhost:3".into()), false)]);
         let Some(ClientTls::Files(files)) = config.client_tls else {
-            panic!("no files")
+            panic!("expected TLS files")
         };
         assert_eq!((files.crl, config.rejoin), (Some("r".into()), false));
     }
@@ -524,7 +524,7 @@ mod tests {
         );
         let files = ["--peer-auto-tls", "--auto-tls", "--cert-file=a", "--key-file=b"];
         assert!(matches!(with(&files).unwrap().client_tls, Some(ClientTls::Files(_))));
-        assert!(with(&["--auto-tls"]).is_err(), "members need certificates, too");
+        assert!(with(&["--auto-tls"]).is_err(), "peer TLS must require certificates too");
     }
 
     #[test]

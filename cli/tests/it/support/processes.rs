@@ -11,7 +11,7 @@ pub(crate) fn wait_until_ready(process: &mut Child) {
         .map_while(Result::ok);
     assert!(
         lines.any(|line| line.contains("ready to serve client requests")),
-        "a member exited"
+        "a member exited before it was ready"
     );
     // Drain later output so that the pipe does not fill up.
     std::thread::spawn(move || lines.for_each(drop));

@@ -43,21 +43,25 @@ async fn only_server_certificates_from_the_ca_are_accepted() {
     };
     let ours = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
     assert_eq!(fetch_name(ours.clone(), "s1").await.as_deref(), Some("s1"));
-    assert_eq!(fetch_name(ours, "s2").await, None, "another server's name");
+    assert_eq!(
+        fetch_name(ours, "s2").await,
+        None,
+        "a certificate for another server name must be rejected"
+    );
     let other_ca = hanse_runtime::pki::Ca::generate("other", 10, now()).unwrap();
     let mut untrusted = leaf(&other_ca, "hanse://server/x");
     untrusted.ca = cluster.ca.cert_pem().to_owned();
     assert_eq!(
         fetch_name(Tls::new(&untrusted, "x").unwrap(), "s1").await,
         None,
-        "another CA"
+        "a certificate of another CA must be rejected"
     );
     let mut agent = leaf(&cluster.ca, "hanse://server/x");
     let as_agent = leaf(&cluster.ca, "hanse://agent/x");
     (agent.cert, agent.key) = (as_agent.cert, as_agent.key);
     assert!(
         Tls::new(&agent, "x").is_err(),
-        "an agent's certificate is refused before it is used"
+        "an agent's certificate must be rejected at setup"
     );
 }
 

@@ -25,7 +25,9 @@ async fn leader_conforms() {
 async fn follower_conforms() {
     let cluster = Cluster::start(3, false, Settings::default()).await;
     let leader = cluster.leader(GroupId::TENANTS).await;
-    let follower = (1..=3).find(|id| *id != leader).expect("a follower");
+    let follower = (1..=3)
+        .find(|id| *id != leader)
+        .expect("the cluster should have a follower");
     run(&cluster, follower, "follower").await;
     registry_suite(cluster.store(follower, GroupId::MANAGEMENT), "follower").await;
     cluster.assert_consistent().await;

@@ -51,7 +51,7 @@ async fn second_candidate_waits_after_granting_a_pre_vote() {
     let (waited, round) = (killed.elapsed(), cluster.settings.election_min / 2);
     assert!(
         waited >= round,
-        "it campaigned after {waited:?}, within the first candidate's {round:?}"
+        "the server campaigned after {waited:?}, within the first candidate's {round:?}"
     );
 }
 
@@ -93,10 +93,7 @@ async fn new_leader_does_not_probe_for_the_end_of_its_voters_logs() {
     cluster.kill(leader);
     cluster.put(cluster.leader(TENANTS).await, "after", "v").await.unwrap();
     let sent = between_the_others(&cluster) - before;
-    assert!(
-        sent < 4 * VALUE,
-        "{sent} bytes were sent to a follower that had everything"
-    );
+    assert!(sent < 4 * VALUE, "{sent} bytes were sent to an up-to-date follower");
     cluster.assert_consistent().await;
 }
 

@@ -40,7 +40,7 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
     let mut sent = 0;
     // Keep submitting until a backlog forms, however fast the log is.
     while metric(&store, "hanse_store_writes_waiting") < BACKLOG as f64 {
-        assert!(sent < 20 * NOISY_WRITES, "no backlog forms");
+        assert!(sent < 20 * NOISY_WRITES, "the writes never formed a backlog");
         let more = (sent..sent + NOISY_WRITES).map(|n| store.txn(&noisy, put(&format!("k{n}"), "v")));
         let mut more: Vec<_> = more.collect();
         // Every write must be enqueued, so disable tokio's cooperative yielding.
@@ -65,7 +65,7 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
                 break;
             }
             done = noise.next() => {
-                done.expect("the single write completes before the noisy tenant's backlog").unwrap();
+                done.expect("the single write should complete before the noisy tenant's backlog").unwrap();
                 before += 1;
             }
         }
@@ -77,7 +77,7 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
     } = flow_control::Limits::default();
     assert!(
         before <= 2 * max_in_flight + concurrency_limit,
-        "{before} of {sent} writes went before it"
+        "{before} of {sent} noisy writes completed before the quiet one"
     );
     while let Some(done) = noise.next().await {
         done.unwrap();

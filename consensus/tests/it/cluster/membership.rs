@@ -285,7 +285,10 @@ async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
     let deadline = std::time::Instant::now() + SOON;
     while let Err(error) = change(&cluster, alive, MembershipChange::Promote(4)).await {
         assert!(matches!(rejection_of(error), MembershipRejection::NotCaughtUp { .. }));
-        assert!(std::time::Instant::now() < deadline, "the learner does not catch up");
+        assert!(
+            std::time::Instant::now() < deadline,
+            "timed out waiting for the learner to catch up"
+        );
     }
     let all: BTreeSet<NodeId> = membership(&cluster, leader).voters;
     assert_eq!(all, BTreeSet::from([leader, alive, 4]));
@@ -451,7 +454,7 @@ async fn change_membership_during_partitions(seed: u64) {
     assert_eq!(
         revisions.len(),
         written.len(),
-        "seed {seed}: one revision was given twice"
+        "seed {seed}: a revision was assigned twice"
     );
     let members: Vec<NodeId> = membership(&cluster, 1).members.keys().copied().collect();
     for id in members {
@@ -460,7 +463,7 @@ async fn change_membership_during_partitions(seed: u64) {
     for ((group, term), leaders) in leaders_by_term.lock().unwrap().iter() {
         assert!(
             leaders.len() == 1,
-            "seed {seed}: group {group}, term {term}: {leaders:?}"
+            "seed {seed}: group {group} has several leaders in term {term}: {leaders:?}"
         );
     }
 }

@@ -35,7 +35,7 @@ async fn returning_follower_does_not_depose_the_leader() {
     assert_eq!(
         term(&cluster, follower),
         before,
-        "it must not raise its term without winning a pre-vote"
+        "the follower must not raise its term without winning a pre-vote"
     );
     cluster.isolate(follower, false);
     wait_for("the leader", || store.has_leader().then_some(())).await;
@@ -57,7 +57,9 @@ async fn writes_resume_after_a_transfer_to_an_unreachable_member() {
         cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, target).await });
     transferred.await.unwrap().unwrap();
     let written = async { while cluster.put(leader, "after", "v").await.is_err() {} };
-    tokio::time::timeout(SOON, written).await.expect("writes resume");
+    tokio::time::timeout(SOON, written)
+        .await
+        .expect("timed out waiting for writes to resume");
     cluster.isolate(target, false);
     cluster.assert_consistent().await;
 }
@@ -93,7 +95,7 @@ async fn isolated_leader_acknowledges_nothing_and_steps_down() {
         // The request was in flight to the old leader, so its outcome is unknown.
         Err(error) => assert!(error.outcome_unknown(), "{error}"),
     }
-    assert!(lost.is_err(), "acknowledged without a quorum");
+    assert!(lost.is_err(), "a write was acknowledged without a quorum");
     assert!(matches!(
         cluster.get(old, "k").await,
         Err(StoreError::Timeout | StoreError::NoLeader)
@@ -142,7 +144,7 @@ async fn leader_in_an_asymmetric_partition_is_replaced() {
 async fn put_until_acknowledged(cluster: &Cluster, id: NodeId, key: &str, value: &str) {
     let start = Instant::now();
     while cluster.put(id, key, value).await.is_err() {
-        assert!(start.elapsed() < SOON, "no write within {SOON:?}");
+        assert!(start.elapsed() < SOON, "no write succeeded within {SOON:?}");
     }
 }
 
@@ -228,7 +230,7 @@ async fn server_without_a_quorum_shuts_down_promptly() {
         let tenant = access();
         let write = store.txn(&tenant, put("k", "v"));
         let cancelled = tokio::time::timeout(Duration::from_millis(100), write).await;
-        assert!(cancelled.is_err(), "acknowledged without a quorum");
+        assert!(cancelled.is_err(), "a write was acknowledged without a quorum");
         tokio::time::timeout(SOON, supervisor.shut_down(SOON * 2)).await
     });
     assert!(ended.await.unwrap().is_ok(), "shutdown waited for a cancelled write");

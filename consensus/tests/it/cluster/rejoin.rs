@@ -51,7 +51,10 @@ async fn wait_for_rejection(cluster: &Cluster, old: NodeId, name: &str, text: &s
         if actual.contains(text) {
             return;
         }
-        assert!(started.elapsed() < SOON, "not `{text}` within {SOON:?}, but: {actual}");
+        assert!(
+            started.elapsed() < SOON,
+            "expected `{text}` within {SOON:?}, got: {actual}"
+        );
     }
 }
 
@@ -83,7 +86,7 @@ async fn member_that_lost_entries_rejoins_without_a_failed_write() {
     let joined = request_rejoin(&cluster, lost, &name, SOON).await.unwrap();
     assert_eq!(joined.id, 4);
     let again = request_rejoin(&cluster, lost, &name, SOON).await.unwrap();
-    assert_eq!(again, joined, "the request is idempotent");
+    assert_eq!(again, joined, "the request must be idempotent");
     let others: Vec<NodeId> = cluster
         .initial_members
         .keys()
@@ -180,7 +183,10 @@ async fn peers_detect_an_outdated_disk_with_nothing_applied() {
     cluster.kill(old);
     drop(cluster.disk_image(old).await);
     cluster.replace_disk(old, image);
-    let error = cluster.try_boot(old).await.expect_err("lost acknowledged entries");
+    let error = cluster
+        .try_boot(old)
+        .await
+        .expect_err("a server that lost acknowledged entries must not start");
     assert!(error.is_data_loss(), "{error}");
 }
 

@@ -78,7 +78,7 @@ fn watch_all(cluster: &Cluster, id: NodeId) -> (WatchedEvents, tokio::task::Join
                     sink.lock().unwrap().extend(keys);
                 }
                 WatchItem::Progress { .. } => {}
-                other => panic!("the watch was cut: {other:?}"),
+                other => panic!("the watch was interrupted: {other:?}"),
             }
         }
     });
@@ -352,7 +352,7 @@ async fn leases_survive_a_failover_and_then_expire() {
     assert_eq!(
         cluster.get(other, "leased").await.unwrap().as_deref(),
         Some("v"),
-        "extended by the new leader"
+        "the new leader must extend the lease"
     );
     let store = cluster.store(other, TENANTS);
     let expired = async {

@@ -206,7 +206,10 @@ async fn receiver_restarts() -> bool {
         scenario.metric(scenario.behind, INSTALLED),
         scenario.metric(scenario.behind, RECEIVED),
     );
-    assert!(!part.exists(), "it was installed");
+    assert!(
+        !part.exists(),
+        "the partial snapshot file must be gone after installation"
+    );
     conclusive(
         received + before <= installed,
         &format!("had {before} bytes, received {received} more and installed {installed}"),

@@ -117,7 +117,7 @@ async fn damage(dir: &Path) -> (usize, usize) {
         for (case, content) in cases {
             match missing_data(dir, &file, content.as_deref()).await {
                 Ok(None) => {}
-                Ok(Some(missing_data)) => panic!("{name}, {case}: the server starts, and {missing_data}"),
+                Ok(Some(missing_data)) => panic!("{name}, {case}: the server started, but {missing_data}"),
                 Err(text) => {
                     detected += 1;
                     by_watermark += usize::from(text.contains("had written entry"));

@@ -85,7 +85,7 @@ impl Server {
         assert_eq!(
             entries.len() as u64,
             (upto + 1).saturating_sub(from),
-            "entries from {from} to {upto}"
+            "entries are missing between {from} and {upto}"
         );
         let entries = entries.into_iter().map(|entry| Ok((entry, None)));
         self.state.apply(futures::stream::iter(entries)).await
@@ -107,7 +107,7 @@ impl Server {
         };
         let response = self.machine.read_txn(&access(), &txn).unwrap();
         let Some(Response::ResponseRange(found)) = response.responses.into_iter().next().unwrap().response else {
-            panic!("no range")
+            panic!("expected a range response")
         };
         let values = found
             .kvs

@@ -138,7 +138,7 @@ async fn assert_recovers(engine: CrashEngine, dir: &Path, acked: Acknowledged, c
         .map_or(0, |vote| vote.leader_id.term);
     assert!(
         (acked.vote..=acked.vote + 1).contains(&vote),
-        "a vote of term {vote}; {case}"
+        "recovered a vote with unexpected term {vote}; {case}"
     );
     let applied = server.applied().await;
     let state = server.log.get_log_state().await.unwrap();
@@ -148,13 +148,16 @@ async fn assert_recovers(engine: CrashEngine, dir: &Path, acked: Acknowledged, c
     );
     assert!(
         purged <= applied,
-        "entries up to {purged} are gone, and only {applied} are applied; {case}"
+        "entries up to {purged} were purged, but only {applied} are applied; {case}"
     );
-    assert!(last.max(applied) >= acked.last, "the log ends at {last}; {case}");
+    assert!(
+        last.max(applied) >= acked.last,
+        "acknowledged entries were lost: the log ends at {last}; {case}"
+    );
     // openraft itself discards a log that ends before the snapshot.
     assert!(
         applied <= last || applied >= SNAPSHOT_INDEX,
-        "{applied} are applied of {last}; {case}"
+        "applied index {applied} is beyond the last log index {last}; {case}"
     );
     let entries = server.log.try_get_log_entries(purged + 1..=last).await.unwrap();
     let mut agree = true;
@@ -171,7 +174,7 @@ async fn assert_recovers(engine: CrashEngine, dir: &Path, acked: Acknowledged, c
     assert_eq!(
         server.values(),
         expected_values(applied),
-        "{applied} are applied; {case}"
+        "wrong values at applied index {applied}; {case}"
     );
     if agree && last > applied {
         server.apply(last).await.unwrap();

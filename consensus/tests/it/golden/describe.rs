@@ -105,7 +105,7 @@ pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) 
     };
     assert!(
         timeout(&clock, SOON, wait).await.is_ok(),
-        "{description}: not within {SOON:?}"
+        "{description}: timed out after {SOON:?}"
     );
 }
 

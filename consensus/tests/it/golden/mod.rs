@@ -66,7 +66,7 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
     assert_eq!(
         all.len(),
         MAX_LEVEL as usize - 1,
-        "each feature level since the second has its directory"
+        "expected one directory per feature level, starting with the second"
     );
     for dir in all {
         let work = tempfile::tempdir().unwrap();

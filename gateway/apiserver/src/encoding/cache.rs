@@ -204,14 +204,18 @@ mod tests {
         assert_eq!(
             encode_count(line(table, true, 2000), &stored),
             1,
-            "it is a second older"
+            "a different age must be encoded separately"
         );
-        assert_eq!(encode_count(line(table, false, 2000), &stored), 1, "it has no headings");
+        assert_eq!(
+            encode_count(line(table, false, 2000), &stored),
+            1,
+            "a row without headings must be encoded separately"
+        );
         let equal = Bytes::copy_from_slice(&stored);
         assert_eq!(
             encode_count(line(ResponseFormat::Objects, true, 0), &equal),
             1,
-            "another object"
+            "a different object must be encoded separately"
         );
     }
 
@@ -226,7 +230,11 @@ mod tests {
         assert_eq!(cache.get(&stored[199], &()), Some(stored[199].clone()));
         assert_eq!(cache.get(&stored[0], &()), None);
         cache.insert(&stored[0], (), stored[0].clone(), 101);
-        assert_eq!(cache.get(&stored[0], &()), None, "too large");
+        assert_eq!(
+            cache.get(&stored[0], &()),
+            None,
+            "an oversized entry must not be cached"
+        );
         cache.insert(&stored[1], (), stored[1].clone(), 100);
         assert_eq!((cache.entries.len(), cache.size), (1, 100));
     }

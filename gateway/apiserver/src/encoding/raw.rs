@@ -140,7 +140,7 @@ mod tests {
     fn copied(value: &str) -> Option<Value> {
         let mut out = b"before".to_vec();
         let done = ObjectPrefix::for_kind(project()).append(&stored(value), &mut out);
-        assert_eq!(done, out.len() > 6, "nothing is appended, or all");
+        assert_eq!(done, out.len() > 6, "output must be appended completely or not at all");
         done.then(|| serde_json::from_slice(&out[6..]).unwrap())
     }
 

@@ -516,7 +516,11 @@ mod tests {
             buffer.push(line);
         }
         assert_eq!(buffer.frame().unwrap(), "abc");
-        assert_eq!(buffer.frame().unwrap().as_ptr(), large.as_ptr(), "no copy");
+        assert_eq!(
+            buffer.frame().unwrap().as_ptr(),
+            large.as_ptr(),
+            "a large frame must not be copied"
+        );
         assert_eq!(buffer.frame().unwrap(), "d");
         assert_eq!((buffer.frame(), buffer.bytes), (None, 0));
         (0..MAX_FRAME_BYTES).for_each(|_| buffer.push("ab".into()));

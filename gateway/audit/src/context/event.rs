@@ -444,6 +444,6 @@ mod tests {
             event["user"]["extra"]["authentication.kubernetes.io/credential-id"][0],
             "accesskey=k"
         );
-        assert_eq!(event.to_string(), text, "canonical");
+        assert_eq!(event.to_string(), text, "the event must round-trip to the same text");
     }
 }

@@ -379,7 +379,11 @@ mod tests {
         let missing = |cursor| Batch::after_cursor(&stored(5, 9, 0), cursor).unwrap().missing;
         assert_eq!(missing(at(2, 5)), 2);
         assert_eq!(missing(at(4, 5)), 0);
-        assert_eq!(missing(at(0, 0)), 0, "a new sink begins with what is there");
+        assert_eq!(
+            missing(at(0, 0)),
+            0,
+            "a new sink must not report trimmed events as missing"
+        );
         let mut unreadable = stored(5, 9, 0);
         unreadable[1].value = "{}".into();
         let batch = Batch::after_cursor(&unreadable, at(4, 5)).unwrap();

@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(
             self::names(&dir).len(),
             3,
-            "only the newest is young enough: {:?}",
+            "only the newest file is within the maximum age: {:?}",
             self::names(&dir)
         );
     }

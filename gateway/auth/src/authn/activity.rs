@@ -229,12 +229,12 @@ mod tests {
         }
         there.record_use("k7", at(1200));
         there.flush(at(1210), false).await.unwrap();
-        assert_eq!(objects.store().revision(), written, "not yet");
+        assert_eq!(objects.store().revision(), written, "no write is due yet");
         there.flush(at(1500), false).await.unwrap();
         assert_eq!(
             here.last_use("k7").await.unwrap(),
             Some(at(1200)),
-            "it has been quiet since"
+            "the last use must be stored once the key is idle"
         );
         here.record_use("k8", at(1505));
         here.flush(at(1506), true).await.unwrap();
@@ -249,10 +249,16 @@ mod tests {
     #[test]
     fn use_is_due_when_first_stale_or_final() {
         let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
-        assert!(is_due(at(1000), None, at(1000)), "the first use");
+        assert!(
+            is_due(at(1000), None, at(1000)),
+            "the first use must be due immediately"
+        );
         assert!(!is_due(at(1000), Some(at(900)), at(1010)));
         assert!(is_due(at(1200), Some(at(900)), at(1200)));
-        assert!(is_due(at(1000), Some(at(900)), at(1300)), "it has been quiet since");
+        assert!(
+            is_due(at(1000), Some(at(900)), at(1300)),
+            "the last use must be stored once the key is idle"
+        );
     }
 
     #[test]

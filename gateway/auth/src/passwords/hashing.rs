@@ -161,7 +161,7 @@ mod tests {
         assert!(hasher.verify(&hashed, secret("correct horse")).await.unwrap());
         assert!(!hasher.verify(&hashed, secret("Correct horse")).await.unwrap());
         let again = hasher.hash(&rng, secret("correct horse")).await.unwrap();
-        assert!(again != hashed, "each has a salt of its own");
+        assert!(again != hashed, "each hash must have its own salt");
         assert!(!hasher.verify(&PasswordHash::dummy(), secret("")).await.unwrap());
     }
 

@@ -369,7 +369,10 @@ mod tests {
         assert!(!fresh("&prompt=login", Some(-61)), "the provider did not prompt again");
         assert!(fresh("&max_age=100", Some(100)) && fresh("&max_age=100", Some(40)));
         assert!(!fresh("&max_age=100", Some(39)));
-        assert!(!fresh("&prompt=login&max_age=3600", Some(-61)), "both count");
+        assert!(
+            !fresh("&prompt=login&max_age=3600", Some(-61)),
+            "prompt=login must apply even with max_age"
+        );
         assert!(
             !fresh("&prompt=login", None) && !fresh("&max_age=3600", None),
             "auth_time is missing"

@@ -191,7 +191,7 @@ mod tests {
         assert!(verify_secret(&client, Some("secret")));
         assert!(!verify_secret(&client, Some("other")) && !verify_secret(&client, None));
         client.spec.public = true;
-        assert!(!verify_secret(&client, None), "it still has one");
+        assert!(!verify_secret(&client, None), "a client with a secret must present it");
         client.spec.client_secret_sha256.clear();
         assert!(verify_secret(&client, None) && !verify_secret(&client, Some("secret")));
     }

@@ -399,7 +399,7 @@ mod tests {
         }
         assert!(
             !code_matches(&code(VERIFIER), ("c", "u"), "https://a/cb", VERIFIER),
-            "plain"
+            "the plain PKCE method must be rejected"
         );
         let weak = URL_SAFE_NO_PAD.encode(digest(&SHA256, b"short"));
         assert!(!code_matches(&code(&weak), ("c", "u"), "https://a/cb", "short"));

@@ -192,7 +192,11 @@ mod tests {
         let claims =
             json!({ "sub": "1", "groups": ["system:hanse:admins", "loft:team:a", "hanse:tenant-admins", "x"] });
         let eve = map_test_claims(&json!({ "groups_prefix": "" }), &claims).unwrap();
-        assert_eq!(eve.sso_groups(&previous), ["x"], "no provider makes administrators");
+        assert_eq!(
+            eve.sso_groups(&previous),
+            ["x"],
+            "a provider must not grant administrator groups"
+        );
     }
 
     #[test]

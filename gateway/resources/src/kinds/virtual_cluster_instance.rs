@@ -274,7 +274,7 @@ mod tests {
         assert_eq!(
             VirtualClusterInstances.validate_update(&old, &moved).len(),
             2,
-            "the name is missing in both, the host moved"
+            "only the host change is an error; both lack the name"
         );
     }
 

@@ -320,7 +320,7 @@ async fn range_stream_chunks_form_one_range_at_one_revision() {
         let mut chunks = 0;
         while let Some(chunk) = stream.message().await.unwrap() {
             let chunk = chunk.range_response.unwrap();
-            assert!(have.header.is_none(), "nothing follows the part with the header");
+            assert!(have.header.is_none(), "no chunk may follow the one with the header");
             have.kvs.extend(chunk.kvs);
             (have.header, have.more, have.count) = (chunk.header, chunk.more, chunk.count);
             chunks += 1;
@@ -349,7 +349,7 @@ async fn range_stream_chunks_form_one_range_at_one_revision() {
         let want = server.kv().range(request.clone()).await.unwrap().into_inner();
         let mut stream = server.kv().range_stream(request).await.unwrap().into_inner();
         let chunk = stream.message().await.unwrap().unwrap().range_response.unwrap();
-        assert_eq!(chunk.kvs, want.kvs, "in the order of the target");
+        assert_eq!(chunk.kvs, want.kvs, "results must be sorted by the sort target");
         assert!(chunk.kvs.is_sorted_by_key(|kv| kv.value.clone()) && chunk.kvs.len() >= 7);
         assert!(stream.message().await.unwrap().is_none());
     }

@@ -77,7 +77,7 @@ impl WatchStream {
     async fn next(&mut self) -> pb::WatchResponse {
         let clock = SystemClock::new();
         let next = timeout(&clock, Duration::from_secs(60), self.responses.next()).await;
-        next.expect("a response before the timeout").unwrap().unwrap()
+        next.expect("timed out waiting for a response").unwrap().unwrap()
     }
 }
 
@@ -183,7 +183,10 @@ async fn progress_never_overtakes_events() {
             let at = response.header.unwrap().revision;
             if response.watch_id == -1 {
                 assert!(response.events.is_empty());
-                assert!(at <= seen, "progress {at} although only {seen} was seen");
+                assert!(
+                    at <= seen,
+                    "progress was reported at {at}, but only {seen} was delivered"
+                );
             } else {
                 for event in response.events {
                     seen = event.kv.unwrap().mod_revision;
@@ -238,7 +241,7 @@ async fn fragments_and_cancelled_watches() {
     let response = watch.next().await;
     assert!(
         response.created && response.watch_id == 1,
-        "an id is not used again: {response:?}"
+        "a watch ID must not be reused: {response:?}"
     );
     fixture.stop().await;
 }
@@ -284,7 +287,7 @@ async fn call_is_cancelled_at_grpc_timeout() {
         calls.clone().call(request)
     };
     let code = |response: &http::Response<_>| Status::from_header_map(response.headers()).map(|status| status.code());
-    assert_eq!(code(&lock(Some("3S")).await.unwrap()), None, "the lock is free");
+    assert_eq!(code(&lock(Some("3S")).await.unwrap()), None, "the lock should be free");
     let mut second = lock(Some("3S"));
     assert!(futures::poll!(&mut second).is_pending());
     clock.advance(Duration::from_secs(3));

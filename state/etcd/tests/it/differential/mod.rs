@@ -442,8 +442,8 @@ impl Stream {
         let clock = SystemClock::new();
         let response = timeout(&clock, Duration::from_secs(60), self.responses.message())
             .await
-            .expect("a response before the timeout");
-        let response = response.unwrap().expect("an open stream");
+            .expect("timed out waiting for a response");
+        let response = response.unwrap().expect("the stream ended unexpectedly");
         self.count(&response);
         response
     }
@@ -464,7 +464,7 @@ impl Stream {
             let Ok(response) = timeout(&clock, Duration::from_millis(100), self.responses.message()).await else {
                 continue;
             };
-            let response = response.unwrap().expect("an open stream");
+            let response = response.unwrap().expect("the stream ended unexpectedly");
             if response.watch_id == -1 && !response.created {
                 assert!(response.events.is_empty());
                 if response.header.unwrap().revision >= revision {

@@ -67,7 +67,10 @@ pub(crate) async fn wait_until_ready(channel: Channel) {
     loop {
         match client.status(pb::StatusRequest {}).await {
             Ok(status) if status.get_ref().leader != 0 => return,
-            other => assert!(clock.mono() < deadline, "no store within 30 s: {other:?}"),
+            other => assert!(
+                clock.mono() < deadline,
+                "the store was not ready within 30 s: {other:?}"
+            ),
         }
         clock.sleep(Duration::from_millis(50)).await;
     }
