@@ -8,7 +8,7 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
 use bytes::Bytes;
-use hanse_api::server_list::{MAX_SERVERS, Members, SavedMembers, ServerEndpoint};
+use hanse_api::server_list::{MAX_SERVERS, SavedServerList, ServerEndpoint, ServerList};
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Dialer, ServerAddress, Servers};
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ pub struct KnownServers {
 
 #[derive(Debug)]
 struct State {
-    persisted: SavedMembers,
+    persisted: SavedServerList,
     current: Vec<ServerEndpoint>,
 }
 
@@ -39,10 +39,10 @@ impl KnownServers {
     /// Returns an error if the file exists but cannot be read.
     pub fn open(path: PathBuf, config: &AgentConfig) -> Result<Self, AgentError> {
         let mut persisted = match files::read_optional(&path)? {
-            None => SavedMembers::default(),
+            None => SavedServerList::default(),
             Some(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "the persisted server list is corrupt; using the configured servers");
-                SavedMembers::default()
+                SavedServerList::default()
             }),
         };
         let configured = config.servers_by_preference().into_iter().map(|server| ServerEndpoint {
@@ -68,7 +68,7 @@ impl KnownServers {
 
     /// Applies a server list received from `server`.
     pub fn update(&self, server: &str, members: &Bytes) {
-        let members: Members = match serde_json::from_slice(members) {
+        let members: ServerList = match serde_json::from_slice(members) {
             Ok(members) => members,
             Err(error) => {
                 tracing::warn!(server, %error, "failed to parse a server list");
@@ -182,10 +182,10 @@ mod tests {
         let known = open();
         assert_eq!(names(&known), ["eu-1"]);
         let encode = |revision, endpoints: &[ServerEndpoint]| {
-            let members = Members {
+            let members = ServerList {
                 revision,
                 servers: endpoints.to_vec(),
-                ..Members::default()
+                ..ServerList::default()
             };
             Bytes::from(serde_json::to_vec(&members).unwrap())
         };

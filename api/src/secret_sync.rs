@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// Path of the store call.
-pub const FOLLOW_SECRETS: &str = "/hanse.dev.ProjectSecrets/Follow";
+pub const FOLLOW_SECRETS_PATH: &str = "/hanse.dev.ProjectSecrets/Follow";
 /// Label on a Secret in a tenant cluster that names the project secret to copy values from.
 pub const LABEL_PROJECT_SECRET: &str = "loft.sh/project-secret-name";
 /// Maximum number of distinct project secrets per tenant cluster.

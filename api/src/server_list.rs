@@ -27,7 +27,7 @@ pub struct ServerEndpoint {
 /// The server list at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Members {
+pub struct ServerList {
     /// Store revision of the list. A higher revision replaces a lower one.
     pub revision: i64,
     /// All servers.
@@ -41,16 +41,16 @@ pub struct Members {
 /// Server list that a client persists across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct SavedMembers {
+pub struct SavedServerList {
     /// Servers in the client's configuration when the list was saved.
     pub configured: Vec<ServerEndpoint>,
     /// Last list received from a server.
-    pub members: Members,
+    pub members: ServerList,
 }
 
-impl SavedMembers {
+impl SavedServerList {
     /// Applies a list received from a server. Returns false and ignores the list if it is stale or empty.
-    pub fn update(&mut self, received: Members) -> bool {
+    pub fn update(&mut self, received: ServerList) -> bool {
         let accepted = received.revision >= self.members.revision && !received.servers.is_empty();
         if accepted {
             self.members = received;
@@ -105,17 +105,17 @@ mod tests {
         names.iter().map(endpoint).collect()
     }
 
-    fn server_list(revision: i64, names: &[&str]) -> Members {
-        Members {
+    fn server_list(revision: i64, names: &[&str]) -> ServerList {
+        ServerList {
             revision,
             servers: endpoints(names),
-            ..Members::default()
+            ..ServerList::default()
         }
     }
 
     #[test]
     fn stale_and_empty_lists_are_ignored() {
-        let mut saved = SavedMembers::default();
+        let mut saved = SavedServerList::default();
         for (members, accepted) in [
             (server_list(5, &["a", "b"]), true),
             (server_list(5, &["a", "b"]), true),
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn restart_uses_saved_list_unless_configuration_changed() {
-        let mut saved = SavedMembers::default();
+        let mut saved = SavedServerList::default();
         assert_eq!(
             saved.initial_servers(endpoints(&["a"])),
             endpoints(&["a"]),

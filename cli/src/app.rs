@@ -48,14 +48,13 @@ impl App {
             .map(|url| url.to_string());
         let hint = "log in with `hanse login URL`, or run `hanse up` to start a local installation and log in to it";
         match requested_server {
-            Some(server) => logins
-                .find(&server)
-                .cloned()
-                .ok_or_else(|| Error::new(ErrorClass::Denied, format!("you are not logged in to {server}")).hint(hint)),
+            Some(server) => logins.find(&server).cloned().ok_or_else(|| {
+                Error::new(ErrorClass::Denied, format!("you are not logged in to {server}")).with_hint(hint)
+            }),
             None => logins
                 .current()
                 .cloned()
-                .ok_or_else(|| Error::new(ErrorClass::Denied, "you are not logged in").hint(hint)),
+                .ok_or_else(|| Error::new(ErrorClass::Denied, "you are not logged in").with_hint(hint)),
         }
     }
 

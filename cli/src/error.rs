@@ -89,15 +89,15 @@ impl Error {
     pub(crate) fn io(operation: &str, path: &std::path::Path, error: &std::io::Error) -> Self {
         let base = Self::failed(format!("cannot {operation} {}: {error}", path.display()));
         match error.kind() {
-            std::io::ErrorKind::StorageFull => base.hint("free some space on that file system"),
-            std::io::ErrorKind::PermissionDenied => base.hint("check the owner and mode of the path"),
-            std::io::ErrorKind::ReadOnlyFilesystem => base.hint("choose a writable directory with --home"),
+            std::io::ErrorKind::StorageFull => base.with_hint("free some space on that file system"),
+            std::io::ErrorKind::PermissionDenied => base.with_hint("check the owner and mode of the path"),
+            std::io::ErrorKind::ReadOnlyFilesystem => base.with_hint("choose a writable directory with --home"),
             _ => base,
         }
     }
 
     /// Adds a hint that tells the user how to fix the error.
-    pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
+    pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
@@ -113,8 +113,8 @@ impl Error {
         self.kind
     }
 
-    /// Returns the hint that was set with [`Error::hint`], if any.
-    pub(crate) fn remedy(&self) -> Option<&str> {
+    /// Returns the hint that was set with [`Error::with_hint`], if any.
+    pub(crate) fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
@@ -160,6 +160,6 @@ mod tests {
         let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
         let error = Error::io("write", std::path::Path::new("/x/y"), &full);
         assert!(error.to_string().contains("/x/y"));
-        assert!(error.remedy().unwrap().contains("free some space"));
+        assert!(error.hint().unwrap().contains("free some space"));
     }
 }

@@ -72,7 +72,7 @@ impl Logins {
         // Report only the parser's message: its source excerpt could reveal an access key.
         let content = toml::from_str(&text).map_err(|e| {
             Error::failed(format!("cannot parse {}: {}", path.display(), e.message()))
-                .hint("fix the file, or remove it and log in again")
+                .with_hint("fix the file, or remove it and log in again")
         })?;
         Ok(Self { path, content })
     }
@@ -121,7 +121,8 @@ fn path() -> Result<PathBuf> {
         return Ok(config.join("hanse/config.toml"));
     }
     let home = variable("HOME").ok_or_else(|| {
-        Error::failed("HOME is not set").hint(format!("set {CONFIG_ENV_VAR} to the path of the configuration file"))
+        Error::failed("HOME is not set")
+            .with_hint(format!("set {CONFIG_ENV_VAR} to the path of the configuration file"))
     })?;
     Ok(home.join(".config/hanse/config.toml"))
 }

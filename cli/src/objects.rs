@@ -103,7 +103,7 @@ pub(crate) async fn not_found_error(management: &ManagementClient, kind: &KindNa
     if hints.is_empty() {
         error
     } else {
-        error.hint(hints.join("; ").replace("?; ", "? "))
+        error.with_hint(hints.join("; ").replace("?; ", "? "))
     }
 }
 

@@ -56,7 +56,7 @@ pub(crate) async fn require_project(management: &ManagementClient, project: &str
     }
     let error = Error::not_found(format!("there is no project {project:?}"));
     let all: Vec<Value> = management.list(&PROJECTS, None).await?;
-    Err(error.hint(match name_list(&all) {
+    Err(error.with_hint(match name_list(&all) {
         existing if existing.is_empty() => "no projects are visible to you".to_owned(),
         existing => format!("the projects are: {existing}"),
     }))
@@ -76,7 +76,7 @@ pub(crate) async fn require(management: &ManagementClient, project: &str, tenant
     require_project(management, project).await?;
     let all: Vec<Value> = management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await?;
     let error = Error::not_found(format!("there is no tenant cluster {tenant:?} in project {project:?}"));
-    Err(error.hint(match name_list(&all) {
+    Err(error.with_hint(match name_list(&all) {
         existing if existing.is_empty() => format!("create it with `hanse create {tenant} --project {project}`"),
         existing => format!("the tenant clusters are: {existing}; use --project NAME for another project"),
     }))
@@ -97,14 +97,13 @@ pub(crate) async fn wait_ready(
         match phase(&vci) {
             "Failed" => {
                 let message = format!("tenant cluster {tenant} failed: {}", waiting_for(&vci));
-                return Err(
-                    Error::failed(message).hint(format!("run `hanse get {tenant} --project {project}` for details"))
-                );
+                return Err(Error::failed(message)
+                    .with_hint(format!("run `hanse get {tenant} --project {project}` for details")));
             }
             "Terminating" => {
                 let message = format!("tenant cluster {tenant} is being deleted");
                 return Err(Error::new(ErrorClass::Conflict, message)
-                    .hint("wait for the deletion to finish, or choose another name"));
+                    .with_hint("wait for the deletion to finish, or choose another name"));
             }
             "Ready" => {
                 let target = ContextTarget::Tenant {
@@ -119,7 +118,7 @@ pub(crate) async fn wait_ready(
             _ if is_blocked_by_revoked_agent(&vci) => {
                 let message = format!("tenant cluster {tenant} cannot be placed: {}", waiting_for(&vci));
                 return Err(Error::new(ErrorClass::Conflict, message)
-                    .hint("see `hanse agent list`; it is placed automatically once an agent is available"));
+                    .with_hint("see `hanse agent list`; it is placed automatically once an agent is available"));
             }
             _ => step.set_status(&waiting_for(&vci)),
         }
@@ -129,7 +128,7 @@ pub(crate) async fn wait_ready(
                 format_duration(timeout),
                 waiting_for(&vci)
             );
-            return Err(Error::new(ErrorClass::TimedOut, message).hint(format!(
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!(
                 "startup continues in the background; check it with `hanse get {tenant} --project {project}`"
             )));
         }
@@ -180,7 +179,7 @@ pub(crate) async fn wait_deleted(
                 format_duration(timeout),
                 waiting_for(&vci)
             );
-            return Err(Error::new(ErrorClass::TimedOut, message).hint("the deletion continues in the background"));
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint("the deletion continues in the background"));
         }
         clock.sleep(POLL_INTERVAL).await;
     }

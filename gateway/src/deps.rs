@@ -45,13 +45,13 @@ pub trait Backups: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns [`StoreError::Overloaded`] if this server is already running the maximum number of backups.
-    async fn take(&self, scope: BackupScope) -> Result<BackupStream, StoreError>;
+    async fn create_backup(&self, scope: BackupScope) -> Result<BackupStream, StoreError>;
     /// Reads and validates the backup of one tenant's key space for a later restore. Does not modify the store.
     ///
     /// # Errors
     ///
     /// Returns an error if the file cannot be received or is not a valid backup for this tenant.
-    async fn receive(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError>;
+    async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError>;
 }
 
 /// Callback that receives the number of bytes restored.

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_arrives_in_order_through_a_narrow_pipe() {
+    async fn data_arrives_in_order_through_a_small_buffer() {
         let (near, mut far) = tokio::io::duplex(700);
         let (mut stream, cork) = Cork::pair(near);
         let sent: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();

@@ -216,13 +216,13 @@ impl CpuIsolation {
 /// calling thread.
 fn lower_thread_priority() {
     let nice = setpriority_process(None, NICE);
-    if let Err(error) = nice.and_then(|()| sched_setaffinity(None, &all_but_one(&sched_getaffinity(None)?))) {
+    if let Err(error) = nice.and_then(|()| sched_setaffinity(None, &without_last_cpu(&sched_getaffinity(None)?))) {
         tracing::warn!(%error, "failed to lower the priority of the threads for heavy callers");
     }
 }
 
 /// Returns the set without its last CPU, unless that is the only one.
-fn all_but_one(processors: &CpuSet) -> CpuSet {
+fn without_last_cpu(processors: &CpuSet) -> CpuSet {
     let mut fewer = *processors;
     let last = (0..CpuSet::MAX_CPU).rev().find(|at| processors.is_set(*at));
     if let Some(last) = last.filter(|_| processors.count() > 1) {
@@ -526,8 +526,8 @@ mod tests {
             which.iter().for_each(|at| set.set(*at));
             set
         };
-        assert_eq!(all_but_one(&set(&[2, 3, 70])), set(&[2, 3]));
-        assert_eq!(all_but_one(&set(&[5])), set(&[5]));
+        assert_eq!(without_last_cpu(&set(&[2, 3, 70])), set(&[2, 3]));
+        assert_eq!(without_last_cpu(&set(&[5])), set(&[5]));
     }
 
     #[tokio::test]

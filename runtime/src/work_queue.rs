@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_queued_once_and_the_earliest_time_wins() {
+    fn key_is_queued_once_with_the_earliest_due_time() {
         let mut queue = WorkQueue::new(8);
         queue.wake("a", s(9));
         queue.wake("a", s(3));

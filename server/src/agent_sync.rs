@@ -3,7 +3,7 @@
 
 use hanse_api::kinds::{AGENT_KEYS, KindName, REVOKED_KEYS, SERVERS};
 use hanse_api::resources::{AgentKey, Server};
-use hanse_api::server_list::{MAX_REVOKED_KEYS, Members, ServerEndpoint, authority};
+use hanse_api::server_list::{MAX_REVOKED_KEYS, ServerEndpoint, ServerList, authority};
 use hanse_consensus::Node;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
@@ -130,7 +130,7 @@ fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Option<T> {
 }
 
 /// Builds the server list for agents.
-fn server_list(servers: &List, revoked: &List) -> Members {
+fn server_list(servers: &List, revoked: &List) -> ServerList {
     let endpoint = |stored: &StoredObject| {
         let Server { spec, .. } = decode(stored)?;
         Some(ServerEndpoint {
@@ -140,7 +140,7 @@ fn server_list(servers: &List, revoked: &List) -> Members {
             tunnel: spec.tunnel,
         })
     };
-    Members {
+    ServerList {
         // Use the older revision. Changes between the two are covered by the next update.
         revision: servers.revision.min(revoked.revision),
         servers: servers.items.iter().filter_map(endpoint).collect(),

@@ -58,7 +58,7 @@ impl LiveBackups {
 
 #[async_trait]
 impl Backups for LiveBackups {
-    async fn take(&self, requested_scope: BackupScope) -> Result<BackupStream, StoreError> {
+    async fn create_backup(&self, requested_scope: BackupScope) -> Result<BackupStream, StoreError> {
         let permit = Arc::clone(&self.permits).try_acquire_owned();
         let permit = permit.map_err(|_| StoreError::Overloaded)?;
         let scope = match &requested_scope {
@@ -99,7 +99,7 @@ impl Backups for LiveBackups {
         Ok(stream.boxed())
     }
 
-    async fn receive(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+    async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
         let received = self.staging.receive(tenant, file, &self.clock).await?;
         Ok(Box::new(
             received.into_store(self.node.tenants(), Arc::clone(&self.clock)),

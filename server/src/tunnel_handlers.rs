@@ -5,7 +5,7 @@ use crate::join::JoinHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::secret_sync::{FOLLOW_SECRETS, MAX_REQUEST_BYTES, SecretSyncRequest};
+use hanse_api::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_etcd::Services;
 use hanse_gateway::Gateway;
 use hanse_regions::{HostCheckError, Regions};
@@ -150,7 +150,7 @@ impl ServerEvents for TunnelHandlers {
         if let Err(rejection) = self.check_host(cluster, &head) {
             return *rejection;
         }
-        if head.path == FOLLOW_SECRETS {
+        if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
         }
         match self.call_etcd(head, body).await {

@@ -197,7 +197,7 @@ pub(crate) struct IncomingConn(quinn::Incoming);
 impl IncomingConn {
     /// Applies admission control, based on the number of handshakes in progress. Returns `None` if the connection was
     /// refused, or was sent a Retry to validate its address.
-    pub(crate) fn screen(self, in_progress: usize, settings: &Settings) -> Option<Self> {
+    pub(crate) fn apply_admission_control(self, in_progress: usize, settings: &Settings) -> Option<Self> {
         if in_progress >= settings.handshakes_max {
             self.0.refuse();
             return None;
@@ -512,7 +512,7 @@ impl Conn {
             inner: send,
             closed: false,
         };
-        send.prioritise(priority);
+        send.set_stream_priority(priority);
         Ok((send, QuicRecv { inner: recv }))
     }
 
@@ -591,7 +591,7 @@ pub(crate) struct QuicSend {
 
 impl QuicSend {
     /// Sets the stream's priority within its connection. The default is 0.
-    pub(crate) fn prioritise(&self, priority: i32) {
+    pub(crate) fn set_stream_priority(&self, priority: i32) {
         if priority != 0 && self.inner.set_priority(priority).is_err() {
             tracing::trace!("a stream was closed before its priority could be set");
         }

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use futures::StreamExt;
 use hanse_api::intent::TenantIntent;
 use hanse_api::secret_sync::{
-    FOLLOW_SECRETS, LABEL_PROJECT_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate,
+    FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate,
 };
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -183,7 +183,7 @@ impl SecretSyncer {
         let head = StoreHead {
             tenant: self.tenant.clone(),
             epoch,
-            path: FOLLOW_SECRETS.to_owned(),
+            path: FOLLOW_SECRETS_PATH.to_owned(),
             headers: http::HeaderMap::new(),
             needs_leader: false,
         };

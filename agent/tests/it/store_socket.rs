@@ -167,7 +167,7 @@ async fn unary_call(client: &mut Grpc<Channel>, path: &'static str, input: &str)
 }
 
 #[tokio::test]
-async fn a_call_carries_tenant_epoch_and_metadata() {
+async fn call_carries_tenant_epoch_and_metadata() {
     let setup = Fixture::new();
     let mut client = setup.client().await;
     assert_eq!(unary_call(&mut client, "/unary", "hi").await.unwrap(), "hi!");

@@ -2,7 +2,7 @@
 
 use hanse_agent::{Agent, AgentConfig, AgentError, Deps};
 use hanse_api::intent::{AgentReport, Intent};
-use hanse_api::server_list::{Members, ServerEndpoint};
+use hanse_api::server_list::{ServerEndpoint, ServerList};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::config::load;
 use hanse_runtime::cpu_isolation::CpuIsolation;
@@ -266,7 +266,7 @@ async fn revoked_agent_re_enrols_with_a_new_token_and_key() {
     let (supervisor, run) = fixture.start("eu");
     wait_until("it connects", || fixture.hub.sessions().len() == 1).await;
     let first = agent_key_hash(&fixture);
-    let members = Members {
+    let members = ServerList {
         revision: 1,
         servers: vec![ServerEndpoint {
             name: "eu-1".into(),
@@ -274,7 +274,7 @@ async fn revoked_agent_re_enrols_with_a_new_token_and_key() {
             tunnel: fixture.hub.local_addr().unwrap().to_string(),
             ..ServerEndpoint::default()
         }],
-        ..Members::default()
+        ..ServerList::default()
     };
     fixture.hub.set_members(serde_json::to_vec(&members).unwrap().into());
     wait_until("it keeps the list of servers", || {

@@ -101,7 +101,7 @@ impl HttpClient {
             Some(token) => {
                 let mut value = header::HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| {
                     Error::usage("the access key contains invalid characters")
-                        .hint("copy it again, without line breaks or spaces")
+                        .with_hint("copy it again, without line breaks or spaces")
                 })?;
                 value.set_sensitive(true);
                 Some(value)
@@ -222,10 +222,10 @@ impl HttpClient {
         sink: &mut ChunkSink<'_>,
     ) -> Result<Option<HttpResponse>> {
         if !response.status().is_success() {
-            let response = self.unless_stalled(response.collect(MAX_ERROR_BODY_BYTES)).await?;
+            let response = self.with_stall_timeout(response.collect(MAX_ERROR_BODY_BYTES)).await?;
             return Ok(Some(response.into()));
         }
-        while let Some(chunk) = self.unless_stalled(response.chunk()).await? {
+        while let Some(chunk) = self.with_stall_timeout(response.chunk()).await? {
             sink(&chunk)?;
             if let Some(limiter) = &mut limiter {
                 // Unread data stays in the connection meanwhile, which applies backpressure to the server.
@@ -239,7 +239,10 @@ impl HttpClient {
     }
 
     /// Waits for `read` for at most [`STALL_TIMEOUT`].
-    async fn unless_stalled<T>(&self, read: impl Future<Output = std::result::Result<T, TransportError>>) -> Result<T> {
+    async fn with_stall_timeout<T>(
+        &self,
+        read: impl Future<Output = std::result::Result<T, TransportError>>,
+    ) -> Result<T> {
         let outcome = clock::timeout(&*self.clock, STALL_TIMEOUT, read).await;
         outcome
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
@@ -253,7 +256,7 @@ impl HttpClient {
         }
         let message = format!("the response from {} was interrupted: {failure}", self.base);
         Error::new(ErrorClass::Unreachable, message)
-            .hint("try again, or run `hanse status` to see which regions are available")
+            .with_hint("try again, or run `hanse status` to see which regions are available")
     }
 
     /// Converts a transport error into a user-facing error with a hint.
@@ -262,24 +265,28 @@ impl HttpClient {
         let reason = &failure.reason;
         match failure.stage {
             FailureStage::Resolve => Error::new(ErrorClass::Unreachable, format!("cannot resolve {url}: {reason}"))
-                .hint("check the address, or log in to another server with `hanse login URL`"),
+                .with_hint("check the address, or log in to another server with `hanse login URL`"),
             FailureStage::Refused => Error::new(ErrorClass::Unreachable, format!("cannot reach {url}: {reason}"))
-                .hint("check that the server is running; `hanse up` starts the local installation"),
+                .with_hint("check that the server is running; `hanse up` starts the local installation"),
             FailureStage::Untrusted => Error::failed(format!("the certificate of {url} is not trusted: {reason}"))
-                .hint("specify the CA with `hanse login URL --ca-file FILE`, or skip verification with --insecure"),
+                .with_hint(
+                    "specify the CA with `hanse login URL --ca-file FILE`, or skip verification with --insecure",
+                ),
             FailureStage::Connect => Error::new(ErrorClass::Unreachable, format!("cannot reach {url}: {reason}"))
-                .hint("check the address and your network, or run `hanse status` to see which regions are available"),
+                .with_hint(
+                    "check the address and your network, or run `hanse status` to see which regions are available",
+                ),
             // Typically, a load balancer accepted the connection but has no backend for it.
             FailureStage::Handshake => Error::new(
                 ErrorClass::Unreachable,
                 format!("no gateway is available behind {url}: {reason}"),
             )
-            .hint("for a local installation, run `hanse up` to start the gateways"),
+            .with_hint("for a local installation, run `hanse up` to start the gateways"),
             FailureStage::Exchange => Error::new(
                 ErrorClass::Unreachable,
                 format!("incomplete response from {url}: {reason}"),
             )
-            .hint("try again, or run `hanse status` to see which regions are available"),
+            .with_hint("try again, or run `hanse status` to see which regions are available"),
         }
     }
 }
@@ -290,7 +297,7 @@ impl From<ConfigError> for Error {
         match error {
             ConfigError::InvalidCa(_) | ConfigError::InvalidProxy => Self::usage(message),
             ConfigError::NoSystemCa => {
-                Self::failed(message).hint("specify the installation's CA with --ca-file, or set SSL_CERT_FILE")
+                Self::failed(message).with_hint("specify the installation's CA with --ca-file, or set SSL_CERT_FILE")
             }
             ConfigError::Tls(_) => Self::failed(message),
         }
@@ -316,7 +323,7 @@ mod tests {
         let failure = http.send_once(&HttpRequest::get("/readyz")).await.unwrap_err();
         assert_eq!(failure.stage, FailureStage::Refused);
         let error = http.to_user_error(&failure);
-        assert!(error.remedy().unwrap().contains("hanse up"));
+        assert!(error.hint().unwrap().contains("hanse up"));
         assert!(error.to_string().contains(&port.to_string()));
     }
 
@@ -341,6 +348,6 @@ mod tests {
         let error = HttpClient::new(base, &Trust::Insecure, Some("se\ncret"), SystemClock::shared())
             .err()
             .unwrap();
-        assert!(!error.to_string().contains("cret\"") && error.remedy().is_some());
+        assert!(!error.to_string().contains("cret\"") && error.hint().is_some());
     }
 }

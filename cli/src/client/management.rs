@@ -142,7 +142,7 @@ impl ManagementClient {
             if failure.stage.is_before_request() {
                 error
             } else {
-                error.hint("the request may or may not have been applied: check with `hanse list` before retrying")
+                error.with_hint("the request may or may not have been applied: check with `hanse list` before retrying")
             }
         })?;
         self.check_status(reply)
@@ -205,7 +205,7 @@ impl ManagementClient {
 
     fn decode_error(&self, error: &serde_json::Error) -> Error {
         Error::failed(format!("cannot decode the response from {}: {error}", self.http.base()))
-            .hint("compare the client and server versions with `hanse version`")
+            .with_hint("compare the client and server versions with `hanse version`")
     }
 }
 
@@ -238,14 +238,14 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
             ErrorClass::Denied,
             format!("{server} rejected the access key: {message}"),
         )
-        .hint("log in again with `hanse login URL`"),
+        .with_hint("log in again with `hanse login URL`"),
         403 => {
             let error = Error::new(ErrorClass::Denied, format!("{server}: {message}"));
             // No permission would allow this action, and the message already explains why.
             if message.contains(" is forbidden: ") && !message.contains(" cannot ") {
                 error
             } else {
-                error.hint("ask an administrator to grant you the permission")
+                error.with_hint("ask an administrator to grant you the permission")
             }
         }
         404 => Error::not_found(format!("{server}: {message}")),
@@ -255,7 +255,7 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
             ErrorClass::Unreachable,
             format!("{server} is temporarily unavailable: {message}"),
         )
-        .hint("try again, or run `hanse status` to see which regions are available"),
+        .with_hint("try again, or run `hanse status` to see which regions are available"),
         _ => Error::failed(format!("{server}: {message}")),
     }
 }
@@ -313,7 +313,7 @@ mod tests {
         }
         assert!(
             status_error("https://a", &reply(401, ""))
-                .remedy()
+                .hint()
                 .unwrap()
                 .contains("hanse login")
         );

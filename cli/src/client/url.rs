@@ -19,7 +19,7 @@ impl BaseUrl {
     pub(crate) fn parse(text: &str) -> Result<Self> {
         let invalid = |reason: &str| {
             Err(Error::usage(format!("invalid server address {text:?}: {reason}"))
-                .hint("use the form https://HOST[:PORT]"))
+                .with_hint("use the form https://HOST[:PORT]"))
         };
         let rest = match text.split_once("://") {
             Some(("https", rest)) => rest,
@@ -115,7 +115,7 @@ mod tests {
         ] {
             let error = BaseUrl::parse(text).unwrap_err();
             assert!(error.to_string().contains(reason), "{text}: {error}");
-            assert!(error.remedy().unwrap().contains("https://HOST"), "{text}");
+            assert!(error.hint().unwrap().contains("https://HOST"), "{text}");
         }
     }
 }

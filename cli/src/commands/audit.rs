@@ -432,8 +432,9 @@ impl<'a> ChainCheck<'a> {
 }
 
 fn verification_error(reason: &str) -> Error {
-    Error::failed(format!("audit log verification failed: {reason}"))
-        .hint("compare the log with an export or a backup, and investigate who had write access to the servers' disks")
+    Error::failed(format!("audit log verification failed: {reason}")).with_hint(
+        "compare the log with an export or a backup, and investigate who had write access to the servers' disks",
+    )
 }
 
 async fn verify(management: &ManagementClient, checkpoint: Option<&(u64, String)>) -> Result<VerifyReport> {

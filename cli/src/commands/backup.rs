@@ -93,7 +93,7 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
 
 fn exists_error(path: &Path) -> Error {
     Error::new(ErrorClass::Conflict, format!("{} already exists", path.display()))
-        .hint("choose another file name, or move the existing file")
+        .with_hint("choose another file name, or move the existing file")
 }
 
 /// Checks that the file's directory exists, before contacting the server or prompting the user.
@@ -110,7 +110,7 @@ fn check_parent_dir(file: &Path) -> Result<()> {
         false => "does not exist",
     };
     let message = format!("cannot write {}: {} {reason}", file.display(), directory.display());
-    Err(Error::usage(message).hint("create the directory first, or choose a file in an existing one"))
+    Err(Error::usage(message).with_hint("create the directory first, or choose a file in an existing one"))
 }
 
 /// Map from key space ID to the `project/name` of a tenant cluster.
@@ -140,7 +140,7 @@ pub(super) fn backup_error(error: ServerError) -> Error {
             source: BackupError::NeedsPassphrase | BackupError::WrongPassphrase | BackupError::ShortPassphrase,
             ..
         } => Error::new(ErrorClass::Denied, message)
-            .hint("provide the passphrase with --passphrase-file FILE or at the prompt"),
+            .with_hint("provide the passphrase with --passphrase-file FILE or at the prompt"),
         ServerError::Config(_) | ServerError::Restore(_) => Error::usage(message),
         _ => Error::failed(message),
     }

@@ -112,7 +112,7 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
 pub(crate) fn check_name(name: &str) -> Result<()> {
     check_label(name).map_err(|reason| {
         Error::usage(format!("{name:?} is not a valid tenant cluster name: {reason}"))
-            .hint("use lower-case letters, digits and -, such as team-a")
+            .with_hint("use lower-case letters, digits and -, such as team-a")
     })
 }
 
@@ -137,7 +137,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
                 new_tenant.name, new_tenant.project
             );
             let name = &new_tenant.name;
-            Error::new(ErrorClass::Conflict, message).hint(format!(
+            Error::new(ErrorClass::Conflict, message).with_hint(format!(
                 "choose another name, connect to it with `hanse connect {name}`, or delete it with `hanse delete \
                  {name}`"
             ))
@@ -152,7 +152,8 @@ async fn require_named(management: &ManagementClient, kind: &KindName, noun: &st
         return Ok(());
     }
     let names: Vec<&str> = all.iter().map(objects::name).collect();
-    Err(Error::not_found(format!("there is no {noun} {name:?}")).hint(format!("the {noun}s are: {}", names.join(", "))))
+    Err(Error::not_found(format!("there is no {noun} {name:?}"))
+        .with_hint(format!("the {noun}s are: {}", names.join(", "))))
 }
 
 fn body(new_tenant: &NewTenant) -> Value {

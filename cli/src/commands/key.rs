@@ -318,7 +318,8 @@ async fn revoke(app: &App, name: &str) -> Result<()> {
 }
 
 fn key_not_found(name: &str) -> Error {
-    Error::not_found(format!("you have no access key {name:?}")).hint("run `hanse key list` to see your access keys")
+    Error::not_found(format!("you have no access key {name:?}"))
+        .with_hint("run `hanse key list` to see your access keys")
 }
 
 fn parse_tenant(text: &str) -> std::result::Result<(String, String), String> {

@@ -142,7 +142,7 @@ fn confirm(app: &App, project: &str, tenants: &[Value]) -> Result<()> {
         objects::name_list(tenants)
     );
     if !std::io::stdin().is_terminal() {
-        return Err(Error::usage(warning).hint("pass --yes to confirm"));
+        return Err(Error::usage(warning).with_hint("pass --yes to confirm"));
     }
     app.output.note(&warning);
     app.output.note("type the name of the project to delete it:");
@@ -184,7 +184,7 @@ async fn wait_deleted(management: &ManagementClient, project: &str, step: &mut S
                 "project {project} still exists after {}: {status}",
                 format_duration(timeout)
             );
-            return Err(Error::new(ErrorClass::TimedOut, message).hint("the deletion continues in the background"));
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint("the deletion continues in the background"));
         }
         clock.sleep(POLL_INTERVAL).await;
     }

@@ -76,5 +76,5 @@ fn require_region(layout: &Layout, region: &str) -> Result<Installation> {
     if layout.region(region, "server.toml").is_file() {
         return Ok(installation);
     }
-    Err(Error::failed(format!("the files of region {region} are missing")).hint("run `hanse up` to recreate them"))
+    Err(Error::failed(format!("the files of region {region} are missing")).with_hint("run `hanse up` to recreate them"))
 }

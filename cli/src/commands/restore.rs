@@ -152,7 +152,7 @@ fn check_contains_tenant(args: &RestoreArgs, summary: &Summary, (project, name):
                     available.join(", ")
                 ),
             };
-            Err(Error::not_found(message).hint(hint))
+            Err(Error::not_found(message).with_hint(hint))
         }
     }
 }
@@ -207,7 +207,7 @@ async fn upload(
 
 /// Adds the hint for a restore whose outcome is unknown.
 fn with_retry_hint(error: Error) -> Error {
-    error.hint("if the tenant cluster does not respond, its key space is still closed: run the same command again")
+    error.with_hint("if the tenant cluster does not respond, its key space is still closed: run the same command again")
 }
 
 /// Reads the tenant's part of a backup file and sends it to the upload.

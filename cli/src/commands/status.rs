@@ -37,7 +37,11 @@ pub(crate) async fn status(app: &App, format: Format) -> Result<()> {
         Ok(lists) => lists,
         Err(error) if error.kind() == ErrorClass::Unreachable => {
             let local = local_hint(app);
-            return Err(if local.is_empty() { error } else { error.hint(local) });
+            return Err(if local.is_empty() {
+                error
+            } else {
+                error.with_hint(local)
+            });
         }
         Err(error) => return Err(error),
     };
@@ -70,7 +74,7 @@ fn local_hint(app: &App) -> String {
     let running: Vec<String> = services
         .iter()
         .filter(|s| s.running().is_some())
-        .map(Service::title)
+        .map(Service::display_name)
         .collect();
     if running.is_empty() {
         return "the local installation is not running: start it with `hanse up`".to_owned();

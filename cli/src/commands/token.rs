@@ -38,7 +38,7 @@ pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
     }
     let exec_info = std::env::var(EXEC_INFO_ENV_VAR).map_err(|_| {
         Error::usage("no cluster specified")
-            .hint("specify a tenant cluster, or a connected cluster with --cluster; only kubectl may omit it")
+            .with_hint("specify a tenant cluster, or a connected cluster with --cluster; only kubectl may omit it")
     })?;
     let target = target_from_exec_info(&exec_info).ok_or_else(|| {
         Error::usage(format!(

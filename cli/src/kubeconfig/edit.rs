@@ -278,7 +278,7 @@ users:
     }
 
     #[test]
-    fn duplicate_entries_become_one() {
+    fn duplicate_entries_are_merged() {
         let text = "users:\n- name: u\n  user: {token: a}\n- name: v\n- name: u\n  user: {token: b}\n";
         let after = parse(&apply(text, &set_user(json!({"token": "c"}))).unwrap()).unwrap();
         assert_eq!(names(&after, Section::Users), ["u", "v"]);

@@ -47,7 +47,7 @@ impl KubeconfigStore {
         let mut paths = distinct_paths(&listed);
         if paths.is_empty() {
             let home = std::env::var_os("HOME").filter(|h| !h.is_empty()).ok_or_else(|| {
-                Error::failed("neither KUBECONFIG nor HOME is set").hint("specify the file with --kubeconfig FILE")
+                Error::failed("neither KUBECONFIG nor HOME is set").with_hint("specify the file with --kubeconfig FILE")
             })?;
             paths.push(PathBuf::from(home).join(".kube/config"));
         }
@@ -94,7 +94,7 @@ impl KubeconfigStore {
 
     fn invalid_file(path: &Path, reason: &str) -> Error {
         Error::failed(format!("kubeconfig {}: {reason}", path.display()))
-            .hint("the file was not modified; fix it, or use another file with --kubeconfig FILE")
+            .with_hint("the file was not modified; fix it, or use another file with --kubeconfig FILE")
     }
 
     /// Applies the changes that `plan` returns, each to the file that contains the entry. All files stay locked from
@@ -151,7 +151,7 @@ impl KubeconfigStore {
                 }
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {
                     let message = format!("kubeconfig {} is locked by {}", path.display(), lock.display());
-                    return Err(Error::new(ErrorClass::Conflict, message).hint(
+                    return Err(Error::new(ErrorClass::Conflict, message).with_hint(
                         "another program is writing to it or has crashed; if none is running, remove the lock \
                              file",
                     ));
@@ -285,7 +285,7 @@ mod tests {
             }
         };
         let error = tokio::select! { r = change => r.unwrap_err(), () = advance => unreachable!() };
-        assert!(error.to_string().contains("config.lock") && error.remedy().unwrap().contains("remove"));
+        assert!(error.to_string().contains("config.lock") && error.hint().unwrap().contains("remove"));
         assert!(
             dir.path().join("config.lock").exists(),
             "another process's lock must not be removed"

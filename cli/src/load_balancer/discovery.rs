@@ -13,7 +13,7 @@ use crate::files;
 use futures::FutureExt as _;
 use futures::future::select_ok;
 use hanse_api::kinds::SERVERS;
-use hanse_api::server_list::{Members, SavedMembers, ServerEndpoint, authority};
+use hanse_api::server_list::{SavedServerList, ServerEndpoint, ServerList, authority};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::Trust;
 use serde_json::Value;
@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps the backend pool in sync with the server list.
 pub(super) struct Discovery {
-    cache: SavedMembers,
+    cache: SavedServerList,
     file: Option<PathBuf>,
     key_file: Option<PathBuf>,
     listen: String,
@@ -42,12 +42,12 @@ impl Discovery {
     ) -> Result<(Self, Vec<ServerEndpoint>)> {
         let file = config.servers_file.clone();
         let text = file.as_deref().map(files::read).transpose()?.flatten();
-        let mut cache: SavedMembers = match text.as_deref().map(serde_json::from_str) {
-            None => SavedMembers::default(),
+        let mut cache: SavedServerList = match text.as_deref().map(serde_json::from_str) {
+            None => SavedServerList::default(),
             Some(Ok(cache)) => cache,
             Some(Err(error)) => {
                 tracing::warn!(%error, "the cached gateway list is corrupt; using the configured gateways");
-                SavedMembers::default()
+                SavedServerList::default()
             }
         };
         let configured = config.backends.iter().map(|backend| ServerEndpoint {
@@ -98,7 +98,7 @@ impl Discovery {
 
     /// Queries all ready gateways concurrently, because one that is shutting down may not respond until the others are
     /// gone too.
-    async fn fetch_members(&self, backends: &Backends, key_file: &std::path::Path) -> Result<Members> {
+    async fn fetch_members(&self, backends: &Backends, key_file: &std::path::Path) -> Result<ServerList> {
         // Read the key on every poll, because it may be rotated.
         let key = files::read_required(key_file)?;
         let ready = backends.all().into_iter();
@@ -112,14 +112,14 @@ impl Discovery {
         select_ok(requests).await.map(|(members, _)| members)
     }
 
-    async fn fetch_from(&self, backend: Backend, key: &str) -> Result<Members> {
+    async fn fetch_from(&self, backend: Backend, key: &str) -> Result<ServerList> {
         let base = BaseUrl::parse(&format!("https://{}", backend.address))?;
         let http = HttpClient::new(base, &Trust::Pinned(self.ca.clone()), Some(key), self.clock.clone())?;
         let list: Value = ManagementClient::new(http).fetch(&path(&SERVERS, None, None)).await?;
         parse_members(&list).ok_or_else(|| Error::failed(format!("{} sent an invalid server list", backend.name)))
     }
 
-    fn apply(&mut self, members: Members, backends: &Backends, start: &impl Fn(Backend)) {
+    fn apply(&mut self, members: ServerList, backends: &Backends, start: &impl Fn(Backend)) {
         let before = self.cache.members.servers.clone();
         if !self.cache.update(members) {
             return;
@@ -144,7 +144,7 @@ impl Discovery {
 }
 
 /// Extracts the members from a `Server` list of the management API.
-fn parse_members(list: &Value) -> Option<Members> {
+fn parse_members(list: &Value) -> Option<ServerList> {
     let revision = list.pointer("/metadata/resourceVersion")?.as_str()?.parse().ok()?;
     let text = |server: &Value, pointer: &str| server.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
     let endpoint = |server: &Value| {
@@ -155,7 +155,7 @@ fn parse_members(list: &Value) -> Option<Members> {
             tunnel: String::new(),
         })
     };
-    Some(Members {
+    Some(ServerList {
         revision,
         servers: list["items"].as_array()?.iter().filter_map(endpoint).collect(),
         revoked_keys: Vec::new(),

@@ -27,7 +27,7 @@ fn stop_error(region: &str, error: &(dyn std::error::Error + 'static)) -> Error 
         "cannot stop the tenant processes in {region}: {}",
         error_chain(error)
     ))
-    .hint("check for them with `ps`, then run the command again")
+    .with_hint("check for them with `ps`, then run the command again")
 }
 
 /// Returns the regions that have a directory, even if the plan is unreadable.

@@ -87,9 +87,8 @@ fn reject_data_without_plan(layout: &Layout, plan: &Plan) -> Result<()> {
                 data.display(),
                 layout.plan().display()
             );
-            return Err(
-                Error::failed(message).hint("restore that file, or remove the installation with `hanse down --delete`")
-            );
+            return Err(Error::failed(message)
+                .with_hint("restore that file, or remove the installation with `hanse down --delete`"));
         }
     }
     Ok(())
@@ -101,7 +100,7 @@ pub(crate) fn write_missing_configs(installation: &Installation) -> Result<()> {
     for file in ["ca.pem", "ca-key.pem", "seal.key", "admin.key", "admin.sha256"] {
         if !layout.pki(file).is_file() {
             return Err(
-                Error::failed(format!("{} is missing", layout.pki(file).display())).hint(
+                Error::failed(format!("{} is missing", layout.pki(file).display())).with_hint(
                     "restore it: the data cannot be used without it (`hanse down --delete` removes the installation)",
                 ),
             );

@@ -25,7 +25,7 @@ impl Installation {
         };
         let invalid = |reason: &str| {
             Error::failed(format!("{} is invalid: {reason}", path.display()))
-                .hint("restore it, or remove the installation with `hanse down --delete`")
+                .with_hint("restore it, or remove the installation with `hanse down --delete`")
         };
         let plan: Plan = toml::from_str(&text).map_err(|e| invalid(e.message()))?;
         if plan.format != PLAN_FORMAT {
@@ -45,7 +45,7 @@ impl Installation {
     pub(crate) fn require(layout: &Layout) -> Result<Self> {
         Self::load(layout)?.ok_or_else(|| {
             Error::not_found(format!("there is no installation in {}", layout.home().display()))
-                .hint("run `hanse up` to create one, or select another directory with --home DIR")
+                .with_hint("run `hanse up` to create one, or select another directory with --home DIR")
         })
     }
 
@@ -98,7 +98,7 @@ impl InstallationLock {
                     "another hanse command is using this installation (pid {})",
                     holder.trim()
                 );
-                return Err(Error::new(ErrorClass::Conflict, message).hint("wait for it to finish"));
+                return Err(Error::new(ErrorClass::Conflict, message).with_hint("wait for it to finish"));
             }
             clock.sleep(LOCK_POLL).await;
         }
@@ -160,7 +160,7 @@ mod tests {
             assert!(
                 Installation::load(&layout)
                     .unwrap_err()
-                    .remedy()
+                    .hint()
                     .unwrap()
                     .contains("--delete"),
                 "{text}"

@@ -93,7 +93,7 @@ impl Plan {
     pub(crate) fn new(regions: &[String], address_block: u8) -> Result<Self> {
         if regions.is_empty() || regions.len() > MAX_REGIONS {
             return Err(
-                Error::usage(format!("--regions lists {} regions", regions.len())).hint(format!(
+                Error::usage(format!("--regions lists {} regions", regions.len())).with_hint(format!(
                     "specify 1 to {MAX_REGIONS} regions, such as --regions eu,us,ap"
                 )),
             );
@@ -131,7 +131,7 @@ impl Plan {
     pub(crate) fn region(&self, name: &str) -> Result<Region> {
         self.regions().into_iter().find(|r| r.name == name).ok_or_else(|| {
             Error::not_found(format!("there is no region {name:?} in this installation"))
-                .hint(format!("the regions are: {}", self.regions.join(", ")))
+                .with_hint(format!("the regions are: {}", self.regions.join(", ")))
         })
     }
 
@@ -161,14 +161,15 @@ impl Layout {
             None => match variable("XDG_DATA_HOME").filter(|p| p.is_absolute()) {
                 Some(data) => data.join("hanse"),
                 None => variable("HOME")
-                    .ok_or_else(|| Error::failed("HOME is not set").hint("specify a directory with --home DIR"))?
+                    .ok_or_else(|| Error::failed("HOME is not set").with_hint("specify a directory with --home DIR"))?
                     .join(".local/share/hanse"),
             },
         };
         let home = std::path::absolute(&home).map_err(|e| Error::io("resolve", &home, &e))?;
         if home.to_str().is_none() {
             return Err(
-                Error::usage("the path of the installation directory is not valid UTF-8").hint("choose another --home"),
+                Error::usage("the path of the installation directory is not valid UTF-8")
+                    .with_hint("choose another --home"),
             );
         }
         Ok(Self { home })
@@ -181,7 +182,7 @@ impl Layout {
             if path.as_os_str().len() > MAX_AGENT_DIR_LEN {
                 let message = format!("the path {} is longer than {MAX_AGENT_DIR_LEN} bytes", path.display());
                 return Err(Error::usage(message)
-                    .hint("socket paths inside it would be too long: choose a shorter --home or region name"));
+                    .with_hint("socket paths inside it would be too long: choose a shorter --home or region name"));
             }
         }
         Ok(())
@@ -266,7 +267,7 @@ mod tests {
             assert!(Plan::new(&names(bad), 0).is_err(), "{bad:?}");
         }
         let error = Plan::new(&names(&["eu", "us"]), 0).unwrap().region("mars").unwrap_err();
-        assert!(error.to_string().contains("mars") && error.remedy().unwrap().contains("eu, us"));
+        assert!(error.to_string().contains("mars") && error.hint().unwrap().contains("eu, us"));
     }
 
     #[test]
@@ -280,7 +281,7 @@ mod tests {
             layout_of_length(max_len + 1)
                 .check_path_lengths(&plan)
                 .unwrap_err()
-                .remedy()
+                .hint()
                 .unwrap()
                 .contains("shorter")
         );

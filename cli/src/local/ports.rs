@@ -24,12 +24,12 @@ pub(crate) fn check(address: SocketAddr, protocol: Protocol, purpose: &str) -> R
                 .map(|(pid, name)| format!(" by {name} (pid {pid})"))
                 .unwrap_or_default();
             let message = format!("{name} {address} (for {purpose}) is in use{owner}");
-            Err(Error::new(ErrorClass::Conflict, message).hint(
+            Err(Error::new(ErrorClass::Conflict, message).with_hint(
                 "stop that process, or create a new installation on other addresses with --address-block N --home DIR",
             ))
         }
         ErrorKind::AddrNotAvailable => Err(Error::failed(format!("this machine has no address {}", address.ip()))
-            .hint("Linux routes all of 127.0.0.0/8; on other systems, add the address to the loopback interface")),
+            .with_hint("Linux routes all of 127.0.0.0/8; on other systems, add the address to the loopback interface")),
         _ => Err(Error::failed(format!(
             "cannot listen on {address} (for {purpose}): {error}"
         ))),
@@ -55,7 +55,7 @@ mod tests {
                 "{text}"
             );
             assert!(text.contains(&format!("pid {}", std::process::id())), "{text}");
-            assert!(error.remedy().unwrap().contains("--address-block"));
+            assert!(error.hint().unwrap().contains("--address-block"));
         }
         let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         assert!(check(free, Protocol::Tcp, "x").is_ok());

@@ -27,7 +27,7 @@ fn require_free_space(path: &Path, free_mb: u64) -> Result<()> {
         "{} has {free_mb} MB left, at least {MIN_FREE_MB} MB are needed",
         path.display()
     );
-    Err(Error::failed(message).hint("free some space, or choose another directory with --home DIR"))
+    Err(Error::failed(message).with_hint("free some space, or choose another directory with --home DIR"))
 }
 
 /// Checks that the ports of all processes that are about to start are free.
@@ -67,7 +67,7 @@ mod tests {
     fn low_disk_space_error_has_figures_and_hint() {
         let error = require_free_space(Path::new("/x"), 3).unwrap_err();
         assert!(error.to_string().contains("3 MB left") && error.to_string().contains(&MIN_FREE_MB.to_string()));
-        assert!(error.remedy().unwrap().contains("--home"));
+        assert!(error.hint().unwrap().contains("--home"));
         assert!(require_free_space(Path::new("/x"), MIN_FREE_MB).is_ok());
     }
 

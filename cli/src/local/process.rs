@@ -80,7 +80,7 @@ impl ProcessIdentity {
             Ok(()) => Ok(true),
             Err(Errno::SRCH) => Ok(false),
             Err(error) => Err(Error::failed(format!("cannot signal process {}: {error}", self.pid))
-                .hint("if it belongs to another user, run the command as that user")),
+                .with_hint("if it belongs to another user, run the command as that user")),
         }
     }
 
@@ -104,7 +104,8 @@ impl ProcessIdentity {
             return Ok(true);
         }
         let message = format!("process {} did not exit after SIGKILL", self.pid);
-        Err(Error::new(ErrorClass::TimedOut, message).hint("it is blocked in the kernel: check the disk and `dmesg`"))
+        Err(Error::new(ErrorClass::TimedOut, message)
+            .with_hint("it is blocked in the kernel: check the disk and `dmesg`"))
     }
 
     /// Waits for the process to exit. Returns `false` if it is still alive after `timeout`.

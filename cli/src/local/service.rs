@@ -93,7 +93,7 @@ impl Service {
     }
 
     /// Returns the name shown in messages.
-    pub(crate) fn title(&self) -> String {
+    pub(crate) fn display_name(&self) -> String {
         match self.role {
             Role::LoadBalancer => "load balancer".to_owned(),
             role => format!("{} {}", role.command(), self.region),
@@ -132,16 +132,17 @@ impl Service {
         };
         let deadline = clock.mono() + START_TIMEOUT;
         loop {
-            started.check()?;
+            started.ensure_running()?;
             let pid = i32::try_from(started.child.id()).unwrap_or(0);
             if self.running().is_some_and(|identity| identity.pid == pid) {
                 return Ok(Some(started));
             }
             if clock.mono() >= deadline {
-                return Err(
-                    Error::new(ErrorClass::TimedOut, format!("{} did not start in time", self.title()))
-                        .hint(format!("see the log at {}", self.log.display())),
-                );
+                return Err(Error::new(
+                    ErrorClass::TimedOut,
+                    format!("{} did not start in time", self.display_name()),
+                )
+                .with_hint(format!("see the log at {}", self.log.display())));
             }
             clock.sleep(POLL_INTERVAL).await;
         }
@@ -186,7 +187,7 @@ impl Service {
         let stopped = identity
             .stop(clock, SHUTDOWN_GRACE)
             .await
-            .map_err(|e| e.context(&self.title()))?;
+            .map_err(|e| e.context(&self.display_name()))?;
         files::remove(&self.pid_file)?;
         Ok(stopped)
     }
@@ -196,7 +197,7 @@ impl Service {
         let Some(identity) = self.running() else {
             return Ok(false);
         };
-        identity.kill(clock).await.map_err(|e| e.context(&self.title()))
+        identity.kill(clock).await.map_err(|e| e.context(&self.display_name()))
     }
 }
 
@@ -214,14 +215,14 @@ impl StartedService {
     }
 
     /// Fails if the process has exited. The error includes the end of its log.
-    pub(crate) fn check(&mut self) -> Result<()> {
+    pub(crate) fn ensure_running(&mut self) -> Result<()> {
         /// Number of log lines in the error message.
         const LINES: usize = 4;
-        let title = self.service.title();
+        let display_name = self.service.display_name();
         let exited = self
             .child
             .try_wait()
-            .map_err(|e| Error::failed(format!("cannot check the status of {title}: {e}")))?;
+            .map_err(|e| Error::failed(format!("cannot check the status of {display_name}: {e}")))?;
         let Some(status) = exited else { return Ok(()) };
         let log_tail = files::tail(&self.service.log, LINES);
         let log_tail = if log_tail.is_empty() {
@@ -230,8 +231,8 @@ impl StartedService {
             format!("; last log lines:\n{log_tail}")
         };
         Err(
-            Error::failed(format!("{title} exited during startup ({status}){log_tail}"))
-                .hint(format!("see the log at {}", self.service.log.display())),
+            Error::failed(format!("{display_name} exited during startup ({status}){log_tail}"))
+                .with_hint(format!("see the log at {}", self.service.log.display())),
         )
     }
 }
@@ -256,7 +257,7 @@ pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
             ErrorClass::Conflict,
             format!("another process holds {}", path.display()),
         )
-        .hint("the service is already running: see `hanse status`, or stop it with `hanse down`"));
+        .with_hint("the service is already running: see `hanse status`, or stop it with `hanse down`"));
     }
     let identity =
         ProcessIdentity::current().ok_or_else(|| Error::failed("cannot read /proc/self/stat: is /proc mounted?"))?;
@@ -320,9 +321,9 @@ mod tests {
     fn shutdown_order_is_agents_servers_load_balancer() {
         let layout = Layout::find(Some(Path::new("/tmp/h"))).unwrap();
         let plan = Plan::new(&["eu".into(), "us".into()], 0).unwrap();
-        let titles: Vec<String> = Service::all(&layout, &plan).iter().map(Service::title).collect();
+        let names: Vec<String> = Service::all(&layout, &plan).iter().map(Service::display_name).collect();
         assert_eq!(
-            titles,
+            names,
             ["agent eu", "agent us", "server eu", "server us", "load balancer"]
         );
     }

@@ -45,7 +45,7 @@ fn choose(configured: Option<&Path>, cache: Option<&Path>, path: &Path) -> Resul
                 directory.display(),
                 absent.join(", ")
             ))
-            .hint("add the missing binaries, or unset the variable")),
+            .with_hint("add the missing binaries, or unset the variable")),
         },
         None if cache.is_some_and(|c| missing(&[c.join("bin")]).is_empty()) => {
             Ok(ToolsLocation::Directory(cache.unwrap_or(Path::new("")).to_owned()))
@@ -53,7 +53,7 @@ fn choose(configured: Option<&Path>, cache: Option<&Path>, path: &Path) -> Resul
         Some((_, false)) | None => match &on_path()[..] {
             [] => Ok(ToolsLocation::Path),
             absent => Err(
-                Error::failed(format!("Kubernetes binaries not found: {}", absent.join(", "))).hint(format!(
+                Error::failed(format!("Kubernetes binaries not found: {}", absent.join(", "))).with_hint(format!(
                     "build them with `cargo xtask kube-tools`, or set {TOOLS_ENV_VAR} to a directory that has them \
                      in bin/"
                 )),
@@ -103,6 +103,6 @@ mod tests {
             "{error}"
         );
         let error = choose(None, None, nowhere).unwrap_err();
-        assert!(error.remedy().unwrap().contains("cargo xtask kube-tools"));
+        assert!(error.hint().unwrap().contains("cargo xtask kube-tools"));
     }
 }

@@ -81,7 +81,7 @@ impl Output {
     pub(crate) fn print_error(&self, error: &Error) {
         eprintln!("{} {error}", self.err.red("error:"));
         let retry_hint = error.kind().retryable().then_some("try again");
-        if let Some(hint) = error.remedy().or(retry_hint) {
+        if let Some(hint) = error.hint().or(retry_hint) {
             eprintln!("{} {hint}", self.err.yellow(" hint:"));
         }
     }

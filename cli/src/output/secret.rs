@@ -24,7 +24,7 @@ pub(crate) fn check_file(label: &str, path: &Path) -> Result<()> {
     let mode = meta.permissions().mode() & 0o777;
     if meta.is_file() && mode & 0o077 != 0 {
         let message = format!("{label} in {} can be read by others (mode {mode:o})", path.display());
-        return Err(Error::usage(message).hint(format!("chmod 600 {}", path.display())));
+        return Err(Error::usage(message).with_hint(format!("chmod 600 {}", path.display())));
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ const DECREASE_FACTOR: f64 = 0.8;
 /// Relative increase of the limit after a round that was not late.
 const GROWTH: f64 = 0.01;
 /// Writes per second that are too few to be the cause of a slow log.
-const HARMLESS_WRITE_RATE: f64 = 2000.0;
+const NEGLIGIBLE_WRITE_RATE: f64 = 2000.0;
 /// Relative increase while the limit allows fewer writes than that. A long link with occasional packet loss must not
 /// starve a key space.
 const FAST_GROWTH: f64 = 0.1;
@@ -159,7 +159,7 @@ impl AimdLimit {
         // With several key spaces at the minimum limit, no write is ever uncontended. But so few writes per second
         // cannot be what makes them slow.
         let starves = self.limit().max(own) <= MIN_LIMIT && seconds >= STARVATION_LATENCY_SECONDS;
-        if starves && concurrency as f64 <= HARMLESS_WRITE_RATE * seconds {
+        if starves && concurrency as f64 <= NEGLIGIBLE_WRITE_RATE * seconds {
             self.baseline.record_uncontended(seconds, concurrency);
         } else {
             self.baseline.record(seconds, concurrency);
@@ -192,7 +192,7 @@ impl AimdLimit {
         } else if peak_in_flight.saturating_mul(2) <= self.limit as usize {
             // An unused limit is untested, so do not raise it: the next burst would use all of it (RFC 7661).
             1.0
-        } else if self.limit < HARMLESS_WRITE_RATE * baseline {
+        } else if self.limit < NEGLIGIBLE_WRITE_RATE * baseline {
             1.0 + FAST_GROWTH
         } else {
             1.0 + GROWTH
@@ -365,7 +365,10 @@ mod tests {
             let late = ratios.iter().filter(|ratio| **ratio > allowed).count();
             // The limit is an integer.
             let steps = 2.0 * each / (alone + each);
-            prop_assert!(high < allowed * 1.1 + steps && late <= 200 / 3, "the limit peaked at {high}, and {late} writes were late");
+            prop_assert!(
+                high < allowed * 1.1 + steps && late <= 200 / 3,
+                "the limit peaked at {high}, and {late} writes were late"
+            );
             prop_assert!(middle > 1.25 || limiter.limit >= 1024.0, "{middle} with {}", limiter.limit);
         }
 

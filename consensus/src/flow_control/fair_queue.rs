@@ -643,7 +643,10 @@ pub(super) mod tests {
                 let together = |one: &u8, other: &u8| one == other || (throttled(one) && throttled(other));
                 let idle = |key: &u8| in_flight.iter().filter(|one| together(one, key)).count() < bounds.concurrency_limit;
                 let blocked = (0..4_u8).any(|key| !waiting[usize::from(key)].is_empty() && idle(&key));
-                prop_assert!(!blocked || in_flight.len() == bounds.max_in_flight, "a write is blocked although a permit is free");
+                prop_assert!(
+                    !blocked || in_flight.len() == bounds.max_in_flight,
+                    "a write is blocked although a permit is free"
+                );
             }
             prop_assert!(in_flight.is_empty() && waiting.iter().all(VecDeque::is_empty));
         }

@@ -200,7 +200,7 @@ impl LogStore {
     /// Returns an error if the watermark or the engine cannot be written.
     pub fn checkpoint(&self) -> io::Result<()> {
         self.inner.watermark.checkpoint()?;
-        self.inner.engine.mark_manifest().map_err(io_error)
+        self.inner.engine.record_manifest_length().map_err(io_error)
     }
 
     fn meta(&self, name: &[u8]) -> Result<Option<Bytes>, EngineError> {

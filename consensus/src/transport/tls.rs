@@ -28,12 +28,12 @@ const SNI: &str = "hanse-server";
 #[derive(Clone)]
 pub struct Tls {
     trust: Trust,
-    material: Option<Material>,
+    material: Option<TlsMaterial>,
     revoked: Revocations,
 }
 
 #[derive(Clone)]
-struct Material {
+struct TlsMaterial {
     provider: Arc<CryptoProvider>,
     roots: Arc<RootCertStore>,
     ca: Certificate,
@@ -79,9 +79,9 @@ impl Tls {
         let material = match trust {
             Trust::Names => {
                 check_name(pem, name)?;
-                Some(Material::read(pem)?)
+                Some(TlsMaterial::read(pem)?)
             }
-            Trust::Hosts => Some(Material::read(pem)?),
+            Trust::Hosts => Some(TlsMaterial::read(pem)?),
             Trust::Open => None,
         };
         Ok(Self {
@@ -168,7 +168,7 @@ fn check_name(pem: &TlsPem, name: &str) -> Result<(), ConsensusError> {
     }
 }
 
-impl Material {
+impl TlsMaterial {
     fn read(pem: &TlsPem) -> Result<Self, ConsensusError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
@@ -198,7 +198,7 @@ impl Material {
     }
 }
 
-impl Material {
+impl TlsMaterial {
     fn host_verifier(&self) -> Result<Arc<WebPkiServerVerifier>, ConsensusError> {
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), Arc::clone(&self.provider))
             .build()

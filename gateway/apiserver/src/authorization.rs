@@ -60,7 +60,7 @@ pub trait AccessControl: Send + Sync {
     fn granting_kind(&self, kind: &dyn Kind) -> Option<&'static KindName>;
 
     /// Returns true if two versions of an object of the granting kind give `principal` the same permissions.
-    async fn grants_same(&self, principal: &Principal, old: &StoredObject, new: &StoredObject) -> bool;
+    async fn grants_same_permissions(&self, principal: &Principal, old: &StoredObject, new: &StoredObject) -> bool;
 }
 
 /// Selects the objects that one caller may get, for a list or watch that is filtered by permission.

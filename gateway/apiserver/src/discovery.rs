@@ -71,7 +71,7 @@ fn resources(registry: &KindRegistry, group: &str, version: &str) -> Value {
         }
         list.extend(kind.subresources().iter().map(|s| entry(s.name, s.kind, s.verbs)));
     }
-    list.extend(registry.specials_of(group).map(|s| {
+    list.extend(registry.special_resources(group).map(|s| {
         json!({ "name": s.plural, "singularName": s.singular, "namespaced": false, "kind": s.kind, "verbs": s.verbs })
     }));
     let group_version = if group.is_empty() {
@@ -115,7 +115,7 @@ fn aggregated_group(registry: &KindRegistry, group: &str) -> Value {
             "subresources": subresources,
         }));
     }
-    resources.extend(registry.specials_of(group).map(|s| {
+    resources.extend(registry.special_resources(group).map(|s| {
         json!({
             "resource": s.plural, "responseKind": gvk(s.kind), "scope": "Cluster", "singularResource": s.singular,
             "verbs": s.verbs,

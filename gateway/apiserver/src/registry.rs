@@ -64,7 +64,7 @@ impl KindRegistry {
     }
 
     /// Returns the special resources of an API group.
-    pub fn specials_of(&self, group: &str) -> impl Iterator<Item = &'static SpecialResource> {
+    pub fn special_resources(&self, group: &str) -> impl Iterator<Item = &'static SpecialResource> {
         self.special.iter().filter(move |special| special.group == group)
     }
 }

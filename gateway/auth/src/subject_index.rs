@@ -63,7 +63,7 @@ impl Index {
     }
 
     /// Returns the objects that name `subject`.
-    fn objects_naming(&self, subject: &Subject) -> impl Iterator<Item = &NamespacedName> {
+    fn objects_with_subject(&self, subject: &Subject) -> impl Iterator<Item = &NamespacedName> {
         self.objects.get(subject).into_iter().flatten()
     }
 
@@ -263,8 +263,12 @@ impl SubjectIndex {
     /// Returns the names of the users with this email address, or `None` if the index is not up to date.
     pub(crate) fn users_with_email(&self, email: &str) -> Option<Vec<String>> {
         let key = email_key(email);
-        self.emails
-            .query(|live, _| live.index.objects_naming(&key).map(|(_, name)| name.clone()).collect())
+        self.emails.query(|live, _| {
+            live.index
+                .objects_with_subject(&key)
+                .map(|(_, name)| name.clone())
+                .collect()
+        })
     }
 
     /// Returns the objects of `kind` that name `principal`, or `None` if the index is not up to date.

@@ -53,9 +53,11 @@ fn index() -> String {
         let rows = REGISTRY
             .kinds_of(group)
             .map(|k| (k.names().kind, k.names().plural, k.description()));
-        for (kind, plural, description) in
-            rows.chain(REGISTRY.specials_of(group).map(|s| (s.kind, s.plural, s.description)))
-        {
+        for (kind, plural, description) in rows.chain(
+            REGISTRY
+                .special_resources(group)
+                .map(|s| (s.kind, s.plural, s.description)),
+        ) {
             let (version, file) = (group_version(group), file_name(group));
             text += &format!(
                 "| [`{version}` {kind}]({file}#{plural}) | {} |\n",
@@ -71,7 +73,7 @@ fn page(group: &str) -> String {
     for kind in REGISTRY.kinds_of(group) {
         text += &section(kind);
     }
-    for special in REGISTRY.specials_of(group) {
+    for special in REGISTRY.special_resources(group) {
         text += &special_section(special);
     }
     text

@@ -61,7 +61,12 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
     let permit = state.acquire_stream_permit()?;
     state.audit_request_start(&audit_context).await?;
     let limit = state.deps.limits.request;
-    let started = timeout(state.deps.clock.as_ref(), limit, state.deps.backups.take(scope.clone())).await;
+    let started = timeout(
+        state.deps.clock.as_ref(),
+        limit,
+        state.deps.backups.create_backup(scope.clone()),
+    )
+    .await;
     let started = started.map_err(|_| {
         Box::new(Status::new(
             Reason::Timeout,

@@ -83,7 +83,12 @@ async fn restore(
     }
     let permit = state.acquire_stream_permit()?;
     let file = request.into_body().into_data_stream().boxed();
-    let prepared = state.deps.backups.receive(&tenant, file).await.map_err(receive_error)?;
+    let prepared = state
+        .deps
+        .backups
+        .stage_restore(&tenant, file)
+        .await
+        .map_err(receive_error)?;
     let restore = RestoreTask {
         state: Arc::clone(&state),
         audit_context,

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_empty_body_stays_intact() {
+    async fn empty_body_stays_intact() {
         let body = RetryableBody::new(body::empty());
         assert_eq!(body.attempt().collect().await.unwrap().to_bytes(), "");
         assert!(body.intact());

@@ -64,7 +64,7 @@ async fn every_route_needs_credentials() {
 async fn server_awaiting_agents_is_live_but_not_ready() {
     let servers = Arc::new(NoServers::default());
     servers.awaits_agents.store(true, Ordering::SeqCst);
-    let fixture = Fixture::with(|parts| parts.cluster_status = servers.clone()).await;
+    let fixture = Fixture::with(|deps| deps.cluster_status = servers.clone()).await;
     let anonymous = fixture.client(None);
     for path in ["/healthz", "/livez"] {
         assert_eq!(anonymous.get(path).await.code, 200, "{path}");

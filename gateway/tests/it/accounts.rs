@@ -31,14 +31,14 @@ async fn assert_rejected(client: &Client) {
 
 /// Starts a gateway with password logins and no identity provider.
 async fn with_passwords() -> Fixture {
-    Fixture::with(|parts: &mut GatewayDeps| {
+    Fixture::with(|deps: &mut GatewayDeps| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         let (url, clock) = ("https://hanse.example", SystemClock::shared());
         let oidc = Oidc::new(Vec::new(), sealer, url, Duration::from_secs(3600), &clock).unwrap();
-        parts.oidc = Some(Arc::new(oidc.with_passwords(true)));
+        deps.oidc = Some(Arc::new(oidc.with_passwords(true)));
         // Refill slowly enough that a loaded machine cannot affect the result.
-        parts.limits.logins.passwords.per_minute = 1;
+        deps.limits.logins.passwords.per_minute = 1;
     })
     .await
 }

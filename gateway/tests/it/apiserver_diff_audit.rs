@@ -131,7 +131,7 @@ async fn audit_events_match_kube_apiserver() {
     }
     let settings: AuditSettings = serde_json::from_value(json!({ "rule": rules })).unwrap();
     assert_eq!(settings.validate(), []);
-    let fixture = Fixture::with(|parts| parts.audit_policy = settings.policy()).await;
+    let fixture = Fixture::with(|deps| deps.audit_policy = settings.policy()).await;
     let admin = fixture.admin();
     let teams = ServedKind {
         plural: "teams",

@@ -9,7 +9,7 @@ const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 async fn fixture(rules: Value) -> Fixture {
     let settings: AuditSettings = serde_json::from_value(json!({ "rule": rules, "max_body_bytes": 2000 })).unwrap();
     assert_eq!(settings.validate(), []);
-    Fixture::with(|parts| parts.audit_policy = settings.policy()).await
+    Fixture::with(|deps| deps.audit_policy = settings.policy()).await
 }
 
 async fn events(client: &Client) -> Vec<Value> {

@@ -79,7 +79,7 @@ async fn wait_for_events(receiver: &Receiver, number: u64) {
 async fn unreliable_webhook_receives_every_event_in_order() {
     let (mut receiver, sinks) = webhook().await;
     (receiver.state().reject, receiver.state().drop_ack) = (1, 1);
-    let fixture = Fixture::with(|parts| parts.audit_sinks = sinks).await;
+    let fixture = Fixture::with(|deps| deps.audit_sinks = sinks).await;
     let admin = fixture.admin();
     create_projects(&admin, "a", 5).await;
     wait_for_events(&receiver, 5).await;
@@ -131,9 +131,9 @@ async fn new_leader_resumes_and_concurrent_leaders_only_cause_duplicates() {
     let (receiver, sinks) = webhook().await;
     let mut saved_deps = None;
     // In a single process every gateway sees itself as the leader, so both feed the webhook concurrently.
-    let fixture = Fixture::with(|parts| {
-        parts.audit_sinks = sinks;
-        saved_deps = Some(parts.clone());
+    let fixture = Fixture::with(|deps| {
+        deps.audit_sinks = sinks;
+        saved_deps = Some(deps.clone());
     })
     .await;
     let other = |supervisor: &Supervisor| {
@@ -170,7 +170,7 @@ async fn file_and_syslog_sinks_receive_events() {
         { "name": "udp", "syslog": { "address": format!("udp://{}", udp.local_addr().unwrap()) } },
         { "name": "tcp", "syslog": { "address": format!("tcp://{}", tcp.local_addr().unwrap()), "facility": 4 } },
     ]);
-    let fixture = Fixture::with(|parts| parts.audit_sinks = sinks(settings, &AuditSinkFiles::default())).await;
+    let fixture = Fixture::with(|deps| deps.audit_sinks = sinks(settings, &AuditSinkFiles::default())).await;
     create_projects(&fixture.admin(), "a", 3).await;
     let lines = async || std::fs::read_to_string(&file).unwrap_or_default();
     until(async || match lines().await.lines().count() {

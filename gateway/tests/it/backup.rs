@@ -19,7 +19,7 @@ struct FakeBackups(Mutex<Vec<BackupScope>>);
 
 #[async_trait::async_trait]
 impl Backups for FakeBackups {
-    async fn take(&self, scope: BackupScope) -> Result<BackupStream, StoreError> {
+    async fn create_backup(&self, scope: BackupScope) -> Result<BackupStream, StoreError> {
         self.0.lock().push(scope.clone());
         let chunk = futures::stream::iter([Ok(Bytes::from_static(b"piece"))]);
         Ok(match scope {
@@ -28,14 +28,14 @@ impl Backups for FakeBackups {
         })
     }
 
-    async fn receive(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+    async fn stage_restore(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
         Err(StoreError::NoLeader.into())
     }
 }
 
 async fn fixture() -> (Fixture, Arc<FakeBackups>) {
     let backups = Arc::new(FakeBackups::default());
-    let fixture = Fixture::with(|parts| parts.backups = Arc::clone(&backups) as _).await;
+    let fixture = Fixture::with(|deps| deps.backups = Arc::clone(&backups) as _).await;
     (fixture, backups)
 }
 

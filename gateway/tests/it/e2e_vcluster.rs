@@ -8,7 +8,7 @@ use serde_json::json;
 
 /// Runs the unmodified `vcluster` CLI with a fake `xdg-open`, which records the URL for the test's browser.
 #[tokio::test]
-async fn the_unmodified_vcluster_cli_logs_in_through_the_browser() {
+async fn unmodified_vcluster_cli_logs_in_through_the_browser() {
     let program = tool("vcluster");
     let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
     // The CLI's port is fixed, so a file lock serializes concurrent test runs.

@@ -13,7 +13,7 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
         requests: 16,
         ..Limits::default()
     };
-    let fixture = Fixture::with(|parts| parts.limits = limits).await;
+    let fixture = Fixture::with(|deps| deps.limits = limits).await;
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
     fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))

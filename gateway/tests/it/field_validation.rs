@@ -194,7 +194,7 @@ async fn delete_collection_honours_selector_and_dry_run() {
 }
 
 #[tokio::test]
-async fn a_dry_run_of_any_write_writes_nothing() {
+async fn dry_run_never_writes() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
     let one = format!("{API}/projects/default?dryRun=All");

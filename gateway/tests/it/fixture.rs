@@ -76,11 +76,11 @@ pub struct NoBackups;
 
 #[async_trait::async_trait]
 impl Backups for NoBackups {
-    async fn take(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
+    async fn create_backup(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
         Err(StoreError::NoLeader)
     }
 
-    async fn receive(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+    async fn stage_restore(&self, _tenant: &str, _file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
         Err(StoreError::NoLeader.into())
     }
 }
@@ -217,13 +217,13 @@ impl Fixture {
     ) -> Self {
         let (supervisor, clock, rng) = (Supervisor::default(), SystemClock::shared(), SystemRng::shared());
         let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
-        let parts = LocalStoreDeps {
+        let deps = LocalStoreDeps {
             writer,
             clock: clock.clone(),
             rng: rng.clone(),
             supervisor: supervisor.clone(),
         };
-        let objects = Objects::new(LocalStore::open(GroupId(0), parts).unwrap());
+        let objects = Objects::new(LocalStore::open(GroupId(0), deps).unwrap());
         prepare(&objects).await;
         let pki = TestPki::new(clock.wall()).unwrap();
         let spec = LeafSpec {
@@ -246,7 +246,7 @@ impl Fixture {
         hub.connect(CLUSTER, agent.clone());
         let ca_pem = pki.authority().cert_pem().to_owned();
         let seal_key = Sealer::generate(rng.as_ref());
-        let mut parts = GatewayDeps {
+        let mut deps = GatewayDeps {
             objects: objects.clone(),
             hub: hub.clone(),
             cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),
@@ -265,9 +265,9 @@ impl Fixture {
             audit_sinks: AuditSinks::default(),
             limits: Limits::default(),
         };
-        adapt(&mut parts);
-        let step_ctx = controllers::acquire_fleet_lease(&parts).await;
-        let gateway = Gateway::new(parts);
+        adapt(&mut deps);
+        let step_ctx = controllers::acquire_fleet_lease(&deps).await;
+        let gateway = Gateway::new(deps);
         controllers::start(&gateway, step_ctx, &supervisor);
         let addr = listener.local_addr().unwrap();
         supervisor.spawn(TaskKind::Listener, "gateway", async move {

@@ -221,7 +221,7 @@ async fn invalid_input_is_rejected_and_names_the_field() {
 }
 
 #[tokio::test]
-async fn tenants_need_their_project_and_projects_outlive_their_tenants() {
+async fn tenant_requires_a_project_that_outlives_it() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
     let lost = admin
@@ -586,7 +586,7 @@ impl hanse_gateway::ClusterStatus for OneServer {
 
 #[tokio::test]
 async fn servers_report_live_status() {
-    let fixture = Fixture::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
+    let fixture = Fixture::with(|deps| deps.cluster_status = std::sync::Arc::new(OneServer)).await;
     for name in ["eu-1", "us-1"] {
         fixture
             .put(&hanse_api::kinds::SERVERS, "", name, json!({ "id": 1, "region": "eu" }))
@@ -608,7 +608,7 @@ async fn servers_report_live_status() {
 
 #[tokio::test]
 async fn deleting_or_moving_a_server_is_a_membership_change() {
-    let fixture = Fixture::with(|parts| parts.cluster_status = std::sync::Arc::new(OneServer)).await;
+    let fixture = Fixture::with(|deps| deps.cluster_status = std::sync::Arc::new(OneServer)).await;
     let spec = json!({ "id": 9, "region": "eu" });
     fixture.put(&hanse_api::kinds::SERVERS, "", "eu-1", spec).await;
     let path = "/kubernetes/management/apis/hanse.dev/v1/servers/eu-1";

@@ -221,14 +221,14 @@ async fn any_server_can_complete_a_login_but_only_once() {
     let redirects = [front.callback("corp")];
     let provider = RealProvider::start(&redirects, accounts(), true).await;
     let issuer = settings("corp", &provider.issuer, &json!({}));
-    let (fixture, parts) = front.serve(vec![(issuer, &provider.ca)]).await;
+    let (fixture, deps) = front.serve(vec![(issuer, &provider.ca)]).await;
     // A second server of the installation, with the same store and keys.
     let pki = authority();
     let cert = leaf(&pki);
     let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let other = format!("https://{}", listener.local_addr().unwrap());
-    let gateway = Gateway::new(parts);
+    let gateway = Gateway::new(deps);
     fixture
         .supervisor
         .spawn(TaskKind::Listener, "other gateway", async move {

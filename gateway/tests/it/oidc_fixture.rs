@@ -67,10 +67,10 @@ impl BoundGateway {
         let issuers = issuers.into_iter().map(with_files).collect();
         let oidc = Oidc::new(issuers, sealer, &self.url, session, &clock).unwrap();
         let mut saved_deps = None;
-        let fixture = Fixture::at(self.listener, |parts| {
-            parts.oidc = Some(Arc::new(oidc));
-            parts.clock = clock;
-            saved_deps = Some(parts.clone());
+        let fixture = Fixture::at(self.listener, |deps| {
+            deps.oidc = Some(Arc::new(oidc));
+            deps.clock = clock;
+            saved_deps = Some(deps.clone());
         })
         .await;
         (fixture, saved_deps.unwrap())

@@ -25,11 +25,11 @@ async fn start_without_providers() -> (Fixture, GatewayDeps, RealProvider, Brows
     let (url, redirects) = (front.url.clone(), [front.callback("corp")]);
     let accounts = json!({ "ann-1": { "preferred_username": "ann", "name": "Ann Lee", "groups": ["devs"] } });
     let provider = RealProvider::start(&redirects, accounts, true).await;
-    let (fixture, parts) = front.serve(Vec::new()).await;
+    let (fixture, deps) = front.serve(Vec::new()).await;
     let browser = Browser::default()
         .trust(&url, &fixture.ca_pem)
         .trust(&provider.issuer, &provider.ca);
-    (fixture, parts, provider, browser, url)
+    (fixture, deps, provider, browser, url)
 }
 
 fn object(provider: &RealProvider, more: &Value) -> Value {
@@ -62,7 +62,7 @@ async fn wait_for_providers(anonymous: &Client, names: &[&str]) {
 }
 
 /// Starts another server of the installation, with its own OIDC configuration.
-async fn start_another_server(fixture: &Fixture, mut parts: GatewayDeps) -> Client {
+async fn start_another_server(fixture: &Fixture, mut deps: GatewayDeps) -> Client {
     let pki = authority();
     let cert = leaf(&pki);
     let tls = tls_config(load_certs(&cert.cert).unwrap(), load_key(&cert.key).unwrap()).unwrap();
@@ -70,8 +70,8 @@ async fn start_another_server(fixture: &Fixture, mut parts: GatewayDeps) -> Clie
     let (address, clock) = (listener.local_addr().unwrap(), SystemClock::shared());
     let sealer = Sealer::from_key(&Sealer::generate(SystemRng::shared().as_ref())).unwrap();
     let oidc = Oidc::new(Vec::new(), sealer, "https://h", Duration::from_secs(60), &clock).unwrap();
-    parts.oidc = Some(Arc::new(oidc));
-    let gateway = Gateway::new(parts);
+    deps.oidc = Some(Arc::new(oidc));
+    let gateway = Gateway::new(deps);
     fixture
         .supervisor
         .spawn(TaskKind::Listener, "other gateway", async move {
@@ -82,9 +82,9 @@ async fn start_another_server(fixture: &Fixture, mut parts: GatewayDeps) -> Clie
 
 #[tokio::test]
 async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
-    let (fixture, parts, provider, mut browser, url) = start_without_providers().await;
+    let (fixture, deps, provider, mut browser, url) = start_without_providers().await;
     let (admin, anonymous) = (fixture.admin(), fixture.client(None));
-    let other = start_another_server(&fixture, parts).await;
+    let other = start_another_server(&fixture, deps).await;
     anonymous.get("/login").await.fails(401);
     let corp = object(&provider, &json!({}));
     fixture.bob().post(PROVIDERS, &corp).await.fails(403);

@@ -187,7 +187,7 @@ async fn short_requests_time_out_and_streams_are_limited() {
         streams: 1,
         ..Limits::default()
     };
-    let fixture = Fixture::with(|parts| parts.limits = limits).await;
+    let fixture = Fixture::with(|deps| deps.limits = limits).await;
     let admin = fixture.admin();
     fixture.agent.stalls.store(true, Ordering::SeqCst);
     let late = admin.get(&format!("{DEMO}/version")).await;

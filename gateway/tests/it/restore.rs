@@ -23,11 +23,15 @@ struct FakeRestore(Bytes);
 
 #[async_trait::async_trait]
 impl Backups for FakeBackups {
-    async fn take(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
+    async fn create_backup(&self, _scope: BackupScope) -> Result<BackupStream, StoreError> {
         Err(StoreError::NoLeader)
     }
 
-    async fn receive(&self, tenant: &str, mut file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
+    async fn stage_restore(
+        &self,
+        tenant: &str,
+        mut file: BackupStream,
+    ) -> Result<Box<dyn PreparedRestore>, BackupError> {
         let mut content = Vec::new();
         while let Some(chunk) = file.next().await {
             content.extend_from_slice(&chunk.unwrap());
@@ -61,7 +65,7 @@ impl PreparedRestore for FakeRestore {
 
 async fn fixture() -> (Fixture, Arc<FakeBackups>) {
     let files = Arc::new(FakeBackups::default());
-    let fixture = Fixture::with(|parts| parts.backups = Arc::clone(&files) as _).await;
+    let fixture = Fixture::with(|deps| deps.backups = Arc::clone(&files) as _).await;
     (fixture, files)
 }
 

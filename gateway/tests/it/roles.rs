@@ -382,7 +382,7 @@ async fn custom_project_roles_apply_when_labelled() {
 }
 
 #[tokio::test]
-async fn a_scope_narrows_a_key_and_its_watches() {
+async fn scope_restricts_a_key_and_its_watches() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
     admin.post(&format!("{API}/projects"), &named("other")).await.ok();
@@ -476,7 +476,7 @@ async fn member_watch_is_filtered_and_expires_when_membership_changes() {
 
 /// A watch that resumes from a revision notices role changes since that revision.
 #[tokio::test]
-async fn a_membership_that_changed_between_list_and_watch_is_noticed() {
+async fn membership_change_between_list_and_watch_is_detected() {
     let fixture = Fixture::start().await;
     let bob = fixture.bob();
     set_members(&fixture, &[member("User", "bob", "user")]).await;

@@ -37,8 +37,8 @@ async fn audited_failures(client: &Client) -> u64 {
 
 #[tokio::test]
 async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
-    let fixture = Fixture::with(|parts| {
-        parts.limits.logins = LoginLimits {
+    let fixture = Fixture::with(|deps| {
+        deps.limits.logins = LoginLimits {
             by_address: SLOW,
             ..LoginLimits::default()
         };
@@ -94,7 +94,7 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
 
 #[tokio::test]
 async fn failures_are_counted_per_account() {
-    let fixture = Fixture::with(|parts| parts.limits.logins.by_account = NO_REFILL).await;
+    let fixture = Fixture::with(|deps| deps.limits.logins.by_account = NO_REFILL).await;
     let path = format!("{API}/projects");
     let wrong = |id: &str| fixture.client(Some(access_key(id, "wrong")));
     for code in [401, 401, 429, 429] {
@@ -106,7 +106,7 @@ async fn failures_are_counted_per_account() {
 
 #[tokio::test]
 async fn login_requests_are_rate_limited_before_any_work() {
-    let fixture = Fixture::with(|parts| {
+    let fixture = Fixture::with(|deps| {
         let rng = SystemRng::shared();
         let sealer = Sealer::from_key(&Sealer::generate(rng.as_ref())).unwrap();
         // Nothing listens on this port.
@@ -116,16 +116,9 @@ async fn login_requests_are_rate_limited_before_any_work() {
             ca: Some(authority().cert_pem().to_owned()),
         };
         let url = "https://127.0.0.1:8443";
-        let oidc = Oidc::new(
-            vec![(issuer, files)],
-            sealer,
-            url,
-            Duration::from_secs(60),
-            &parts.clock,
-        )
-        .unwrap();
-        parts.oidc = Some(Arc::new(oidc));
-        parts.limits.logins.requests = NO_REFILL;
+        let oidc = Oidc::new(vec![(issuer, files)], sealer, url, Duration::from_secs(60), &deps.clock).unwrap();
+        deps.oidc = Some(Arc::new(oidc));
+        deps.limits.logins.requests = NO_REFILL;
     })
     .await;
     let stranger = fixture.client(None);

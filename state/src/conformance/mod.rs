@@ -42,7 +42,7 @@ pub async fn store_suite(store: Arc<dyn Store>, prefix: &str) {
         kv::compaction(&tenant("kv-compaction")).await;
         kv::concurrent_writers(&tenant("kv-concurrent")).await;
         lease::lifecycle(&tenant("lease")).await;
-        watch::past_and_present(&tenant("watch-past")).await;
+        watch::watch_replays_history_then_streams(&tenant("watch-past")).await;
         watch::atomic_and_filtered(&tenant("watch-atomic")).await;
         watch::compacted(&tenant("watch-compacted")).await;
         watch::future(&tenant("watch-future")).await;

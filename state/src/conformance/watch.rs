@@ -4,7 +4,7 @@ use super::helpers::{Tenant, bytes, delete_op, put_op, txn, watch_from, with_tim
 use crate::store::{WatchItem, WatchRequest};
 use std::collections::BTreeMap;
 
-pub(super) async fn past_and_present(t: &Tenant) {
+pub(super) async fn watch_replays_history_then_streams(t: &Tenant) {
     let first = t.put("a", "1").await;
     t.put("a", "2").await;
     let third = t.delete("a", "").await;

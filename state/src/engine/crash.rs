@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn synced_writes_survive_and_a_prefix_of_the_rest_may() {
+    fn crash_keeps_synced_writes_and_a_prefix_of_unsynced_ones() {
         let engine = CrashEngine::failing_at(4);
         engine.write(batch("a"), false).unwrap();
         assert_eq!(engine.surviving_batches(), 0..=1);

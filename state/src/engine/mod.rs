@@ -276,7 +276,7 @@ pub trait Engine: Reader + 'static {
     /// # Errors
     ///
     /// Returns an error if the record cannot be written.
-    fn mark_manifest(&self) -> Result<(), EngineError> {
+    fn record_manifest_length(&self) -> Result<(), EngineError> {
         Ok(())
     }
     /// Returns a consistent point-in-time view. It prevents old data from being reclaimed, so drop it promptly.

@@ -137,7 +137,7 @@ impl RocksEngine {
             no_sync: WriteOptions::default(),
             mark_lock: Mutex::default(),
         };
-        engine.mark_manifest()?;
+        engine.record_manifest_length()?;
         Ok(engine)
     }
 
@@ -223,7 +223,7 @@ fn read_error(cf: Cf, error: &rocksdb::Error) -> EngineError {
 
 impl Drop for RocksEngine {
     fn drop(&mut self) {
-        if let Err(error) = self.mark_manifest() {
+        if let Err(error) = self.record_manifest_length() {
             // The previous marker remains valid.
             tracing::warn!(%error, "closing the store without updating the manifest marker");
         }
@@ -368,7 +368,7 @@ impl Engine for RocksEngine {
             .map_err(|error| EngineError::Write(error.to_string()))
     }
 
-    fn mark_manifest(&self) -> Result<(), EngineError> {
+    fn record_manifest_length(&self) -> Result<(), EngineError> {
         let _guard = self.mark_lock.lock();
         let result = manifest::update_mark(self.db.path());
         result.map_err(|error| EngineError::Write(format!("manifest marker: {error}")))
@@ -412,7 +412,7 @@ mod tests {
             std::thread::scope(|threads| {
                 for _ in 0..4 {
                     threads.spawn(|| {
-                        engine.mark_manifest().unwrap();
+                        engine.record_manifest_length().unwrap();
                         assert_eq!(manifest::detect_truncation(dir.path()).unwrap(), None);
                     });
                 }

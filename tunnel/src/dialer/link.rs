@@ -88,11 +88,11 @@ impl Link {
 
     /// Marks the link as needing a probe until `mono`. Its server may have just died, and by then the watchdog would
     /// have noticed.
-    pub(super) fn doubt_until(&self, mono: Duration) {
+    pub(super) fn require_probe_until(&self, mono: Duration) {
         self.doubt_until_millis.store(millis(mono), Ordering::Relaxed);
     }
 
-    pub(super) fn is_doubted(&self, mono: Duration) -> bool {
+    pub(super) fn needs_probe(&self, mono: Duration) -> bool {
         millis(mono) < self.doubt_until_millis.load(Ordering::Relaxed)
     }
 
@@ -141,7 +141,7 @@ pub(super) async fn connect(
             conn.close(Code::PolicyDenied, "permanently removed");
             return Err(TunnelError::Identity { reason });
         }
-        match greet(dialer, &conn).await {
+        match exchange_hello(dialer, &conn).await {
             Ok((welcome, control)) => Ok((conn, welcome, control)),
             Err(_)
                 if conn
@@ -182,7 +182,7 @@ pub(super) async fn connect(
     Ok((Arc::new(link), control))
 }
 
-async fn greet(dialer: &Inner, conn: &Conn) -> Result<(Welcome, ControlStream), TunnelError> {
+async fn exchange_hello(dialer: &Inner, conn: &Conn) -> Result<(Welcome, ControlStream), TunnelError> {
     let (send, recv) = conn.open(PRIORITY_CONTROL).await?;
     let mut writer = FrameWriter::new(send, conn.peer());
     let mut reader = FrameReader::new(recv, Grammar::Control, conn.peer(), Code::None);

@@ -154,7 +154,7 @@ impl Inner {
             .map(|link| Candidate {
                 preferred: self.prefers(link),
                 suspect: link.is_suspect(),
-                doubted: link.is_doubted(now),
+                doubted: link.needs_probe(now),
                 avoided: link.is_avoided(now),
                 leaderless_since: link.leaderless_since(now),
                 draining: link.is_draining(),
@@ -222,7 +222,7 @@ impl Inner {
     async fn find_leader(&self, call: &StoreHead) -> Result<bool, TunnelError> {
         let (clock, best) = (&*self.deps.clock, || self.pick(&BTreeSet::new()));
         let now = clock.mono();
-        if best().is_none_or(|link| !link.is_avoided(now) && !link.is_doubted(now)) {
+        if best().is_none_or(|link| !link.is_avoided(now) && !link.needs_probe(now)) {
             return Ok(true);
         }
         let probe_head = encode_head(&StoreHead {
@@ -375,7 +375,7 @@ impl Inner {
                 .iter()
                 .filter(|other| other.id != link.id)
             {
-                other.doubt_until(until);
+                other.require_probe_until(until);
             }
         }
         self.record_server_outcome(link, &outcome);
@@ -391,7 +391,7 @@ impl Inner {
             Ok(response) if is_unavailable(response) => {}
             Ok(_) => link.mark_serving(),
         }
-        link.doubt_until(Duration::ZERO);
+        link.require_probe_until(Duration::ZERO);
         if cannot_serve(outcome) {
             link.avoid_until(now + AVOID_DURATION);
         }

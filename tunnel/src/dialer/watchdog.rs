@@ -25,12 +25,12 @@ enum Health {
 
 /// Counts consecutive steps in which nothing was received.
 #[derive(Debug, Default)]
-struct Silence {
+struct SilenceCounter {
     received: u64,
     steps: u32,
 }
 
-impl Silence {
+impl SilenceCounter {
     /// Advances by one step. `received` is the connection's datagram count, and `limit` the silence after which it is
     /// suspect.
     fn step(&mut self, received: u64, step: Duration, limit: Duration) -> Health {
@@ -54,7 +54,7 @@ impl Silence {
 /// Monitors a store connection, and closes it once it is dead.
 pub(super) async fn watch(dialer: &Inner, link: &Link) {
     let settings = &dialer.settings;
-    let mut silence = Silence::default();
+    let mut silence = SilenceCounter::default();
     loop {
         dialer.deps.clock.sleep(settings.watchdog_step).await;
         let limit = suspect_after(settings.suspect_after, settings.store.keep_alive, link.conn.rtt());
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn silence_leads_to_suspect_then_dead_and_traffic_resets_it() {
-        let mut silence = Silence::default();
+        let mut silence = SilenceCounter::default();
         assert_eq!(silence.step(1, STEP, LIMIT), Health::Alive);
         let seen: Vec<Health> = (0..10).map(|_| silence.step(1, STEP, LIMIT)).collect();
         assert!(seen[..4].iter().all(|health| *health == Health::Alive));

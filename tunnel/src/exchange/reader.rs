@@ -13,9 +13,9 @@ use tokio::io::ReadBuf;
 use tokio_util::sync::DropGuard;
 
 /// Initial read size, in bytes.
-const READ_MIN: usize = 8 << 10;
+const MIN_READ_BYTES: usize = 8 << 10;
 /// Read size while a large body is streaming, in bytes.
-const READ_BULK: usize = 64 << 10;
+const BULK_READ_BYTES: usize = 64 << 10;
 
 /// Reads frames from a stream. Dropping it before the end of the stream makes the peer stop sending.
 pub(crate) struct FrameReader<R: RecvHalf> {
@@ -56,7 +56,7 @@ impl<R: RecvHalf> FrameReader<R> {
                 return Poll::Ready(Ok(None));
             };
             // A body that fills the buffer gets larger reads, while an idle stream uses little memory.
-            let wanted = if self.bulk { READ_BULK } else { READ_MIN };
+            let wanted = if self.bulk { BULK_READ_BYTES } else { MIN_READ_BYTES };
             // Earlier items still share the buffer, so reserving allocates a new one. Avoid that if only the end of the
             // stream remains.
             if self.buffer.capacity() - self.buffer.len() < wanted / 4 {
@@ -69,7 +69,7 @@ impl<R: RecvHalf> FrameReader<R> {
                         return Poll::Ready(Err(TunnelError::Truncated));
                     }
                 }
-                Ok(len) => self.bulk = len >= READ_MIN,
+                Ok(len) => self.bulk = len >= MIN_READ_BYTES,
                 Err(error) => {
                     self.recv = None;
                     return Poll::Ready(Err(classify(error, &self.peer)));

@@ -373,7 +373,7 @@ impl Inner {
                 return Ok(());
             };
             let in_progress = self.handshakes.load(Ordering::Relaxed);
-            let Some(incoming) = incoming.screen(in_progress, &self.settings) else {
+            let Some(incoming) = incoming.apply_admission_control(in_progress, &self.settings) else {
                 continue;
             };
             let hub = Arc::clone(&self);

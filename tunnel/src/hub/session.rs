@@ -47,7 +47,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
     if !hub.accepts_key(&cluster, &key) {
         return Err(reject_revoked(&conn, &cluster));
     }
-    let greeted = timeout(clock, hub.settings.handshake_timeout, greet(hub, &conn)).await;
+    let greeted = timeout(clock, hub.settings.handshake_timeout, exchange_hello(hub, &conn)).await;
     let (hello, control) = match greeted.map_err(TunnelError::deadline("an agent's greeting")) {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) | Err(error) => {
@@ -96,11 +96,11 @@ fn reject_revoked(conn: &Conn, cluster: &str) -> TunnelError {
     }
 }
 
-async fn greet(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStream), TunnelError> {
+async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStream), TunnelError> {
     let ((send, recv), guard) = conn.accept(0).await?;
     // The control stream does not count towards stream usage.
     drop(guard);
-    send.prioritise(PRIORITY_CONTROL);
+    send.set_stream_priority(PRIORITY_CONTROL);
     let mut reader = FrameReader::new(recv, Grammar::Control, conn.peer(), Code::None);
     let mut writer = FrameWriter::new(send, conn.peer());
     let (_, bytes) = reader.message(&[Kind::Hello]).await?;

@@ -109,7 +109,7 @@ async fn slow_reader_blocks_only_its_own_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn uploads_stream_too() {
+async fn request_bodies_are_streamed() {
     let fixture = Fixture::new();
     let server = fixture.server("s1");
     let _agent = fixture.agent("eu", &[("s1", server.address)], echo());

@@ -46,7 +46,7 @@ async fn foreign_and_mismatched_certificates_are_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_newest_session_of_an_agent_wins() {
+async fn newest_agent_session_replaces_older_ones() {
     let fixture = Fixture::new();
     let server = fixture.server("s1");
     let responding_with = |name: &'static str| -> Handler {
@@ -232,7 +232,7 @@ async fn stream_limit_grows_with_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_breaks_the_protocol_is_closed() {
+async fn session_is_closed_on_a_protocol_violation() {
     let fixture = Fixture::new();
     let server = fixture.server("s1");
     let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();

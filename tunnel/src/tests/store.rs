@@ -68,7 +68,7 @@ async fn streams_run_both_ways_and_end_with_trailers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_watches_fit_at_once() {
+async fn many_watches_can_be_open_concurrently() {
     let mut fixture = Fixture::new();
     fixture.settings.store_streams = 16;
     let server = fixture.server_at("s1", any_port(), streaming("s1"));

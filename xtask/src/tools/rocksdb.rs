@@ -16,7 +16,7 @@ use crate::cargo::{self, root};
 use crate::step::Step;
 
 /// Version of the build flags, which is part of the cache key. Increase it when they change.
-const RECIPE: u32 = 1;
+const BUILD_FLAGS_VERSION: u32 = 1;
 /// Source files per unity translation unit. A build with 16 takes a third longer.
 const UNITY_BATCH: u32 = 48;
 /// Features of `librocksdb-sys` that this build supports.
@@ -65,7 +65,11 @@ fn locate_or_build() -> Result<PathBuf> {
     let sources = sources()?;
     let cpu = cpu_baseline(std::env::consts::ARCH, &cpu_flags());
     let compression = if sources.lz4.is_some() { "lz4" } else { "plain" };
-    let key = format!("{}-{}-{cpu}-{compression}-r{RECIPE}", sources.version, compiler()?);
+    let key = format!(
+        "{}-{}-{cpu}-{compression}-r{BUILD_FLAGS_VERSION}",
+        sources.version,
+        compiler()?
+    );
     let parent = cache::root()?.join("rocksdb");
     cache::ensure("RocksDB", &parent, &key, &REQUIRED_FILES, |step, out| {
         step.report("building (about 8 minutes on two cores)");

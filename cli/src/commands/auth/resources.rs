@@ -82,7 +82,7 @@ fn unknown_name(noun: &str, input: &str, valid: &[&str]) -> Error {
     let suggestion = suggest::did_you_mean(input, valid);
     let all = format!("the {noun}s are: {}", valid.join(", "));
     let hint = suggestion.map_or(all.clone(), |suggestion| format!("{suggestion} {all}"));
-    Error::usage(format!("there is no {noun} {input:?}")).hint(hint)
+    Error::usage(format!("there is no {noun} {input:?}")).with_hint(hint)
 }
 
 /// Resolves `name` among the kinds that have a short name.
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(error.to_string(), "there is no verb \"crate\"");
         assert!(
             error
-                .remedy()
+                .hint()
                 .unwrap()
                 .starts_with("did you mean create? the verbs are: get, ")
         );
@@ -191,7 +191,7 @@ mod tests {
         let names = ["tenant", "configmaps"];
         let error = unknown_name("kind", "tenat", &names);
         assert_eq!(
-            error.remedy(),
+            error.hint(),
             Some("did you mean tenant? the kinds are: tenant, configmaps")
         );
     }

@@ -136,7 +136,7 @@ async fn choose_flow(args: &LoginArgs, local: Option<&Installation>, anonymous: 
 async fn verify_key(management: &ManagementClient) -> Result<()> {
     match management.list::<Value>(&PROJECTS, None).await {
         Err(error) if error.kind() == ErrorClass::Denied && error.to_string().contains("rejected the access key") => {
-            Err(Error::new(ErrorClass::Denied, error.to_string()).hint(
+            Err(Error::new(ErrorClass::Denied, error.to_string()).with_hint(
                 "check that the key is complete; if it was revoked or has expired, ask an administrator for a \
                      new one",
             ))
@@ -158,7 +158,7 @@ fn read_key(file: Option<&Path>, local: Option<&Installation>) -> Result<String>
     let key = text.trim();
     if key.is_empty() {
         return Err(Error::usage("the access key is empty")
-            .hint("provide it with --access-key-file FILE, or on standard input"));
+            .with_hint("provide it with --access-key-file FILE, or on standard input"));
     }
     Ok(key.to_owned())
 }

@@ -79,7 +79,7 @@ async fn login_url(http: &HttpClient, require_provider: bool) -> Result<String> 
         .map_err(|error| http.to_user_error(&error))?;
     let no_provider = || {
         Error::new(ErrorClass::Denied, format!("{} has no identity provider", http.base()))
-            .hint("log in with an access key: `hanse login URL --access-key-file FILE`")
+            .with_hint("log in with an access key: `hanse login URL --access-key-file FILE`")
     };
     let info: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
     let usable = !require_provider || info["methods"]["sso"].as_array().is_some_and(|sso| !sso.is_empty());
@@ -123,7 +123,7 @@ fn timeout_error() -> Error {
         "the login was not completed within {} minutes",
         LOGIN_TIMEOUT.as_secs() / 60
     ))
-    .hint("run the command again")
+    .with_hint("run the command again")
 }
 
 /// Opens `page` in a browser if the session is interactive and graphical. Returns true if a browser was started.
@@ -198,7 +198,9 @@ fn read_pasted_code(app: &App) -> Result<String> {
     read.map_err(|e| Error::failed(format!("cannot read the code: {e}")))?;
     let code = line.trim();
     if code.is_empty() {
-        return Err(Error::usage("the code is empty").hint("paste the code that the browser shows, on standard input"));
+        return Err(
+            Error::usage("the code is empty").with_hint("paste the code that the browser shows, on standard input")
+        );
     }
     Ok(code.to_owned())
 }

@@ -66,7 +66,7 @@ pub(crate) fn create_admin_key(app: &App, path: &Path) -> Result<()> {
     )?;
     if let Err(error) = check(path) {
         files::write(path, text.as_bytes(), mode)?;
-        return Err(error.hint(format!(
+        return Err(error.with_hint(format!(
             "{} was not modified; edit the {SECTION} section by hand",
             path.display()
         )));
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_key_changes() {
+    fn admin_key_update_changes_only_the_key() {
         let old = "name = \"eu-1\"\n\n[bootstrap] # first\nadmin_key_id = \"a\"\nadmin_key_sha256 = \"b\"\n\n[[member]]\nid = 1\n";
         let new = with_key(old, "x", "y");
         assert_eq!(new, old.replace("\"a\"", "\"x\"").replace("\"b\"", "\"y\""));

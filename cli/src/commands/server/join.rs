@@ -68,7 +68,7 @@ pub(super) async fn join(app: &App, args: &JoinArgs) -> Result<Option<PathBuf>> 
     if config_file.exists() {
         let message = format!("{} exists: this server has already joined", config_file.display());
         let hint = format!("start it with `hanse server --config {}`", config_file.display());
-        return Err(Error::new(ErrorClass::Conflict, message).hint(hint));
+        return Err(Error::new(ErrorClass::Conflict, message).with_hint(hint));
     }
     let ca_key = secret::from_file("the CA key", &args.ca_key)?;
     // The key's contents are checked later, against the join response.
@@ -85,8 +85,9 @@ pub(super) async fn join(app: &App, args: &JoinArgs) -> Result<Option<PathBuf>> 
     step.set_status(&format!("contacting {at}"));
     let outcome = join::request_join(&at, token.trim(), &key, server_info(args), &app.clock).await;
     let retry_hint = "you can retry the same command with the same directory until the token expires";
-    let joined = outcome.map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
-    join::check_keys(&joined, &ca_key, &args.seal_key).map_err(|e| Error::failed(error_chain(&e)).hint(retry_hint))?;
+    let joined = outcome.map_err(|e| Error::failed(error_chain(&e)).with_hint(retry_hint))?;
+    join::check_keys(&joined, &ca_key, &args.seal_key)
+        .map_err(|e| Error::failed(error_chain(&e)).with_hint(retry_hint))?;
     server_dir.write(args, &joined)?;
     let assignment = &joined.assignment;
     step.done(&format!(

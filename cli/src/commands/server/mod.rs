@@ -251,7 +251,7 @@ async fn find(management: &ManagementClient, name_or_id: &str) -> Result<Value> 
     by_name.or_else(by_id).cloned().ok_or_else(|| {
         let names: Vec<&str> = servers.iter().map(objects::name).collect();
         Error::not_found(format!("there is no server {name_or_id:?}"))
-            .hint(format!("the servers are: {}", names.join(", ")))
+            .with_hint(format!("the servers are: {}", names.join(", ")))
     })
 }
 
@@ -293,7 +293,7 @@ async fn set_leader_preference(app: &App, args: &LeaderPreferenceArgs) -> Result
     if let Some(region) = chosen.filter(|name| !exists(name)) {
         let names: Vec<&str> = regions.iter().map(objects::name).collect();
         let error = Error::new(ErrorClass::NotFound, format!("there is no region {region:?}"));
-        return Err(error.hint(format!("the regions are: {}", names.join(", "))));
+        return Err(error.with_hint(format!("the regions are: {}", names.join(", "))));
     }
     for region in &mut regions {
         let led = preferred_groups(region, &groups, chosen);

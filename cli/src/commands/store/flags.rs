@@ -273,7 +273,7 @@ pub(super) const FLAGS: [(&str, FlagKind, &str, &str); 47] = [
 ];
 
 pub(super) fn usage_error(message: impl std::fmt::Display) -> Error {
-    Error::usage(message.to_string()).hint("run `hanse store --help` to list the supported flags")
+    Error::usage(message.to_string()).with_hint("run `hanse store --help` to list the supported flags")
 }
 
 fn find_flag(name: &str) -> Option<&'static (&'static str, FlagKind, &'static str, &'static str)> {

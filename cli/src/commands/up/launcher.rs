@@ -122,7 +122,7 @@ impl<'a> Launcher<'a> {
             waiting = left;
             let mut exited = 0;
             for one in &mut started {
-                let Err(error) = one.check() else { continue };
+                let Err(error) = one.ensure_running() else { continue };
                 exited += 1;
                 let undecided = !one.region().is_empty() && exited < regions.len() && clock.mono() < deadline;
                 match self.is_removed(one.region()).await {
@@ -144,7 +144,7 @@ impl<'a> Launcher<'a> {
                     .map(|(.., log)| log.display().to_string())
                     .unwrap_or_default();
                 return Err(
-                    Error::new(ErrorClass::TimedOut, message).hint(format!("see the first server's log at {log}"))
+                    Error::new(ErrorClass::TimedOut, message).with_hint(format!("see the first server's log at {log}"))
                 );
             }
             step.set_status(&format!("waiting for {}", names.join(", ")));
@@ -185,7 +185,7 @@ impl<'a> Launcher<'a> {
             if waiting.is_empty() {
                 break;
             }
-            started.iter_mut().try_for_each(StartedService::check)?;
+            started.iter_mut().try_for_each(StartedService::ensure_running)?;
             if let Some(region) = waiting
                 .iter()
                 .find(|region| is_agent_revoked(layout, &clusters, region))
@@ -200,7 +200,7 @@ impl<'a> Launcher<'a> {
                 );
                 let log = layout.region(waiting.first().unwrap_or(&""), "log/agent.log");
                 return Err(Error::new(ErrorClass::TimedOut, message)
-                    .hint(format!("see the first agent's log at {}", log.display())));
+                    .with_hint(format!("see the first agent's log at {}", log.display())));
             }
             step.set_status(&format!("waiting for {}", waiting.join(", ")));
             clock.sleep(POLL_INTERVAL).await;
@@ -238,9 +238,8 @@ impl<'a> Launcher<'a> {
                         region.name
                     );
                     let log = self.installation.layout.region(&region.name, "log/server.log");
-                    return Err(
-                        Error::new(ErrorClass::TimedOut, message).hint(format!("see the log at {}", log.display()))
-                    );
+                    return Err(Error::new(ErrorClass::TimedOut, message)
+                        .with_hint(format!("see the log at {}", log.display())));
                 }
                 step.set_status(&format!("waiting for {} to reach all agents", region.name));
                 clock.sleep(POLL_INTERVAL).await;
@@ -312,7 +311,7 @@ impl<'a> Launcher<'a> {
                 "the server returned no enrolment token for cluster {}",
                 region.name
             ))
-            .hint("compare the client and server versions with `hanse version`")
+            .with_hint("compare the client and server versions with `hanse version`")
         })?;
         files::write(
             &generate::enrolment_token(layout, &region.name),
@@ -422,7 +421,7 @@ fn revoked_error(layout: &Layout, region: &str) -> Error {
         ErrorClass::Denied,
         format!("the agent of {region} was revoked, and the servers reject it"),
     )
-    .hint(format!(
+    .with_hint(format!(
         "enrol it again with a new token: `hanse agent token create --cluster {region} > {}`",
         file.display()
     ))

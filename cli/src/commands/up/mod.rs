@@ -70,7 +70,7 @@ fn resolve_plan(layout: &Layout, args: &UpArgs) -> Result<(Plan, bool)> {
             "the installation in {} has {setting} {actual}, not {requested}",
             layout.home().display()
         ))
-        .hint("omit the flag, or create another installation with --home DIR and --address-block N")
+        .with_hint("omit the flag, or create another installation with --home DIR and --address-block N")
     };
     match &args.regions {
         Some(requested) if *requested != plan.regions => {
@@ -185,7 +185,7 @@ mod tests {
         assert!(
             resolve_plan(&layout, &args(&[], Some(5)))
                 .unwrap_err()
-                .remedy()
+                .hint()
                 .unwrap()
                 .contains("--home")
         );

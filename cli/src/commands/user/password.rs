@@ -16,7 +16,7 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const SELVES: KindName = KindName {
+const SELF_KIND: KindName = KindName {
     group: LOFT_GROUP,
     version: "v1",
     kind: "Self",
@@ -49,7 +49,7 @@ pub(crate) struct ResetPasswordArgs {
 
 /// Returns the name of the logged-in user.
 async fn current_user_name(management: &ManagementClient) -> Result<String> {
-    let review: Value = management.create(&SELVES, None, &json!({})).await?;
+    let review: Value = management.create(&SELF_KIND, None, &json!({})).await?;
     match objects::text(&review, "/status/user/name") {
         "" => Err(Error::usage(
             "you are logged in as a team, which has no password; specify a user",

@@ -374,7 +374,7 @@ impl Watcher {
         let unchanged = match event {
             Some(Ok(ObjectEvent::Put { new, old: Some(old) })) => {
                 let WatchFilter { server, principal, .. } = &self.filter;
-                server.access.grants_same(principal, &old, &new).await
+                server.access.grants_same_permissions(principal, &old, &new).await
             }
             // A new granting object covers nothing yet, and what a deleted one covered gets its own events.
             Some(Ok(

@@ -15,7 +15,7 @@ use std::fmt;
 /// Maximum number of update managers. The oldest ones beyond it are merged (as in Kubernetes).
 const MAX_UPDATERS: usize = 10;
 /// Name of the manager into which old ones are merged.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES_MANAGER: &str = "ancient-changes";
 /// Manager of the fields that an object had before tracking began.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
@@ -172,7 +172,7 @@ impl ManagedFields {
                 .all(|(manager, fields)| other.0.get(manager).is_some_and(|f| f.set == fields.set))
     }
 
-    fn disown(&mut self, manager: &Manager, removed: &FieldSet) {
+    fn remove_owned_fields(&mut self, manager: &Manager, removed: &FieldSet) {
         if let Some(fields) = self.0.get_mut(manager) {
             fields.set = fields.set.difference(removed);
         }
@@ -193,7 +193,7 @@ impl ManagedFields {
 
     fn release(&mut self, conflicts: &[(Manager, FieldSet)], removed: &FieldSet) {
         for (manager, set) in conflicts {
-            self.disown(manager, set);
+            self.remove_owned_fields(manager, set);
         }
         for fields in self.0.values_mut() {
             fields.set = fields.set.difference(removed);
@@ -326,7 +326,7 @@ impl ManagedFields {
         }
         if let Some((_, last)) = updaters.get(surplus - 1) {
             let manager = Manager {
-                name: ANCIENT.into(),
+                name: ANCIENT_CHANGES_MANAGER.into(),
                 ..last.clone()
             };
             self.0.insert(manager, ancient);
@@ -475,7 +475,7 @@ mod tests {
         }
         let entries = managed.encode();
         assert_eq!(entries.as_array().unwrap().len(), MAX_UPDATERS);
-        assert_eq!(entries[0]["manager"], ANCIENT);
+        assert_eq!(entries[0]["manager"], ANCIENT_CHANGES_MANAGER);
         assert!(entries[0]["fieldsV1"].get("f:k0").is_some());
         assert_eq!(ManagedFields::decode(&entries), Some(managed));
     }

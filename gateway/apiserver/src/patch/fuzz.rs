@@ -234,7 +234,10 @@ proptest! {
     }
 
     #[test]
-    fn no_body_panics(body in prop::collection::vec(any::<u8>(), 0..80), text in r#"[\[{\]}",:a0~/opvathlue -]{0,80}"#) {
+    fn arbitrary_body_does_not_panic(
+        body in prop::collection::vec(any::<u8>(), 0..80),
+        text in r#"[\[{\]}",:a0~/opvathlue -]{0,80}"#
+    ) {
         for media in [JSON, MERGE] {
             for body in [&body[..], text.as_bytes()] {
                 if let Ok(patch) = Patch::read(media, body) {

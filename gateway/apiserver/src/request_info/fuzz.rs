@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 /// Generates path fragments, both ordinary ones and those used in attacks.
 fn piece() -> impl Strategy<Value = String> {
-    const HOSTILE: &[&str] = &[
+    const PATH_FRAGMENTS: &[&str] = &[
         "/", "//", ".", "..", "/../", "%2e", "%2E%2e", "%2f", "%2F", "%5c", "\\", "%00", "%25", "%252f", "%", "%2",
         ";", "%3b", "%0a", "%0d", "%7f", "%c2%85", "%c3%a9", "%ff", "%c0%af", "+", "%20", "~", ":", "*", "@", "proxy",
     ];
@@ -30,7 +30,7 @@ fn piece() -> impl Strategy<Value = String> {
         "version",
     ];
     prop_oneof![
-        2 => prop::sample::select(HOSTILE).prop_map(str::to_owned),
+        2 => prop::sample::select(PATH_FRAGMENTS).prop_map(str::to_owned),
         4 => prop::sample::select(PLAIN).prop_map(|p| format!("/{p}")),
         1 => "[!-~]{0,3}",
     ]

@@ -150,7 +150,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_panics(text in "(?s).{0,60}") {
+    fn arbitrary_text_does_not_panic(text in "(?s).{0,60}") {
         drop((Selector::parse(Some(&text), None, &[]), Selector::parse(None, Some(&text), &[])));
     }
 }

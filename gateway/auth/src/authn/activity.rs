@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn use_is_due_when_first_stale_or_final() {
+    fn activity_write_is_due_for_first_stale_or_final_use() {
         let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
         assert!(
             is_due(at(1000), None, at(1000)),

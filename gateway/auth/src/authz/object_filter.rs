@@ -107,7 +107,7 @@ impl AccessControl for Authorizer {
         (kind.stored_as() != &PROJECTS).then_some(&PROJECTS)
     }
 
-    async fn grants_same(&self, principal: &Principal, old: &StoredObject, new: &StoredObject) -> bool {
+    async fn grants_same_permissions(&self, principal: &Principal, old: &StoredObject, new: &StoredObject) -> bool {
         membership_in(self, principal, old).await == membership_in(self, principal, new).await
     }
 }

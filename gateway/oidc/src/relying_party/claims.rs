@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_replaces_the_groups_of_its_provider_only() {
+    fn login_replaces_only_the_groups_of_its_provider() {
         let previous = ["other:a", "corp:old", "corp:devs"].map(str::to_owned);
         let claims = json!({ "sub": "1", "groups": ["devs", "new"] });
         let ann = map_test_claims(&json!({}), &claims).unwrap();

@@ -173,7 +173,7 @@ proptest! {
     #![proptest_config(crate::fuzzing::cases(300))]
 
     #[test]
-    fn no_protobuf_input_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_protobuf_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         for kind in KINDS.iter().filter_map(|kind| kind.native()) {
             let envelope = encode_envelope(&json!({}), bytes.clone());
             for body in [&bytes, &envelope] {

@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_without_placement_keeps_it() {
+    fn update_without_placement_keeps_the_existing_placement() {
         let old = json!({ "spec": { "owner": { "user": "ann" }, "clusterRef": { "cluster": "eu", "virtualCluster": "demo" } } });
         let mut new = json!({ "spec": { "displayName": "x" } });
         VirtualClusterInstances.prepare_update(&old, &mut new);

@@ -74,7 +74,7 @@ const WORDS: &[&str] = &[
     "Warning",
 ];
 
-fn in_any_case(name: &str, case_bits: u64) -> String {
+fn with_random_case(name: &str, case_bits: u64) -> String {
     let set_case = |(at, c): (usize, char)| {
         if case_bits >> (at % 64) & 1 == 1 {
             c.to_ascii_uppercase()
@@ -97,7 +97,7 @@ fn value() -> impl Strategy<Value = Vec<u8>> {
 }
 
 fn any_headers() -> impl Strategy<Value = HeaderMap> {
-    let known = (prop::sample::select(NAMES), any::<u64>()).prop_map(|(n, case_bits)| in_any_case(n, case_bits));
+    let known = (prop::sample::select(NAMES), any::<u64>()).prop_map(|(n, case_bits)| with_random_case(n, case_bits));
     let name = prop_oneof![4 => known, 1 => "[!#$%&'*+.^_`|~0-9A-Za-z-]{1,20}"];
     prop::collection::vec((name, value()), 0..24).prop_map(|pairs| {
         let mut map = HeaderMap::new();

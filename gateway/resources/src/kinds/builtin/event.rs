@@ -111,7 +111,7 @@ static EVENTS_API_MESSAGE: Message = message(&[
 ]);
 
 /// Fields whose names differ between the versions: the stored `v1` name, and the `events.k8s.io/v1` name.
-const RENAMED: [(&str, &str); 7] = [
+const RENAMED_FIELDS: [(&str, &str); 7] = [
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("source", "deprecatedSource"),
@@ -207,7 +207,7 @@ pub(crate) static EVENTS_API_EVENTS: BuiltinKind = BuiltinKind {
     conversion: Some(&Conversion {
         stored_as: &EVENTS,
         to_stored,
-        from_stored: |event| rename_fields(event, &RENAMED),
+        from_stored: |event| rename_fields(event, &RENAMED_FIELDS),
     }),
 };
 
@@ -223,7 +223,7 @@ fn rename_fields(mut event: Value, names: &[(&str, &str)]) -> Value {
 
 /// Converts an `events.k8s.io/v1` event into its stored form.
 fn to_stored(event: Value) -> Value {
-    let mut event = rename_fields(event, &RENAMED.map(|(old, new)| (new, old)));
+    let mut event = rename_fields(event, &RENAMED_FIELDS.map(|(old, new)| (new, old)));
     if event.get("apiVersion").is_some() {
         event["apiVersion"] = EVENTS.version.into();
     }

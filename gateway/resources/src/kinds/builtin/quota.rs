@@ -18,8 +18,8 @@ const MAX_OBJECTS: i64 = 1000;
 /// Maximum stored bytes per kind and namespace.
 const MAX_BYTES: usize = 32 * 1024 * 1024;
 /// Remaining capacity at which a limit counts as near. One user has at most this many requests in flight per server.
-const NEAR_OBJECTS: i64 = 250;
-const NEAR_BYTES: usize = MAX_BYTES / 2;
+const NEAR_LIMIT_OBJECTS: i64 = 250;
+const NEAR_LIMIT_BYTES: usize = MAX_BYTES / 2;
 /// Objects up to this size are only counted. The maximum number of them takes half of the byte quota.
 const SMALL_OBJECT_BYTES: usize = 16 * 1024;
 /// Page size when measuring. Each object may be about a megabyte.
@@ -90,9 +90,9 @@ impl Usage {
     /// Returns the preconditions that keep concurrent writes within the limits.
     fn guards(&self, kind: &BuiltinKind, namespace: &str, size: usize) -> Vec<Op> {
         let stored_as = kind.stored_as();
-        if self.bytes > 0 && self.bytes + size > NEAR_BYTES {
+        if self.bytes > 0 && self.bytes + size > NEAR_LIMIT_BYTES {
             vec![Op::none_modified_since(stored_as, namespace, self.revision)]
-        } else if self.objects >= MAX_OBJECTS - NEAR_OBJECTS {
+        } else if self.objects >= MAX_OBJECTS - NEAR_LIMIT_OBJECTS {
             vec![Op::none_created_since(stored_as, namespace, self.revision)]
         } else {
             Vec::new()
