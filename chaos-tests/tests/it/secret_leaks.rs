@@ -218,7 +218,7 @@ fn secrets_do_not_leak() -> Result<()> {
     let mut logged = Vec::new();
     collect_logs(&installation.home(), false, &mut logged)?;
     for (source, text, marker) in [
-        ("logs", logged, "answered"),
+        ("logs", logged, "request handled"),
         ("command lines and environments", processes, "server.toml"),
         ("errors", errors, "password"),
         ("the audit log", fs::read(file("audit.jsonl"))?, PUBLIC_MARKER),

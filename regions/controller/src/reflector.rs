@@ -19,8 +19,8 @@ use crate::object_ref::ObjectRef;
 const PAGE_SIZE: i64 = 500;
 /// Minimum and maximum backoff after a list or watch fails.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
-/// Timeout for the initial lists.
-const LIST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for one list page. A whole list has no deadline, or a large one could never finish.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which idle watches are asked for their progress while [`Cache::awaits_sync`] is true.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -95,10 +95,7 @@ async fn list_and_open_watches<C: Cache>(
     clock: &SharedClock,
 ) -> Result<Vec<KindWatch>, String> {
     let kinds = cache.read(C::kinds);
-    let (revision, listed) = timeout(clock.as_ref(), LIST_TIMEOUT, list_all::<C>(objects, &kinds))
-        .await
-        .map_err(|elapsed| format!("cannot list: {elapsed}"))?
-        .map_err(|error| format!("cannot list: {error}"))?;
+    let (revision, listed) = list_all::<C>(objects, &kinds, clock).await?;
     let mut watches = Vec::with_capacity(kinds.len());
     for &kind in &kinds {
         let watch = objects.watch(&kind, None, revision).await;
@@ -166,7 +163,8 @@ fn to_raw(stored: StoredObject) -> RawObject {
 async fn list_all<C: Cache>(
     objects: &Objects,
     kinds: &[KindName],
-) -> Result<(i64, Vec<(KindName, RawObject)>), ObjectError> {
+    clock: &SharedClock,
+) -> Result<(i64, Vec<(KindName, RawObject)>), String> {
     let mut raw_objects = Vec::new();
     let mut at = 0;
     for &kind in kinds {
@@ -178,7 +176,10 @@ async fn list_all<C: Cache>(
                 revision: at,
                 local: false,
             };
-            let list = objects.list(&kind, None, page).await?;
+            let list = timeout(clock.as_ref(), PAGE_TIMEOUT, objects.list(&kind, None, page))
+                .await
+                .map_err(|elapsed| format!("cannot list {}: {elapsed}", kind.plural))?
+                .map_err(|error| format!("cannot list {}: {error}", kind.plural))?;
             at = list.revision;
             after = list
                 .items

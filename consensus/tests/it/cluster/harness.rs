@@ -93,9 +93,17 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+            shut_down(runtime);
         }
     }
+}
+
+/// Cancels all tasks of `runtime` and waits for its threads. RocksDB aborts if one of them still uses it when the test
+/// process exits.
+fn shut_down(runtime: tokio::runtime::Runtime) {
+    // Waiting for a runtime is not allowed in async code, so another thread does it.
+    let shutdown = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(10)));
+    shutdown.join().unwrap();
 }
 
 pub struct Cluster {
@@ -291,7 +299,7 @@ impl Cluster {
                 Ok(())
             }
             Err(error) => {
-                runtime.shutdown_background();
+                shut_down(runtime);
                 Err(error)
             }
         }
