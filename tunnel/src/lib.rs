@@ -6,7 +6,7 @@
 //!
 //! - [`interface`]: the traits that servers and agents call and implement.
 //! - [`hub`], [`dialer`]: the server's end and the agent's end.
-//! - [`enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
+//! - [`mod@enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
 //! - [`error`], [`error_code`]: errors, and the codes that report them to the peer.

@@ -87,7 +87,6 @@ pub struct AgentKeySpec {
     pub revoked_at: i64,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 /// Maximum number of revoked keys recorded per cluster.
 const MAX_REVOKED_KEYS: usize = 100;
 

@@ -1,7 +1,7 @@
 //! Shared code for benchmarks that compare Hanse with a baseline system.
 //!
 //! - [`stats`]: statistics of one run, and the comparison of all runs with the baseline.
-//! - [`closed_loop`]: clients that each keep one request in flight.
+//! - [`closed_loop()`]: clients that each keep one request in flight.
 //! - [`fan_out`]: many watchers of writes at a fixed rate.
 //! - [`pauses`]: detection of host pauses, which are excluded from the results.
 //! - [`priority`]: scheduling priorities for load generators and servers that share CPUs.

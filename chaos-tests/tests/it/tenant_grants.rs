@@ -22,7 +22,7 @@ fn apply(installation: &Installation, context: &str, object: &Value) -> Result<(
 
 /// A user who accesses one cluster with only an access key.
 struct TestUser<'a> {
-    world: &'a Installation,
+    installation: &'a Installation,
     key: String,
     /// Path of the cluster's API.
     api_path: &'a str,
@@ -37,19 +37,19 @@ impl<'a> TestUser<'a> {
         let key = key.split_whitespace().find(|word| word.starts_with("hak1."));
         let key = key.context("no access key was returned")?.to_owned();
         Ok(Self {
-            world: installation,
+            installation,
             key,
             api_path,
         })
     }
 
     fn kubectl(&self, args: &[&str]) -> Command {
-        let mut command = self.world.kubectl_command("", &[]);
-        let server = format!("{}{}", self.world.url().trim_end_matches('/'), self.api_path);
+        let mut command = self.installation.kubectl_command("", &[]);
+        let server = format!("{}{}", self.installation.url().trim_end_matches('/'), self.api_path);
         command
-            .env("KUBECONFIG", self.world.scratch_path("none"))
+            .env("KUBECONFIG", self.installation.scratch_path("none"))
             .args(["--server", &server, "--token", &self.key, "--certificate-authority"])
-            .arg(self.world.home().join("pki/ca.pem"))
+            .arg(self.installation.home().join("pki/ca.pem"))
             .args(args);
         command
     }
@@ -67,7 +67,7 @@ impl<'a> TestUser<'a> {
     }
 
     fn wait_for_permission(&self, action: &str, allowed: bool) -> Result<()> {
-        self.world.wait_until(action, TIMEOUT, || {
+        self.installation.wait_until(action, TIMEOUT, || {
             ensure!(self.can_i(action)? == allowed, "{action}: not {allowed}");
             Ok(())
         })?;
@@ -258,8 +258,11 @@ fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
 
 /// Checks that a tenant cluster's owner can read its control plane logs, and that its other users cannot.
 fn check_logs(installation: &Installation) -> Result<()> {
-    let last = installation.hanse(&["logs", "inner", "--tail", "3", "--component", "kube-scheduler"])?;
-    ensure!(last.lines().count() == 3, "{last}");
+    installation.wait_until("the scheduler has logged three lines", TIMEOUT, || {
+        let last = installation.hanse(&["logs", "inner", "--tail", "3", "--component", "kube-scheduler"])?;
+        ensure!(last.lines().count() == 3, "{last}");
+        Ok(())
+    })?;
     let log = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/inner/log?tailLines=2";
     let raw = installation.kubectl(MANAGEMENT, &["get", "--raw", log])?;
     ensure!(raw.lines().count() == 2, "{raw}");

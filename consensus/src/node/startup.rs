@@ -54,7 +54,7 @@ pub(super) fn open_logs(
     GROUPS.into_iter().map(open).collect()
 }
 
-/// Shared context for the steps of [`Node::start`].
+/// Shared context for the steps of [`super::Node::start`].
 pub(super) struct StartupContext<'a> {
     pub(super) config: &'a NodeConfig,
     pub(super) peers: &'a Peers,

@@ -190,7 +190,7 @@ pub trait Kind: Send + Sync + 'static {
         None
     }
 
-    /// Returns the field that is stored sealed ([`crate::backend::secret_fields`]). It is in `spec`, or at the top
+    /// Returns the field that is stored sealed (see `backend::secret_fields`). It is in `spec`, or at the top
     /// level for built-in kinds.
     fn secret_field(&self) -> Option<&'static str> {
         None

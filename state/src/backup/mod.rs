@@ -4,11 +4,11 @@
 //! with its revisions, and the leases, fences and markers. It omits the history, because clients of a restored store
 //! must list again anyway.
 //!
-//! - [`take`]: streams a backup from an engine snapshot.
-//! - [`format`]: the file format and its verification.
+//! - [`take()`]: streams a backup from an engine snapshot.
+//! - [`mod@format`]: the file format and its verification.
 //! - [`encryption`]: encryption with a passphrase.
 //! - [`restore_full`]: restores a full backup into an empty engine.
-//! - [`extract`]: copies one key space into a separate backup.
+//! - [`extract()`]: copies one key space into a separate backup.
 //! - [`restore_tenant`]: restores one key space into a running store.
 
 pub mod encryption;

@@ -146,14 +146,14 @@ pub fn services(store: Arc<dyn Store>) -> Services {
     services_with_clock(store, SystemClock::shared())
 }
 
-/// Like [`services`], but also returns the gRPC metrics.
+/// Like [`services()`], but also returns the gRPC metrics.
 pub fn services_with_metrics(store: Arc<dyn Store>) -> (Services, Arc<GrpcMetrics>) {
     let service = Service::new(store, SystemClock::shared(), None, ListenerSettings::default());
     let grpc_metrics = Arc::clone(&service.grpc_metrics);
     (Services::new(service), grpc_metrics)
 }
 
-/// Like [`services`], but with a custom clock.
+/// Like [`services()`], but with a custom clock.
 pub fn services_with_clock(store: Arc<dyn Store>, clock: SharedClock) -> Services {
     Services::new(Service::new(store, clock, None, ListenerSettings::default()))
 }
