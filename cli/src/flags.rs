@@ -17,7 +17,7 @@ pub(crate) struct OutputArgs {
 /// The `--project` flag.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ProjectArgs {
-    /// Project of the tenant cluster
+    /// Name of the project
     #[arg(short, long, default_value = "default", value_name = "NAME")]
     pub(crate) project: String,
 }

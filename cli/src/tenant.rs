@@ -77,7 +77,7 @@ pub(crate) async fn require(management: &ManagementClient, project: &str, tenant
     let all: Vec<Value> = management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await?;
     let error = Error::not_found(format!("there is no tenant cluster {tenant:?} in project {project:?}"));
     Err(error.with_hint(match name_list(&all) {
-        existing if existing.is_empty() => format!("create it with `hanse create {tenant} --project {project}`"),
+        existing if existing.is_empty() => "check the name and your access with `hanse list`".to_owned(),
         existing => format!("the tenant clusters are: {existing}; use --project NAME for another project"),
     }))
 }

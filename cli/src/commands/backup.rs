@@ -84,7 +84,7 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     step.done("read back from disk and complete");
     if passphrase.is_none() {
         app.output.note(&format!(
-            "{} is not encrypted and contains all data of the store: protect it, or use --encrypt",
+            "{} is not encrypted and contains Secrets in readable form: protect it, or use --encrypt",
             args.file.display()
         ));
     }

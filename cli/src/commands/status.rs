@@ -114,7 +114,7 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
     );
     let tenants = list::table(&status.tenants, now, wide);
     let hint = if status.tenants.is_empty() {
-        "none; `hanse create NAME` makes one\n"
+        "none; create one with `hanse create NAME`\n"
     } else {
         ""
     };
@@ -306,7 +306,7 @@ ap        ap       no       -          Revoked       0
 what to do
 
 Tenants
-none; `hanse create NAME` makes one
+none; create one with `hanse create NAME`
 ";
         assert_eq!(text, expected);
     }

@@ -41,11 +41,10 @@ pub(crate) fn from_stdin(label: &str) -> Result<Zeroizing<String>> {
 pub(crate) fn prompt(label: &str) -> Result<Zeroizing<String>> {
     use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
     let to_error = |e: std::io::Error| Error::failed(format!("cannot prompt on the terminal: {e}"));
-    let mut terminal = File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/tty")
-        .map_err(to_error)?;
+    let mut terminal =
+        File::options().read(true).write(true).open("/dev/tty").map_err(|e| {
+            to_error(e).with_hint("without a terminal, pass the secret in a file; --help names the flag")
+        })?;
     let original = tcgetattr(&terminal).map_err(|e| to_error(e.into()))?;
     let mut no_echo = original.clone();
     no_echo.local_modes.remove(LocalModes::ECHO);

@@ -333,7 +333,7 @@ fn synced_condition(
     if written {
         return ObservedCondition::yes(SYNCED, "IntentWritten", "the intent for the host's agent is up to date");
     }
-    ObservedCondition::no(SYNCED, "IntentPending", "the host's intent is being compiled")
+    ObservedCondition::no(SYNCED, "IntentPending", "preparing the agent's configuration")
 }
 
 /// Plans the deletion of a tenant. `tenant` is `None` if the object was deleted or replaced by another of the same
@@ -379,7 +379,7 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
         return Some(ObservedCondition::no(
             CLEANED_UP,
             "IntentPending",
-            "the host's intent is being compiled",
+            "preparing the agent's configuration",
         ));
     };
     if intent.object.spec.tenants.iter().any(|t| t.tenant == spec.tenant) {

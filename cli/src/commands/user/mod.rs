@@ -53,7 +53,7 @@ pub(crate) enum UserCommand {
         /// Name of the user
         name: String,
     },
-    /// Delete a user and the user's access keys
+    /// Delete a user. Access keys and memberships remain, and apply to a new user with the same name
     Delete {
         /// Name of the user
         name: String,

@@ -117,9 +117,9 @@ pub fn forbidden(principal: &Principal, verb: &str, target: &Target<'_>) -> Box<
         }
         Target::Path(path) => format!("User {user:?} cannot {verb} path {path:?}"),
         Target::Tenant { project, name } => {
-            format!("User {user:?} cannot {verb} in tenant cluster {name:?} of project {project:?}")
+            format!("User {user:?} cannot access tenant cluster {name:?} in project {project:?} (verb {verb:?})")
         }
-        Target::Cluster { name } => format!("User {user:?} cannot {verb} in connected cluster {name:?}"),
+        Target::Cluster { name } => format!("User {user:?} cannot access connected cluster {name:?} (verb {verb:?})"),
     };
     Box::new(Status::new(Reason::Forbidden, message))
 }
