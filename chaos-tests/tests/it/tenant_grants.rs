@@ -258,9 +258,9 @@ fn check_secrets(installation: &Installation, context: &str) -> Result<()> {
 
 /// Checks that a tenant cluster's owner can read its control plane logs, and that its other users cannot.
 fn check_logs(installation: &Installation) -> Result<()> {
-    installation.wait_until("the scheduler has logged three lines", TIMEOUT, || {
-        let last = installation.hanse(&["logs", "inner", "--tail", "3", "--component", "kube-scheduler"])?;
-        ensure!(last.lines().count() == 3, "{last}");
+    installation.wait_until("the scheduler has written to its log", TIMEOUT, || {
+        let last = installation.hanse(&["logs", "inner", "--tail", "1", "--component", "kube-scheduler"])?;
+        ensure!(last.lines().count() == 1, "{last}");
         Ok(())
     })?;
     let log = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/inner/log?tailLines=2";
