@@ -322,7 +322,7 @@ mod tests {
         }
         roles.object = ObjectAccess::from_spec(&json!({ "owner": { "user": "u" } }));
         for verb in ["get", "delete", "patch", "use"] {
-            assert!(is_allowed(&bob, verb, &vcis("p-x", Some("his")), &roles), "{verb}");
+            assert!(is_allowed(&bob, verb, &vcis("p-x", Some("own")), &roles), "{verb}");
         }
         assert!(
             !is_allowed(&bob, "list", &vcis("p-x", None), &roles),

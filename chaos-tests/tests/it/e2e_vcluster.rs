@@ -292,7 +292,7 @@ fn check_secrets(admin: &CliUser, bob: &CliUser) -> Result<()> {
         "set",
         "secret",
         "registry.token",
-        "his",
+        "own",
         "--project",
         "default",
     ])?;
@@ -362,7 +362,7 @@ fn check_as_member(installation: &Installation, host: &str, admin: &CliUser, bob
     ])?;
     bob.vcluster(&[
         "create",
-        "his",
+        "own",
         "--driver",
         "platform",
         "--project",
@@ -371,13 +371,13 @@ fn check_as_member(installation: &Installation, host: &str, admin: &CliUser, bob
     ])?;
     let all = bob.list()?;
     ensure!(
-        all.len() == 1 && all[0]["Name"] == "his" && all[0]["Status"] == "Ready",
+        all.len() == 1 && all[0]["Name"] == "own" && all[0]["Status"] == "Ready",
         "{all:?}"
     );
     kubectl(
         installation,
-        &print_kubeconfig(bob, "his")?,
-        &["create", "configmap", "his"],
+        &print_kubeconfig(bob, "own")?,
+        &["create", "configmap", "own"],
     )?;
     admin.vcluster(&[
         "platform",
@@ -410,7 +410,7 @@ fn check_as_member(installation: &Installation, host: &str, admin: &CliUser, bob
         .find(|w| w.starts_with("hak1.k1."))
         .context("no key was printed")?;
     bob.log_in(host, own)?;
-    bob.vcluster(&["delete", "his", "--driver", "platform", "--project", "default"])?;
+    bob.vcluster(&["delete", "own", "--driver", "platform", "--project", "default"])?;
     Ok(())
 }
 

@@ -121,7 +121,7 @@ fn use_secrets(installation: &Installation) -> Result<(Vec<String>, Vec<u8>)> {
     for args in [
         &["key", "create", "ci", "--display-name", PUBLIC_MARKER][..],
         &["key", "rotate", "ci"],
-        &["key", "create", "his", "--user", PUBLIC_MARKER],
+        &["key", "create", "own", "--user", PUBLIC_MARKER],
         &["user", "reset-password", PUBLIC_MARKER],
         &["server", "token", "create", "--region", "us"],
     ] {
@@ -132,7 +132,7 @@ fn use_secrets(installation: &Installation) -> Result<(Vec<String>, Vec<u8>)> {
     let ca = installation.home().join("pki/ca.pem");
     let login = |credentials: &[&str]| {
         let mut command = installation.hanse_command();
-        let login_file = installation.scratch_path("his-login.toml");
+        let login_file = installation.scratch_path("own-login.toml");
         command
             .env("HANSE_CONFIG", login_file)
             .args(["login", &installation.url(), "--ca-file"])
@@ -142,7 +142,7 @@ fn use_secrets(installation: &Installation) -> Result<(Vec<String>, Vec<u8>)> {
     };
     let (succeeded, text) = login(&["--user", PUBLIC_MARKER, "--password-file", &good])?;
     ensure!(succeeded, "{}", String::from_utf8_lossy(&text));
-    let login_config = fs::read_to_string(installation.scratch_path("his-login.toml"))?;
+    let login_config = fs::read_to_string(installation.scratch_path("own-login.toml"))?;
     let key = login_config
         .split('"')
         .find(|part| part.starts_with("hak1."))

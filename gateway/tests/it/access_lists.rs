@@ -167,7 +167,7 @@ async fn permissions_subresource_lists_grants_and_their_source() {
         .put(
             &VIRTUAL_CLUSTER_INSTANCES,
             "p-shop",
-            "his",
+            "own",
             json!({ "owner": { "user": "bob" } }),
         )
         .await;
@@ -203,7 +203,7 @@ async fn permissions_subresource_lists_grants_and_their_source() {
     assert_eq!(permissions["projectMemberships"], json!([project]));
     assert_eq!(permissions["namespaceRoles"][0]["namespace"], "p-shop");
     let tenant = json!({
-        "name": "his", "namespace": "p-shop", "role": "cluster-admin",
+        "name": "own", "namespace": "p-shop", "role": "cluster-admin",
         "assignedVia": { "kind": "User", "name": "bob", "owner": true },
     });
     assert_eq!(permissions["virtualClusterRoles"], json!([tenant]));

@@ -536,9 +536,9 @@ async fn cluster_access_grants_access_to_the_named_users() {
     bob.get(&format!("{API}/clusters/eu/accesskey")).await.fails(403);
     // The owner of a cluster has full access and can grant access to others.
     fixture
-        .put(&CLUSTERS, "", "his", json!({ "owner": { "user": "bob" } }))
+        .put(&CLUSTERS, "", "own", json!({ "owner": { "user": "bob" } }))
         .await;
-    let owned = format!("{API}/clusters/his");
+    let owned = format!("{API}/clusters/own");
     bob.merge(
         &owned,
         &json!({ "spec": { "access": [{ "users": ["eve"], "verbs": ["get"] }] } }),

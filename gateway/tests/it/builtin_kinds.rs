@@ -143,13 +143,13 @@ async fn built_in_kinds_are_limited_to_project_admins() {
             .await;
         bob.get(&path).await.fails(403);
         bob.get(&format!("{path}/s")).await.fails(403);
-        bob.post(&path, &secret("his")).await.fails(403);
+        bob.post(&path, &secret("own")).await.fails(403);
     }
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
     fixture
         .put(&PROJECTS, "", "default", json!({ "members": [member] }))
         .await;
-    bob.post(&path, &secret("his")).await.ok();
+    bob.post(&path, &secret("own")).await.ok();
     assert_eq!(bob.get(&path).await.ok()["items"].as_array().unwrap().len(), 2);
     let elsewhere = |namespace: &str| format!("{ROOT}/api/v1/namespaces/{namespace}/secrets");
     bob.post(&elsewhere("vcluster-platform"), &secret("x")).await.fails(403);

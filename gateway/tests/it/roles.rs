@@ -50,17 +50,17 @@ async fn members_create_tenants_and_see_only_their_own() {
     bob.get(&format!("{VCIS}/demo")).await.fails(404);
     bob.get(&format!("{VCIS}/none")).await.fails(404);
     bob.get(&format!("{DEMO}/version")).await.fails(403);
-    let created = bob.post(VCIS, &named("his")).await.ok();
+    let created = bob.post(VCIS, &named("own")).await.ok();
     assert_eq!(created["spec"]["owner"]["user"], "bob");
-    assert_eq!(names(&bob.get(VCIS).await.ok()), ["his"]);
+    assert_eq!(names(&bob.get(VCIS).await.ok()), ["own"]);
     let all = bob
         .get(&format!("{API}/virtualclusterinstances?extended=true"))
         .await
         .ok();
-    assert_eq!(names(&all), ["his"]);
+    assert_eq!(names(&all), ["own"]);
     assert_eq!(all["items"][0]["status"]["canUse"], true);
     assert_eq!(all["items"][0]["status"]["virtualCluster"], json!({}));
-    bob.merge(&format!("{VCIS}/his"), &json!({ "spec": { "displayName": "x" } }))
+    bob.merge(&format!("{VCIS}/own"), &json!({ "spec": { "displayName": "x" } }))
         .await
         .ok();
     bob.merge(&format!("{VCIS}/demo"), &json!({ "spec": { "displayName": "x" } }))
@@ -75,15 +75,15 @@ async fn members_create_tenants_and_see_only_their_own() {
     eve.post(VCIS, &named("c")).await.fails(403);
     assert_eq!(names(&eve.get(VCIS).await.ok()), Vec::<&str>::new());
     let share = json!({ "spec": { "extraAccessRules": [{ "users": ["eve"], "clusterRole": "view" }] } });
-    bob.merge(&format!("{VCIS}/his"), &share).await.ok();
-    assert_eq!(names(&eve.get(VCIS).await.ok()), ["his"]);
+    bob.merge(&format!("{VCIS}/own"), &share).await.ok();
+    assert_eq!(names(&eve.get(VCIS).await.ok()), ["own"]);
     eve.merge(
-        &format!("{VCIS}/his"),
+        &format!("{VCIS}/own"),
         &json!({ "spec": { "owner": { "user": "eve" } } }),
     )
     .await
     .fails(403);
-    bob.delete(&format!("{VCIS}/his")).await.ok();
+    bob.delete(&format!("{VCIS}/own")).await.ok();
 }
 
 #[tokio::test]

@@ -138,9 +138,9 @@ async fn secret_access_follows_role_and_access_list() {
     bob.merge(&format!("{all}/foo"), &change).await.fails(403);
     fixture.put(&PROJECTS, "", "default", member("user")).await;
     bob.merge(&format!("{all}/foo"), &change).await.fails(403);
-    let owned = bob.post(&all, &secret("his")).await.ok();
+    let owned = bob.post(&all, &secret("own")).await.ok();
     assert_eq!(owned["spec"]["owner"]["user"], "bob");
-    bob.merge(&format!("{all}/his"), &change).await.ok();
+    bob.merge(&format!("{all}/own"), &change).await.ok();
     assert_shared_secret_access(&admin, &bob).await;
 }
 
