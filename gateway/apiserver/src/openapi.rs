@@ -3,7 +3,7 @@
 
 use crate::body::{self, Response};
 use crate::kind::Kind;
-use crate::kind::schema::{self, OBJECT_META};
+use crate::kind::schema::{self, OBJECT_META, PRESERVE_UNKNOWN};
 use crate::registry::KindRegistry;
 use crate::{negotiation, patch, protobuf, response};
 use bytes::Bytes;
@@ -116,10 +116,14 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
     for kind in registry.kinds_of(group) {
         schemas.insert(schema_name(kind), kind_schema(kind, "#/components/schemas/"));
         let base = base(kind);
-        paths.insert(format!("/{key}/{base}"), collection(kind));
-        paths.insert(format!("/{key}/{base}/{{name}}"), item(kind));
+        let mut add = |path: String, mut operations: Value| {
+            operations["parameters"] = path_parameters(&path);
+            paths.insert(path, operations);
+        };
+        add(format!("/{key}/{base}"), collection(kind));
+        add(format!("/{key}/{base}/{{name}}"), item(kind));
         if kind.has_status() {
-            paths.insert(format!("/{key}/{base}/{{name}}/status"), item(kind));
+            add(format!("/{key}/{base}/{{name}}/status"), status(kind));
         }
     }
     json!({
@@ -134,7 +138,9 @@ fn build_v2(registry: &KindRegistry) -> [Bytes; 2] {
     let mut definitions = Map::new();
     definitions.insert(OBJECT_META.to_owned(), schema::object_meta());
     for kind in &registry.kinds {
-        definitions.insert(schema_name(*kind), kind_schema(*kind, "#/definitions/"));
+        let mut schema = kind_schema(*kind, "#/definitions/");
+        open_preserved_objects(&mut schema);
+        definitions.insert(schema_name(*kind), schema);
     }
     let document = json!({
         "swagger": "2.0",
@@ -146,6 +152,34 @@ fn build_v2(registry: &KindRegistry) -> [Bytes; 2] {
         document.to_string().into(),
         protobuf::openapi::document(&document).into(),
     ]
+}
+
+/// Removes the properties of objects that preserve unknown fields, as Kubernetes does. Clients of v2 would reject all
+/// other fields.
+fn open_preserved_objects(schema: &mut Value) {
+    let Some(map) = schema.as_object_mut() else { return };
+    if map.contains_key(PRESERVE_UNKNOWN) {
+        map.remove("properties");
+    }
+    for (keyword, value) in map {
+        match (keyword.as_str(), value) {
+            ("properties", Value::Object(properties)) => properties.values_mut().for_each(open_preserved_objects),
+            ("items" | "additionalProperties", inner) => open_preserved_objects(inner),
+            _ => {}
+        }
+    }
+}
+
+/// Declares the parameters in a path template.
+fn path_parameters(path: &str) -> Value {
+    let names = path
+        .split('/')
+        .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    let parameter = |name: &str| {
+        let description = format!("The {name} of the object.");
+        json!({ "name": name, "in": "path", "required": true, "description": description, "schema": { "type": "string" } })
+    };
+    names.map(parameter).collect()
 }
 
 fn base(kind: &dyn Kind) -> String {
@@ -226,6 +260,18 @@ fn collection(kind: &dyn Kind) -> Value {
     }
     if kind.verbs().contains(&"deletecollection") {
         path["delete"] = operation(kind, "deletecollection", OBJECT_MEDIA_TYPES);
+    }
+    path
+}
+
+/// Returns the operations of `/status`: those of the object except `delete`, with IDs of their own.
+fn status(kind: &dyn Kind) -> Value {
+    let mut path = json!({});
+    for (method, operation) in item(kind).as_object().into_iter().flatten() {
+        if method != "delete" {
+            path[method] = operation.clone();
+            path[method]["operationId"] = format!("{method}{}Status", kind.names().kind).into();
+        }
     }
     path
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 /// Maximum number of unknown fields to report.
 const MAX_UNKNOWN: usize = 100;
-const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
+pub(crate) const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Compiled schema of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,7 +263,7 @@ fn collect_unknown(node: &SchemaNode, value: &Value, path: &str, unknown: &mut V
 }
 
 /// Returns the schema of `metadata`.
-pub(crate) fn object_meta() -> Value {
+pub fn object_meta() -> Value {
     let text = |description: &str| json!({ "type": "string", "description": description });
     let time = |description: &str| json!({ "type": "string", "format": "date-time", "description": description });
     let number = |description: &str| json!({ "type": "integer", "format": "int64", "description": description });

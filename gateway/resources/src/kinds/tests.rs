@@ -122,6 +122,32 @@ fn every_reference_resolves_to_a_schema() {
         }
     }
 }
+
+/// These are rules of OpenAPI 3.0 that its JSON schema cannot express.
+#[test]
+fn paths_declare_their_parameters_and_operation_ids_are_unique() {
+    let index = read(OPENAPI.index());
+    for key in index["paths"].as_object().unwrap().keys() {
+        let document = read(OPENAPI.document(key).unwrap());
+        let mut ids = std::collections::BTreeSet::new();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            let declared = item["parameters"].as_array().into_iter().flatten();
+            let declared = declared.filter(|parameter| parameter["in"] == "path" && parameter["required"] == true);
+            let declared: Vec<&str> = declared.map(|parameter| parameter["name"].as_str().unwrap()).collect();
+            let in_template: Vec<&str> = path.split(['{', '}']).skip(1).step_by(2).collect();
+            assert_eq!(declared, in_template, "{path}");
+            for id in item
+                .as_object()
+                .unwrap()
+                .values()
+                .filter_map(|op| op.get("operationId"))
+            {
+                assert!(ids.insert(id.to_string()), "{path}: {id}");
+            }
+        }
+    }
+}
+
 #[test]
 fn every_example_round_trips() {
     let mut seen = 0;
