@@ -4,6 +4,7 @@
 use super::MAX_DEPTH;
 use crate::kind::schema::{ListType, SchemaNode};
 use serde_json::{Map, Value};
+use std::collections::{HashMap, HashSet};
 
 /// Directive for a value: `replace`, `delete` or `merge`.
 const DIRECTIVE: &str = "$patch";
@@ -34,12 +35,14 @@ pub(super) fn merge(target: &mut Value, patch: &Value, node: &SchemaNode, depth:
         return Ok(());
     }
     if let Some(Value::Array(retained)) = changes.get(RETAIN_KEYS) {
-        map.retain(|name, _| retained.iter().any(|k| k == name));
+        let retained: HashSet<&str> = retained.iter().filter_map(Value::as_str).collect();
+        map.retain(|name, _| retained.contains(name.as_str()));
     }
     for (name, change) in changes {
         if let Some(list) = name.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
-            let to_delete = change.as_array().map(Vec::as_slice).unwrap_or_default();
+            let to_delete: HashSet<&Value> = change.as_array().into_iter().flatten().collect();
             if let Some(Value::Array(items)) = map.get_mut(list) {
+                check_item_count(items.len())?;
                 items.retain(|item| !to_delete.contains(item));
             }
         } else if change.is_null() {
@@ -155,15 +158,16 @@ fn merge_list(
 
 /// Sorts the items that `order` names into that order. Other items keep their positions.
 fn reorder(items: &mut [Value], order: &[Value], key: Option<&str>) {
-    let id = |item: &Value| key.map_or_else(|| Some(item.clone()), |key| item.get(key).cloned());
-    let rank = |item: &Value| {
-        order
-            .iter()
-            .position(|entry| id(entry).is_some() && id(entry) == id(item))
-    };
+    fn id<'a>(item: &'a Value, key: Option<&str>) -> Option<&'a Value> {
+        key.map_or(Some(item), |key| item.get(key))
+    }
+    // In reverse, so that the first mention of an item counts.
+    let entries = order.iter().enumerate().rev();
+    let ranks: HashMap<&Value, usize> = entries.filter_map(|(at, entry)| Some((id(entry, key)?, at))).collect();
+    let rank = |item: &Value| ranks.get(id(item, key)?).copied();
     let positions: Vec<usize> = (0..items.len()).filter(|at| rank(&items[*at]).is_some()).collect();
     let mut named: Vec<Value> = positions.iter().map(|at| items[*at].clone()).collect();
-    named.sort_by_key(|item| rank(item));
+    named.sort_by_cached_key(|item| rank(item));
     for (at, item) in positions.into_iter().zip(named) {
         items[at] = item;
     }
@@ -222,5 +226,25 @@ mod tests {
             let root = &schema::for_kind(kind).root;
             assert!(merge(&mut json!({}), &bad, root, 0).is_err(), "{bad}");
         }
+    }
+
+    /// A quadratic implementation would need 10^11 comparisons, and exceed the timeout of the test.
+    #[test]
+    fn directives_with_many_values_take_linear_time() {
+        let names = |prefix: &'static str| (0..400_000).map(move |i| format!("{prefix}{i}"));
+        let data: Map<String, Value> = names("a").map(|name| (name, Value::Bool(true))).collect();
+        let retained: Vec<String> = names("b").chain(["a7".to_owned()]).collect();
+        let patch = json!({ "data": { "$retainKeys": retained } });
+        assert_eq!(
+            patched(json!({ "data": data }), patch),
+            json!({ "data": { "a7": true } })
+        );
+    }
+
+    #[test]
+    fn deleting_from_a_long_list_is_rejected() {
+        let mut object = json!({ "list": vec![0; MAX_ITEMS + 1] });
+        let patch = json!({ "$deleteFromPrimitiveList/list": [1] });
+        assert!(merge(&mut object, &patch, &SchemaNode::Any, 0).is_err());
     }
 }
