@@ -6,8 +6,8 @@ use crate::name::project_namespace;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A rule that allows verbs on resources or paths. `*` matches everything. An empty list matches nothing, except that
-/// empty `resourceNames` match all names.
+/// A rule that allows verbs on resources or paths. `*` matches everything and an empty list nothing, except in
+/// `resourceNames`: there, names match exactly and an empty list matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicyRule {
@@ -19,7 +19,7 @@ pub struct PolicyRule {
     /// Resources, as `resource` or `resource/subresource`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Names of individual objects. An empty list matches all objects.
+    /// Names of individual objects. An empty list matches all objects. `*` is not a wildcard here.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
     /// Non-resource paths. A trailing `*` matches any suffix.
@@ -69,6 +69,10 @@ impl PolicyRule {
         self
     }
 
+    fn matches_name(&self, name: Option<&str>) -> bool {
+        self.resource_names.is_empty() || self.resource_names.iter().any(|allowed| Some(allowed.as_str()) == name)
+    }
+
     fn matches_resource(&self, resource: &str, subresource: Option<&str>) -> bool {
         let Some(sub) = subresource else {
             return matches_any(&self.resources, resource);
@@ -89,7 +93,7 @@ impl PolicyRule {
             matches_any(&self.verbs, "use")
                 && matches_any(&self.api_groups, kind.group)
                 && self.matches_resource(kind.plural, None)
-                && (self.resource_names.is_empty() || matches_any(&self.resource_names, name))
+                && self.matches_name(Some(name))
         };
         match target {
             Target::Resource {
@@ -102,7 +106,7 @@ impl PolicyRule {
                 matches_any(&self.verbs, verb)
                     && matches_any(&self.api_groups, group)
                     && self.matches_resource(resource, *subresource)
-                    && (self.resource_names.is_empty() || name.is_some_and(|n| matches_any(&self.resource_names, n)))
+                    && self.matches_name(*name)
             }
             Target::Path(path) => {
                 let covers = |url: &String| url.strip_suffix('*').map_or(url == path, |root| path.starts_with(root));
@@ -194,5 +198,21 @@ mod tests {
         assert!(rule("use").allows("delete", &tenant));
         assert!(!rule("get").allows("get", &tenant));
         assert!(!rule("use").named("other").allows("get", &tenant));
+    }
+
+    #[test]
+    fn star_in_resource_names_is_not_a_wildcard() {
+        let rule = |name| PolicyRule::new(&["*"], &["*"], &["*"]).named(name);
+        let user = Target::Resource {
+            group: "management.loft.sh",
+            resource: "users",
+            subresource: None,
+            namespace: None,
+            name: Some("eu"),
+        };
+        for target in [user, Target::Cluster { name: "eu" }] {
+            assert!(rule("eu").allows("get", &target));
+            assert!(!rule("*").allows("get", &target));
+        }
     }
 }
