@@ -128,6 +128,8 @@ pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
 pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
 /// VirtualClusterInstance annotation: the requested region, if no cluster is named.
 pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
+/// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
+pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
 /// Finalizer that keeps a tenant cluster's object until its processes and keys are removed.
 pub const FINALIZER_TENANT: &str = "hanse.dev/tenant";
 /// Finalizer that keeps a project until its contents are deleted.

@@ -5,6 +5,7 @@
 //!
 //! - [`kinds`]: names of all kinds, annotations and finalizers.
 //! - [`resources`]: spec, status and validation of each kind.
+//! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`access`]: the authorization model.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
@@ -12,6 +13,7 @@
 
 pub mod access;
 pub mod intent;
+pub mod json;
 pub mod kinds;
 pub mod meta;
 pub mod ownership;
@@ -19,5 +21,6 @@ pub mod placement;
 pub mod resources;
 pub mod secret_sync;
 pub mod server_list;
+pub mod stored;
 
 pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};

@@ -1,7 +1,7 @@
 //! Object metadata from `hanse-meta`, and helpers that describe preserved fields in a kind's schema.
 
 use schemars::Schema;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub use hanse_meta::object::{Condition, Object, ObjectMeta, set_condition};
 
@@ -22,8 +22,72 @@ pub(crate) fn add_preserved_fields(schema: &mut Schema, fields: &[(&str, &str)])
         return;
     };
     for (name, description) in fields {
-        let property = json!({ "description": description, "x-kubernetes-preserve-unknown-fields": true });
+        let mut property = preserved_field_schema(name);
+        property["description"] = (*description).into();
         properties.entry(*name).or_insert(property);
+    }
+}
+
+/// Returns the schema of a preserved field. vCluster Platform gives a name the same type in all kinds. Fields that
+/// [`crate::access`] reads are described in full, and others only by their outermost type.
+fn preserved_field_schema(name: &str) -> Value {
+    const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
+    let scalar = |type_name: &str, description: &str| json!({ "type": type_name, "description": description });
+    let text = |description: &str| scalar("string", description);
+    let list = |items: Value, description: &str| json!({ "type": "array", "items": items, "description": description });
+    let names = |description: &str| list(json!({ "type": "string" }), description);
+    let object = |properties: Value| json!({ "type": "object", "properties": properties, PRESERVE_UNKNOWN: true });
+    let (users, teams) = (
+        names("Names of users. `*` matches all users."),
+        names("Names of teams."),
+    );
+    let role_rule = object(json!({
+        "users": users, "teams": teams, "clusterRole": text("ClusterRole that they have in the tenant cluster."),
+    }));
+    match name {
+        "owner" => object(json!({ "user": text("Name of a user."), "team": text("Name of a team.") })),
+        "access" => {
+            let entry = object(json!({
+                "name": text("Name of the entry."), "users": users, "teams": teams,
+                "verbs": names("Allowed verbs."), "subresources": names("Subresources that the verbs also apply to."),
+            }));
+            list(entry, "")
+        }
+        "extraAccessRules" => list(role_rule, ""),
+        "template" => {
+            let mut access = object(json!({
+                "defaultClusterRole": text("ClusterRole of the users that no rule matches."),
+                "rules": list(role_rule, "Rules that grant roles inside the tenant cluster."),
+            }));
+            access["description"] = "Roles inside the tenant cluster.".into();
+            object(json!({ "access": access }))
+        }
+        "requireTemplate" => object(json!({ "disabled": scalar("boolean", "If true, no template is required.") })),
+        "metadata" => object(json!({
+            "labels": { "type": "object", "additionalProperties": text("Value of the label."), "description": "Labels." },
+        })),
+        "defaultNodeProfile"
+        | "deployHash"
+        | "description"
+        | "displayName"
+        | "group"
+        | "icon"
+        | "key"
+        | "managementNamespace"
+        | "parameters"
+        | "serviceUID"
+        | "subject" => text(""),
+        "canUpdate" | "canUse" | "external" | "ignoreReconciliation" | "local" | "networkPeer" | "standalone" => {
+            scalar("boolean", "")
+        }
+        "priority" | "ttl" => scalar("integer", ""),
+        "allowedNodeProfiles"
+        | "allowedNodeTypes"
+        | "allowedRunners"
+        | "allowedTemplates"
+        | "clusters"
+        | "imagePullSecrets" => list(json!({ PRESERVE_UNKNOWN: true }), ""),
+        _ => json!({ "type": "object", PRESERVE_UNKNOWN: true }),
     }
 }
 

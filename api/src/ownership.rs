@@ -8,6 +8,7 @@ use crate::kinds::KindName;
 use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::HashSet;
 
 /// Finalizer that delays an object's deletion until its dependents are deleted.
 pub const FINALIZER_FOREGROUND: &str = "foregroundDeletion";
@@ -57,7 +58,7 @@ impl OwnerReference {
 /// Returns the owner references in `metadata`. Malformed entries are skipped, since validation rejects them on write.
 pub fn owners(metadata: &Value) -> Vec<OwnerReference> {
     let items = metadata["ownerReferences"].as_array().map(Vec::as_slice);
-    let read = |item: &Value| OwnerReference::deserialize(item).ok();
+    let read = |item: &Value| crate::json::decode(item).ok();
     items.unwrap_or_default().iter().filter_map(read).collect()
 }
 
@@ -183,15 +184,14 @@ fn validate_reference(reference: &OwnerReference, invalid: &dyn Fn(&str, String)
 
 /// Removes exact duplicates from `references` and returns their UIDs.
 pub fn deduplicate(references: &mut Vec<Value>) -> Vec<String> {
-    let (mut unique, mut duplicates) = (Vec::<Value>::with_capacity(references.len()), Vec::new());
-    for item in references.drain(..) {
-        if unique.contains(&item) {
+    let (mut seen, mut duplicates) = (HashSet::new(), Vec::new());
+    references.retain(|item| {
+        let is_new = seen.insert(item.to_string());
+        if !is_new {
             duplicates.push(item["uid"].as_str().unwrap_or_default().to_owned());
-        } else {
-            unique.push(item);
         }
-    }
-    *references = unique;
+        is_new
+    });
     duplicates
 }
 

@@ -114,7 +114,7 @@ impl Subscription {
     async fn owner(&self) -> Option<Principal> {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, &self.namespace, &self.tenant);
         let stored = self.state.context.backend.objects.get_local(&key).await.ok()??;
-        let object: Value = serde_json::from_slice(&stored.value).ok()?;
+        let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
         let owner = ObjectAccess::from_spec(&object["spec"]).owner;
         self.state.context.authenticator.owner_principal(&owner).await.ok()
     }

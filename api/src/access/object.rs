@@ -3,6 +3,7 @@
 use super::decision::Target;
 use super::policy::PolicyRule;
 use super::principal::Principal;
+use crate::json;
 use crate::kinds::KindName;
 use serde::Deserialize;
 use serde_json::Value;
@@ -43,6 +44,13 @@ impl Owner {
         (!self.user.is_empty() && self.user == principal.user)
             || (!self.team.is_empty() && principal.teams().any(|t| t == self.team))
     }
+
+    /// Returns true if this names no one but the principal and one of the principal's teams.
+    pub fn is_only(&self, principal: &Principal) -> bool {
+        self.is(principal)
+            && (self.user.is_empty() || self.user == principal.user)
+            && (self.team.is_empty() || principal.teams().any(|t| t == self.team))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -79,12 +87,12 @@ pub(super) fn includes_principal(users: &[String], teams: &[String], principal: 
 
 /// Deserializes a field, or returns the default. A malformed field therefore grants no permissions.
 fn parse_or_default<T: Default + for<'a> Deserialize<'a>>(value: Option<&Value>) -> T {
-    value.and_then(|v| T::deserialize(v).ok()).unwrap_or_default()
+    value.and_then(|v| json::decode(v).ok()).unwrap_or_default()
 }
 
 fn parse_list<T: for<'a> Deserialize<'a>>(value: Option<&Value>) -> Vec<T> {
     let items = value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    items.iter().filter_map(|v| T::deserialize(v).ok()).collect()
+    items.iter().filter_map(|v| json::decode(v).ok()).collect()
 }
 
 impl ObjectAccess {

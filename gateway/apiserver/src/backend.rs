@@ -7,6 +7,7 @@ use crate::kind::{Kind, api_version};
 use crate::object;
 use crate::registry::KindRegistry;
 use bytes::Bytes;
+use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::status::{Reason, Status};
@@ -50,17 +51,27 @@ impl Backend {
     ///
     /// # Errors
     ///
-    /// Returns 500 if the stored bytes are not JSON.
+    /// Returns 500 if the stored bytes are not JSON, or are nested too deeply.
     pub fn parse(stored: &StoredObject) -> Result<Value, Box<Status>> {
-        let mut value: Value = serde_json::from_slice(&stored.value).map_err(|e| Self::decode_error(stored, &e))?;
+        Self::with_revision(stored, json::parse_stored(&stored.value))
+    }
+
+    /// Like [`Backend::parse`], but also fails if the object does not match the type of `kind`.
+    pub(crate) fn decode(kind: &KindName, stored: &StoredObject) -> Result<Value, Box<Status>> {
+        Self::with_revision(stored, hanse_api::stored::parse(kind, &stored.value))
+    }
+
+    fn with_revision(stored: &StoredObject, parsed: Result<Value, json::Error>) -> Result<Value, Box<Status>> {
+        let mut value = parsed.map_err(|e| Self::decode_error(stored, &e))?;
         object::meta_mut(&mut value).insert("resourceVersion".into(), stored.revision.to_string().into());
         Ok(value)
     }
 
     /// Returns the 500 error for an undecodable stored object.
-    pub(crate) fn decode_error(stored: &StoredObject, error: &serde_json::Error) -> Box<Status> {
+    pub(crate) fn decode_error(stored: &StoredObject, error: &dyn std::fmt::Display) -> Box<Status> {
         let StoredObject { namespace, name, .. } = stored;
-        let message = format!("the stored object {namespace}/{name} cannot be read: {error}");
+        let message =
+            format!("the stored object {namespace}/{name} cannot be read: {error}; an administrator can delete it");
         Box::new(Status::new(Reason::InternalError, message))
     }
 
@@ -123,7 +134,7 @@ impl Backend {
         let mut pages = self.objects.pager(kind, None);
         while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
-                if uses(&Self::parse(stored)?) {
+                if Self::parse(stored).is_ok_and(|object| uses(&object)) {
                     let namespaced = if stored.namespace.is_empty() {
                         String::new()
                     } else {
@@ -176,7 +187,7 @@ pub async fn get_typed<T: serde::de::DeserializeOwned>(
         .await
         .map_err(|e| registry_error(&e))?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
-    serde_json::from_value(Backend::parse(&stored)?).map_err(|e| {
+    json::decode(&Backend::parse(&stored)?).map_err(|e| {
         Box::new(Status::new(
             Reason::InternalError,
             format!("the stored {} {name:?} cannot be read: {e}", kind.kind),

@@ -1,6 +1,7 @@
 //! Common API errors, and the conversion of store errors into them.
 
-use crate::kind::Kind;
+use crate::kind::{Kind, decode_cause};
+use hanse_api::json;
 use hanse_api::status::{Cause, Details, Reason, Status};
 use hanse_state::StoreError;
 use hanse_state::objects::ObjectError;
@@ -29,6 +30,20 @@ pub(crate) fn not_found(kind: &dyn Kind, name: &str) -> Box<Status> {
 /// Returns the 409 error for a concurrently modified object.
 pub(crate) fn conflict(kind: &dyn Kind, name: &str) -> Box<Status> {
     Box::new(Status::conflict(kind.names().group, kind.names().plural, name))
+}
+
+/// Converts the error of parsing a request body. Invalid syntax is a 400 whose message starts with `prefix`, and valid
+/// syntax that no object can have is a 422.
+pub(crate) fn body_error(prefix: &str, error: json::Error) -> Box<Status> {
+    if error.is_syntax {
+        return Box::new(Status::new(Reason::BadRequest, format!("{prefix}: {error}")));
+    }
+    let message = format!("the body of the request is invalid: {error}");
+    let details = Details {
+        causes: vec![decode_cause(error)],
+        ..Details::default()
+    };
+    Box::new(Status::new(Reason::Invalid, message).with_details(details))
 }
 
 /// Converts a registry error into an API error.

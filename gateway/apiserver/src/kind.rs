@@ -1,11 +1,13 @@
 //! The [`Kind`] trait, which describes one kind of object to the generic handlers, and helpers for implementing it.
 
 pub mod schema;
+pub mod type_check;
 
 use crate::protobuf::descriptors::Message;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
+use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::status::{Cause, Status};
 use hanse_state::objects::{ObjectKey, Objects};
@@ -245,11 +247,16 @@ pub fn api_version(names: &KindName) -> String {
 ///
 /// Returns a validation error if the object does not match the type.
 pub fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
-    T::deserialize(object).map_err(|e| Cause {
+    json::decode(object).map_err(decode_cause)
+}
+
+/// Converts a decoding error into a validation error.
+pub(crate) fn decode_cause(error: json::Error) -> Cause {
+    Cause {
         reason: "FieldValueTypeInvalid".into(),
-        message: format!("Invalid value: {e}"),
-        field: "spec".into(),
-    })
+        message: format!("Invalid value: {}", error.message),
+        field: error.path,
+    }
 }
 
 /// Decodes an object as `T` and runs `check` on it.

@@ -6,6 +6,7 @@
 //! - `request_info`, `query`, `options`, `selector`, `negotiation`: parsing of requests.
 //! - `body`, `response`, `errors`, `encoding`, `protobuf`: bodies, responses and wire formats.
 //! - `object`, `patch`, `managed_fields`, `list_plan`: operations on objects and collections.
+//! - `undecodable`: placeholders for stored objects that cannot be decoded.
 //! - `discovery`, `openapi`: descriptions of the API.
 
 pub mod authorization;
@@ -35,3 +36,4 @@ mod selector;
 pub mod server;
 #[cfg(test)]
 mod testing;
+pub mod undecodable;

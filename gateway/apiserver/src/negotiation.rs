@@ -1,14 +1,17 @@
 //! Content negotiation: the response format from `Accept`, and the request body format from `Content-Type`.
 
+use crate::errors::body_error;
+use hanse_api::json::{self, Verbatim};
 use hanse_api::status::{Reason, Status};
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
+use serde_saphyr::budget::BudgetBreach;
 
 /// Maximum number of media ranges to consider.
 const MAX_RANGES: usize = 64;
-/// Maximum nesting depth of a body.
-const MAX_DEPTH: usize = 128;
+/// Maximum nesting depth of a YAML body. The parser uses up to 26 KiB of stack per level, and a thread has 2 MiB.
+const MAX_DEPTH: usize = 64;
 
 /// Representation of the objects in a response. All are JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,20 +115,26 @@ pub fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Status>> {
 
 /// Decodes an object as JSON or, for any other media type, as YAML.
 pub(crate) fn decode_as(media: &str, body: &[u8]) -> Result<Value, Box<Status>> {
-    let bad_request = |reason: String| {
-        Box::new(Status::new(
-            Reason::BadRequest,
-            format!("the object provided is unrecognized (must be of type Object): {reason}"),
-        ))
-    };
+    const PREFIX: &str = "the object provided is unrecognized (must be of type Object)";
+    let bad_request = |reason: String| Box::new(Status::new(Reason::BadRequest, format!("{PREFIX}: {reason}")));
     let value: Value = match media {
-        "application/json" => serde_json::from_slice(body).map_err(|e| bad_request(e.to_string()))?,
+        "application/json" => json::parse(body).map_err(|e| body_error(PREFIX, e))?,
         _ => {
             let text = std::str::from_utf8(body).map_err(|e| bad_request(e.to_string()))?;
-            // Use the same depth limit as for JSON. Deeper values would overflow the stack when they are serialized or
-            // dropped.
             let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: MAX_DEPTH } };
-            serde_saphyr::from_str_with_options(text, options).map_err(|e| bad_request(e.to_string()))?
+            let parse_error = |error: serde_saphyr::Error| match error.without_snippet() {
+                serde_saphyr::Error::Budget {
+                    breach: BudgetBreach::Depth { .. },
+                    ..
+                } => {
+                    let message = format!("the body of the request is invalid: nested deeper than {MAX_DEPTH} levels");
+                    Box::new(Status::new(Reason::Invalid, message))
+                }
+                _ => bad_request(error.to_string()),
+            };
+            let Verbatim(value) = serde_saphyr::from_str_with_options(text, options).map_err(parse_error)?;
+            json::check_shape(&value, MAX_DEPTH).map_err(|e| body_error(PREFIX, e))?;
+            value
         }
     };
     if value.is_object() {
@@ -154,7 +163,7 @@ pub fn decode_for_audit(headers: &HeaderMap, body: &[u8], max_bytes: usize) -> R
         return Err(format!("more than {max_bytes} bytes"));
     }
     if media.contains("json") {
-        return serde_json::from_slice(body).map_err(|_| "invalid JSON".to_owned());
+        return json::parse(body).map_err(|_| "invalid JSON".to_owned());
     }
     if media.contains("yaml") {
         return decode_as("invalid YAML", body).map_err(|_| "it is no YAML".to_owned());
@@ -239,8 +248,9 @@ mod tests {
         let deep = |n: usize| format!("{}{}", "{a: ".repeat(n), "}".repeat(n));
         assert!(with("application/yaml", &deep(50)).is_ok());
         let (json, nested) = ("{\"a\":".repeat(100_000), deep(100_000));
-        assert_eq!(with("application/yaml", &nested).unwrap_err().code, 400);
-        assert_eq!(with("application/json", &json).unwrap_err().code, 400);
+        assert!(with("application/yaml", &nested).is_err());
+        assert_eq!(with("application/yaml", &deep(120)).unwrap_err().code, 422);
+        assert_eq!(with("application/json", &json).unwrap_err().code, 422);
         let laughs = "a: &a [x,x,x,x,x,x,x,x,x]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a,*a]\nc: &c [*b,*b,*b,*b,*b,*b,*b,*b,*b]\n\
                       d: &d [*c,*c,*c,*c,*c,*c,*c,*c,*c]\ne: &e [*d,*d,*d,*d,*d,*d,*d,*d,*d]\nf: [*e,*e,*e,*e,*e,*e,*e,*e,*e]\n";
         assert_eq!(with("application/yaml", laughs).unwrap_err().code, 400);

@@ -2,14 +2,18 @@
 
 mod strategic;
 
+use crate::errors::body_error;
 use crate::kind::schema::SchemaNode;
 use crate::negotiation::unsupported;
+use hanse_api::json;
 use hanse_api::status::{Details, Reason, Status};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// Media type of a strategic merge patch.
 pub(crate) const STRATEGIC_MEDIA_TYPE: &str = "application/strategic-merge-patch+json";
+/// Beginning of the error message for a malformed patch.
+const DECODE_ERROR: &str = "error decoding patch";
 /// Maximum number of operations in a JSON patch (as in Kubernetes).
 const MAX_OPERATIONS: usize = 10_000;
 /// Maximum number of bytes that the `copy` operations of one JSON patch may add.
@@ -47,12 +51,10 @@ impl Patch {
     pub(crate) fn read(media: &str, body: &[u8]) -> Result<Self, Box<Status>> {
         const SUPPORTED: &str =
             "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
-        let bad_request =
-            |e: serde_json::Error| Box::new(Status::new(Reason::BadRequest, format!("error decoding patch: {e}")));
         match media {
             "application/merge-patch+json" => Ok(Self::Merge(parse_object(body)?)),
             "application/json-patch+json" => {
-                let operations: Vec<Operation> = serde_json::from_slice(body).map_err(bad_request)?;
+                let operations = parse_operations(body)?;
                 if operations.len() > MAX_OPERATIONS {
                     let message = format!(
                         "the allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {}",
@@ -121,19 +123,26 @@ impl Patch {
     }
 }
 
+fn malformed(reason: &dyn std::fmt::Display) -> Box<Status> {
+    Box::new(Status::new(Reason::BadRequest, format!("{DECODE_ERROR}: {reason}")))
+}
+
 fn parse_object(body: &[u8]) -> Result<Value, Box<Status>> {
-    let bad_request = |reason: String| {
-        Box::new(Status::new(
-            Reason::BadRequest,
-            format!("error decoding patch: {reason}"),
-        ))
-    };
-    let value: Value = serde_json::from_slice(body).map_err(|e| bad_request(e.to_string()))?;
+    let value = json::parse(body).map_err(|e| body_error(DECODE_ERROR, e))?;
     if value.is_object() {
         Ok(value)
     } else {
-        Err(bad_request("a merge patch must be an object".to_owned()))
+        Err(malformed(&"a merge patch must be an object"))
     }
+}
+
+fn parse_operations(body: &[u8]) -> Result<Vec<Operation>, Box<Status>> {
+    let value = json::parse(body).map_err(|e| body_error(DECODE_ERROR, e))?;
+    // A tagged enum would also be decoded from a list.
+    if !value.as_array().is_some_and(|list| list.iter().all(Value::is_object)) {
+        return Err(malformed(&"a JSON patch must be a list of objects"));
+    }
+    json::decode(&value).map_err(|e| malformed(&e))
 }
 
 fn merge(target: &mut Value, patch: &Value, depth: usize) -> Result<(), String> {

@@ -138,7 +138,7 @@ fn decode_field(ty: FieldType, wire: WireValue<'_>, slot: &mut Value) -> Option<
             ty.format_time(Timestamp::new(parts.number(1), nanos).ok()?)
         }
         (FieldType::Json, WireValue::Bytes(bytes)) => {
-            serde_json::from_slice(RawMessage::parse(bytes)?.bytes(1)).ok()?
+            hanse_api::json::parse(RawMessage::parse(bytes)?.bytes(1)).ok()?
         }
         (FieldType::StringMap | FieldType::ByteMap, WireValue::Bytes(bytes)) => {
             let entry = RawMessage::parse(bytes)?;

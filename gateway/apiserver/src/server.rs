@@ -6,6 +6,7 @@ use crate::encoding::cache::EncodeCache;
 use crate::hooks::Hooks;
 use crate::openapi::OpenApi;
 use crate::registry::KindRegistry;
+use crate::undecodable::DecodableCache;
 use std::sync::Arc;
 
 /// An API server: storage, and the plug-ins that make it serve particular kinds. Cheap to clone.
@@ -25,6 +26,7 @@ pub struct ApiServer {
 pub struct Caches {
     /// Recently encoded watch events.
     pub(crate) events: EncodeCache,
+    pub(crate) decodable: DecodableCache,
     pub(crate) openapi: OpenApi,
 }
 
@@ -33,6 +35,7 @@ impl Caches {
     pub fn new(registry: &'static KindRegistry) -> Self {
         Self {
             events: EncodeCache::default(),
+            decodable: DecodableCache::default(),
             openapi: OpenApi::new(registry),
         }
     }

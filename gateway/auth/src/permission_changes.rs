@@ -152,7 +152,8 @@ impl KindWatcher {
             PROJECTS => changes_roles,
             _ => return true,
         };
-        let spec = |stored: &StoredObject| serde_json::from_slice::<Value>(&stored.value).map(|mut v| v["spec"].take());
+        let spec =
+            |stored: &StoredObject| hanse_api::json::from_slice::<Value>(&stored.value).map(|mut v| v["spec"].take());
         match (old.map(spec), spec(new)) {
             // A new object cannot revoke a permission.
             (None, _) => false,

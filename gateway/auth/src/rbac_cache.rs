@@ -240,7 +240,7 @@ impl RbacCache {
             stored => stored,
         };
         let stored = stored.map_err(|e| registry_error(&e))?.ok_or_else(not_found)?;
-        serde_json::from_slice(&stored.value)
+        hanse_api::json::from_slice(&stored.value)
             .map(|user| snapshot.user_principal(user))
             .map_err(|error| {
                 tracing::error!(%error, name, "cannot decode stored user");
@@ -305,7 +305,7 @@ impl RbacCache {
         let mut pages = self.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
-                match serde_json::from_slice(&stored.value) {
+                match hanse_api::json::from_slice(&stored.value) {
                     Ok(object) => objects.push(object),
                     // An undecodable object grants no permissions.
                     Err(error) => {

@@ -137,7 +137,7 @@ type SubjectsFn = fn(&StoredObject) -> Vec<Subject>;
 
 fn spec(stored: &StoredObject) -> Value {
     // An undecodable object grants no permissions.
-    let object = serde_json::from_slice::<Value>(&stored.value);
+    let object = hanse_api::json::from_slice::<Value>(&stored.value);
     object.map(|mut object| object["spec"].take()).unwrap_or_default()
 }
 

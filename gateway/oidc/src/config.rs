@@ -136,7 +136,7 @@ impl Oidc {
 
 fn claimed_issuer(token: &str) -> Option<String> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: serde_json::Value = serde_json::from_slice(&claims).ok()?;
+    let claims = hanse_api::json::parse(&claims).ok()?;
     claims["iss"].as_str().map(str::to_owned)
 }
 

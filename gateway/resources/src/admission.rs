@@ -3,8 +3,9 @@
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::{Owner, PolicyRule, Principal, Target};
+use hanse_api::json;
 use hanse_api::kinds::KindName;
-use hanse_api::status::Status;
+use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::Kind;
@@ -12,7 +13,9 @@ use hanse_auth::authz::roles::RoleCache;
 use hanse_auth::authz::{self, Authorizer};
 use hanse_oidc::config::Oidc;
 use hanse_state::objects::Op;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The steps of a request for one kind that need I/O. By default, everything is admitted unchanged.
 #[async_trait]
@@ -52,6 +55,33 @@ pub(crate) trait KindHooks: Kind {
 
     /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, _context: &Context, _caller: Caller<'_>, _objects: &mut [Value]) {}
+}
+
+/// A create or update, decoded as the type that the authorizer and the controllers read.
+pub(crate) struct TypedChange<T> {
+    /// The current object. It is empty for a create, and if it cannot be decoded, because it then grants nothing.
+    pub(crate) old: T,
+    pub(crate) new: T,
+}
+
+impl<T: DeserializeOwned + Default> TypedChange<T> {
+    /// Decodes the arguments of [`KindHooks::admit_change`].
+    pub(crate) fn decode(old: Option<&Value>, new: &Value) -> Result<Self, Box<Status>> {
+        let invalid = |error| Box::new(Status::new(Reason::Invalid, format!("the object is invalid: {error}")));
+        Ok(Self {
+            old: old.and_then(|old| json::decode(old).ok()).unwrap_or_default(),
+            new: json::decode(new).map_err(invalid)?,
+        })
+    }
+}
+
+/// Returns the names in `new` that are not in `old`.
+pub(crate) fn added<'a>(
+    old: impl IntoIterator<Item = &'a String>,
+    new: impl IntoIterator<Item = &'a String>,
+) -> BTreeSet<&'a String> {
+    let old: BTreeSet<&String> = old.into_iter().collect();
+    new.into_iter().filter(|name| !old.contains(name)).collect()
 }
 
 /// Authorization context for admission checks: the requesting principal, and access to its other permissions.

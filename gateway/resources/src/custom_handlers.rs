@@ -9,6 +9,7 @@ use crate::kinds::project::subresources::project_clusters;
 use crate::kinds::special::ALL;
 use crate::kinds::{access_review, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
+use crate::request_schemas;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::Status;
@@ -220,6 +221,7 @@ async fn tenant_credentials(
             } else {
                 decode(request.headers, &body)?
             };
+            request_schemas::check(info, &body_json)?;
             let address = credentials::request_base_url(request.headers, uri)?;
             let created = credentials::kubeconfig(context, request.principal, tenant, &address, &body_json).await?;
             Ok(response::json(StatusCode::CREATED, &created))

@@ -2,7 +2,8 @@
 //!
 //! - `api`: the entry point, which passes a request to a custom handler or to the generic API server.
 //! - `kinds`: one module per kind, and the registry of all of them.
-//! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive.
+//! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive;
+//!   `request_schemas`: what they accept.
 //! - `admission`: the hooks of a kind; `context`, `cluster_status`: their dependencies.
 //! - `cleanup`: the interface to the garbage collector.
 //! - `reference`: generates `docs/api` from the kinds.
@@ -18,3 +19,4 @@ mod fuzzing;
 pub mod kinds;
 pub mod reference;
 pub mod request;
+mod request_schemas;

@@ -1,5 +1,6 @@
 //! Requests to the management API, and the form in which custom handlers receive them.
 
+use crate::request_schemas;
 use hanse_api::access::Principal;
 use hanse_api::status::Status;
 use hanse_apiserver::handlers::ApiRequest;
@@ -24,18 +25,20 @@ pub(crate) struct SpecialRequest<'a> {
 }
 
 impl SpecialRequest<'_> {
-    /// Decodes the request body.
+    /// Decodes the request body and checks it against its schema.
     pub(crate) fn json(&self) -> Result<Value, Box<Status>> {
         if self.body.is_empty() {
             return Ok(json!({}));
         }
-        match (content_type(self.headers).as_str(), self.info.resource.as_str()) {
+        let body = match (content_type(self.headers).as_str(), self.info.resource.as_str()) {
             (protobuf::MEDIA_TYPE, "selfsubjectrulesreviews") => protobuf::decode(&RULES_REVIEW, self.body),
             (protobuf::MEDIA_TYPE, _) if self.info.group.ends_with(".k8s.io") => {
                 protobuf::decode(&ACCESS_REVIEW, self.body)
             }
             _ => decode(self.headers, self.body),
-        }
+        }?;
+        request_schemas::check(self.info, &body)?;
+        Ok(body)
     }
 }
 

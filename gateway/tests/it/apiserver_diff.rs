@@ -416,7 +416,7 @@ async fn server_side_apply_matches_kubernetes() {
     // A second manager shares a field, and then the first one drops it.
     let shared = json!({ "labels": { "b": "2", "c": "3" } });
     assert_eq!(
-        pair.apply("red", "fieldManager=bob", shared, json!({ "description": { "x": 1 } }))
+        pair.apply("red", "fieldManager=bob", shared, json!({ "owner": { "user": "bob" } }))
             .await,
         200
     );

@@ -194,7 +194,6 @@ async fn dry_run_neither_creates_nor_deletes_credentials() {
         all
     };
     let before = stored_credentials().await;
-    let body = json!({ "spec": { "user": "admin" } });
     for (path, secret_field) in [
         (format!("{API}/ownedaccesskeys"), "/spec/key"),
         (
@@ -208,6 +207,11 @@ async fn dry_run_neither_creates_nor_deletes_credentials() {
         ),
         (format!("{DEMO_INSTANCE}/kubeconfig"), "/status/kubeConfig"),
     ] {
+        let spec = match secret_field {
+            "/spec/key" => json!({ "user": "admin" }),
+            _ => json!({}),
+        };
+        let body = json!({ "spec": spec });
         let response = admin.post(&format!("{path}?dryRun=All"), &body).await.ok();
         let text = response
             .pointer(secret_field)

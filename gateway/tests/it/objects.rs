@@ -116,7 +116,7 @@ async fn invalid_input_is_rejected_and_names_the_field() {
                 .await
                 .fails(422)
         ),
-        "spec"
+        "spec.members"
     );
     assert_eq!(
         invalid_field(

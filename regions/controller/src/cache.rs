@@ -274,7 +274,7 @@ where
 
     /// Inserts an object like [`Self::put`], after `transform` has changed it.
     pub fn put_with(&mut self, kind: KindName, raw: &RawObject, transform: impl FnOnce(&mut Object<Spec, Stat>)) {
-        match serde_json::from_slice::<Object<Spec, Stat>>(&raw.value) {
+        match hanse_api::json::from_slice::<Object<Spec, Stat>>(&raw.value) {
             Ok(mut object) => {
                 object.metadata.name.clone_from(&raw.object_ref.name);
                 object.metadata.namespace = Some(raw.object_ref.namespace.clone()).filter(|n| !n.is_empty());

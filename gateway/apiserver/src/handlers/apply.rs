@@ -1,6 +1,6 @@
 //! Server-side apply and `metadata.managedFields`. This module connects [`crate::managed_fields`] to requests.
 
-use super::{ResourceRequest, field_validation};
+use super::{ResourceRequest, conformance, field_validation};
 use crate::kind::{api_version, schema};
 use crate::managed_fields::managers::{Conflict, ManagedFields, Manager, Operation, WriteContext};
 use crate::managed_fields::set::FieldSet;
@@ -39,6 +39,7 @@ pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(ApplyRequ
     if config["metadata"].get("managedFields").is_some() {
         return bad_request("metadata.managedFields must be nil");
     }
+    conformance::check(call, &config)?;
     let node = &schema::for_kind(call.kind).root;
     if let Some(path) = typed::duplicate_item(node, &config) {
         return bad_request(&format!("duplicate entries for key {path}"));

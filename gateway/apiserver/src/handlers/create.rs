@@ -2,7 +2,7 @@
 
 use super::apply::{self, ApplyRequest};
 use super::delete::ObjectRef;
-use super::{ResourceRequest, field_validation, ignored_fields, owner_references};
+use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references};
 use crate::backend::Backend;
 use crate::body::Response;
 use crate::errors::registry_error;
@@ -37,6 +37,7 @@ pub(crate) async fn create(
     drop_nulls(&mut object);
     warnings.extend(object::deduplicate_owners(&mut object));
     check_type(call, &object)?;
+    conformance::check(call, &object)?;
     warnings.extend(ignored_fields::warnings(call, &Value::Null, &object));
     let created = insert(server, call, object, None).await?;
     let response = response::json(
@@ -107,7 +108,7 @@ async fn already_exists(backend: &Backend, call: &ResourceRequest<'_>, name: &st
     if object_ref
         .read(backend)
         .await
-        .is_ok_and(|(_, object)| object::is_terminating(&object))
+        .is_ok_and(|stored| Backend::parse(&stored).is_ok_and(|object| object::is_terminating(&object)))
     {
         status.message = format!("object is being deleted: {}", status.message);
     }
@@ -277,6 +278,7 @@ async fn commit(
         Some(apply) => apply::set_managed_fields(None, &mut object, &apply::initial_managed_fields(call, apply, now)),
         None => apply::track_update(call, ManagedFields::default(), None, &mut object, now)?,
     }
+    let value = conformance::encode(&server.backend, call, &object, 0)?;
     owner_references::admit(server, call.principal, names, None, &object).await?;
     server
         .hooks
@@ -298,10 +300,7 @@ async fn commit(
             CommitOutcome::Created(object)
         });
     }
-    let mut ops = vec![Op::Create {
-        key,
-        value: server.backend.encode(call.kind, &object)?,
-    }];
+    let mut ops = vec![Op::Create { key, value }];
     ops.extend(guards);
     match server.backend.objects.commit(ops).await {
         Ok(revision) => {

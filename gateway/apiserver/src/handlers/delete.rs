@@ -13,7 +13,7 @@ use crate::options::{cause, parse_resource_version, validate_dry_run};
 use crate::protobuf::descriptors::DELETE_OPTIONS;
 use crate::request_info::RequestInfo;
 use crate::server::ApiServer;
-use crate::{object, protobuf, response};
+use crate::{object, protobuf, response, undecodable};
 use hanse_api::access::Principal;
 use hanse_api::ownership::{Propagation, finalizers_for};
 use hanse_api::status::{Cause, Reason, Status};
@@ -58,14 +58,12 @@ impl<'a> ObjectRef<'a> {
         }
     }
 
-    /// Returns the object as stored and as clients see it. Fails with 404 if it does not exist.
-    pub(crate) async fn read(&self, backend: &Backend) -> Result<(StoredObject, Value), Box<Status>> {
+    /// Returns the stored object. Fails with 404 if it does not exist.
+    pub(crate) async fn read(&self, backend: &Backend) -> Result<StoredObject, Box<Status>> {
         let not_found_error = || not_found(self.kind, self.name);
         let key = self.kind.key(self.namespace, self.name).ok_or_else(not_found_error)?;
         let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
-        let stored = stored.ok_or_else(not_found_error)?;
-        let value = backend.present(self.kind, Backend::parse(&stored)?)?;
-        Ok((stored, value))
+        stored.ok_or_else(not_found_error)
     }
 
     /// Returns the operation that replaces `stored` with `object`: an update, or a delete if it is terminating and has
@@ -191,9 +189,14 @@ pub async fn prepare(
     options: &DeleteOptions,
     principal: Option<&Principal>,
 ) -> Result<(Deletion, Vec<Op>), Box<Status>> {
-    let (stored, current) = object_ref.read(&server.backend).await?;
+    let (kind, stored) = (object_ref.kind, object_ref.read(&server.backend).await?);
+    let (current, policy) = match undecodable::try_present(&server.backend, kind, &stored) {
+        Ok(current) => (current, options.policy),
+        // A propagation policy would store the placeholder as a valid object until its dependents are gone.
+        Err(error) => (undecodable::placeholder(kind.stored_as(), &stored, &error), None),
+    };
     check_preconditions(object_ref, options, &stored, &current)?;
-    if mark_for_deletion(&server.backend, &current, options.policy, None).as_ref() == Some(&current) {
+    if mark_for_deletion(&server.backend, &current, policy, None).as_ref() == Some(&current) {
         // Deletion was already requested, and completes when the finalizers are removed.
         let deletion = Deletion {
             marked: Some(current.clone()),
@@ -204,7 +207,7 @@ pub async fn prepare(
     }
     let plan = server.hooks.admit_delete(object_ref.kind, principal, &current).await?;
     let mut deletion = Deletion {
-        marked: mark_for_deletion(&server.backend, &current, options.policy, plan.finalizer),
+        marked: mark_for_deletion(&server.backend, &current, policy, plan.finalizer),
         previous: current,
         warning: plan.warning,
     };
@@ -256,7 +259,7 @@ fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> Result<DeleteOption
             protobuf::MEDIA_TYPE => protobuf::decode(&DELETE_OPTIONS, body)?,
             _ => decode(call.headers, body)?,
         };
-        RawDeleteOptions::deserialize(value)
+        hanse_api::json::decode::<RawDeleteOptions>(&value)
             .map_err(|e| bad_request(format!("the delete options cannot be read: {e}")))?
     };
     let dry_runs = raw.dry_run.unwrap_or_default();

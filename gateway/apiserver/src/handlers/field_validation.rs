@@ -12,6 +12,7 @@ use http::header::HeaderValue;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::fmt;
 
 /// Maximum number of reported field errors.
@@ -86,7 +87,7 @@ pub(crate) fn check_patched(
     }
     let unknown_in_new = unknown_field_errors(call, new);
     if !unknown_in_new.is_empty() {
-        let unknown_in_old = unknown_field_errors(call, old);
+        let unknown_in_old: HashSet<String> = unknown_field_errors(call, old).into_iter().collect();
         errors.extend(unknown_in_new.into_iter().filter(|f| !unknown_in_old.contains(f)));
     }
     errors.truncate(MAX_ERRORS);

@@ -12,9 +12,9 @@ use crate::hooks::Caller;
 use crate::kind::Kind;
 use crate::list_plan::ListPlan;
 use crate::options::{ContinueToken, ListOptions, ReadVersion};
-use crate::response;
 use crate::selector::Selector;
 use crate::server::ApiServer;
+use crate::{response, undecodable};
 use hanse_api::access::Principal;
 use hanse_api::status::{Reason, Status};
 use hanse_state::objects::{List, Page, StoredObject};
@@ -53,10 +53,12 @@ pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> Resul
     let stored = stored
         .map_err(|e| registry_error(&e))?
         .ok_or_else(|| not_found(call.kind, call.name()))?;
-    let value = backend.present(call.kind, Backend::parse(&stored)?)?;
+    let value = Backend::parse(&stored).and_then(|parsed| backend.present(call.kind, parsed));
     match call.kind.owner_filter() {
-        Some(is_owned) if !is_owned(call.principal, &value) => Err(not_found(call.kind, call.name())),
-        _ => Ok((stored, value)),
+        Some(is_owned) if !value.as_ref().is_ok_and(|value| is_owned(call.principal, value)) => {
+            Err(not_found(call.kind, call.name()))
+        }
+        _ => Ok((stored, value?)),
     }
 }
 
@@ -83,7 +85,7 @@ pub struct ListScope<'a> {
 
 /// Selects the objects that the caller sees, by selector, owner and permission.
 struct ListFilter<'a> {
-    backend: &'a Backend,
+    server: &'a ApiServer,
     kind: &'static dyn Kind,
     selector: &'a Selector,
     caller: Caller<'a>,
@@ -94,6 +96,7 @@ struct ListFilter<'a> {
 impl ListFilter<'_> {
     async fn apply(&mut self, stored: StoredObject) -> Result<Option<Item>, Box<Status>> {
         if self.kind.is_served_as_stored(self.caller.extended) {
+            let stored = self.server.caches.decodable.screen(self.kind.stored_as(), stored);
             if !self.selector.matches_stored(&stored)? {
                 return Ok(None);
             }
@@ -104,7 +107,7 @@ impl ListFilter<'_> {
             let visible = permissions.may_get(self.kind, &value).await;
             return Ok(visible.then_some(Item::Stored(stored)));
         }
-        let value = self.backend.present(self.kind, Backend::parse(&stored)?)?;
+        let value = undecodable::present(&self.server.backend, self.kind, &stored);
         let is_owned = |owner_filter: fn(&Principal, &Value) -> bool| owner_filter(self.caller.principal, &value);
         if !self.selector.matches(&value) || !self.kind.owner_filter().is_none_or(is_owned) {
             return Ok(None);
@@ -171,7 +174,7 @@ pub async fn collect(
     let limit = usize::try_from(options.limit).unwrap_or(usize::MAX);
     let unfiltered = options.selector.is_everything() && !scope.filtered && kind.owner_filter().is_none();
     let mut filter = ListFilter {
-        backend: &server.backend,
+        server,
         kind,
         selector: &options.selector,
         caller,

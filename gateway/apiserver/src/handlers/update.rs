@@ -3,7 +3,7 @@
 use super::apply::{self, ApplyRequest};
 use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
 use super::list::read;
-use super::{ResourceRequest, field_validation, ignored_fields, owner_references};
+use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references};
 use crate::authorization::target;
 use crate::backend::Backend;
 use crate::body::Response;
@@ -17,6 +17,7 @@ use crate::patch::Patch;
 use crate::response;
 use crate::server::ApiServer;
 use hanse_api::Timestamp;
+use hanse_api::access::GROUP_ADMINS;
 use hanse_api::status::{Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use http::StatusCode;
@@ -35,6 +36,7 @@ pub(crate) async fn update(
     drop_nulls(&mut object);
     check_version(call, &object)?;
     check_values(call, &object)?;
+    conformance::check(call, &object)?;
     check_name(call, &object)?;
     read_modify_write(server, call, Change::Replace(object), warnings).await
 }
@@ -107,12 +109,13 @@ impl Change {
             }
             Self::Patch(patch) => {
                 let mut patched = patch.apply(current)?;
+                drop_nulls(&mut patched);
+                check_type(call, &patched)?;
+                conformance::check(call, &patched)?;
                 if !self.is_conditional(call) {
                     // The patch does not require a revision, so drop the one that was copied from `current`.
                     object::meta_mut(&mut patched).remove("resourceVersion");
                 }
-                drop_nulls(&mut patched);
-                check_type(call, &patched)?;
                 Ok((patched, None))
             }
         }
@@ -140,6 +143,7 @@ async fn read_modify_write(
             }
             Err(status) => return Err(status),
         };
+        check_repair(call, &current)?;
         // Apply the change to the redacted object, so that a patch can neither copy nor test hidden fields.
         let mut redacted = current.clone();
         call.kind.redact(&mut redacted);
@@ -180,6 +184,24 @@ async fn read_modify_write(
         return Ok(field_validation::add_warnings(response, &warnings));
     }
     Err(conflict(call.kind, call.name()))
+}
+
+/// Allows only administrators to change an object that does not match its type. Such an object grants nothing, and
+/// repairing it activates fields that admission may never have seen.
+fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> Result<(), Box<Status>> {
+    match hanse_api::stored::check(call.kind.stored_as(), current) {
+        Err(error) if !call.principal.is_in(GROUP_ADMINS) => {
+            let names = call.kind.names();
+            let reason = format!("it cannot be decoded ({error}), and only an administrator can repair it");
+            Err(Box::new(Status::forbidden(
+                names.group,
+                names.plural,
+                call.name(),
+                &reason,
+            )))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 /// Creates the object that an apply or update names. Returns `None` if it was created concurrently.
@@ -332,7 +354,7 @@ async fn write(
     let old = stored_form(call, current)?;
     let should_delete = object::is_terminating(&merged) && object::finalizers(&merged).is_empty();
     let mut revision = stored.revision;
-    if !call.dry_run && (should_delete || merged != old) {
+    if should_delete || merged != old {
         let key = ObjectKey::new(call.kind.stored_as(), &stored.namespace, &stored.name);
         let expected = stored.revision;
         let op = if should_delete {
@@ -340,14 +362,16 @@ async fn write(
         } else {
             Op::Update {
                 key,
-                value: backend.encode(call.kind, &merged)?,
+                value: conformance::encode(backend, call, &merged, stored.value.len())?,
                 expected,
             }
         };
-        match backend.objects.commit(vec![op]).await {
-            Ok(new_revision) => revision = new_revision,
-            Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
-            Err(error) => return Err(registry_error(&error)),
+        if !call.dry_run {
+            match backend.objects.commit(vec![op]).await {
+                Ok(new_revision) => revision = new_revision,
+                Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
+                Err(error) => return Err(registry_error(&error)),
+            }
         }
     }
     object::meta_mut(&mut merged).insert("resourceVersion".into(), revision.to_string().into());

@@ -16,6 +16,7 @@ use crate::kind::Kind;
 use crate::options::{ListOptions, ReadVersion};
 use crate::selector::Selector;
 use crate::server::ApiServer;
+use crate::undecodable;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered};
@@ -205,6 +206,7 @@ impl WatchFilter {
         permissions: &mut Permissions<'_>,
     ) -> Result<Option<Item>, Box<Status>> {
         if self.as_stored {
+            let stored = self.server.caches.decodable.screen(self.kind.stored_as(), stored);
             if !self.filtered && !self.selector.has_labels() {
                 return Ok(self.selector.matches_stored(&stored)?.then_some(Item::Stored(stored)));
             }
@@ -212,7 +214,7 @@ impl WatchFilter {
             let visible = self.selector.matches(&value) && self.may_see(&stored, &value, permissions).await;
             return Ok(visible.then_some(Item::Stored(stored)));
         }
-        let value = self.server.backend.present(self.kind, Backend::parse(&stored)?)?;
+        let value = undecodable::present(&self.server.backend, self.kind, &stored);
         let visible = self.selector.matches(&value) && self.may_see(&stored, &value, permissions).await;
         Ok(visible.then_some(Item::Decoded(value)))
     }

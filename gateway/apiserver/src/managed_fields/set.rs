@@ -36,7 +36,7 @@ impl PathElement {
 
     fn decode(text: &str) -> Option<Self> {
         // Re-serialize, so that equal items compare equal as strings.
-        let canonical = |json: &str| serde_json::from_str::<Value>(json).ok().map(|v| v.to_string());
+        let canonical = |json: &str| hanse_api::json::parse(json.as_bytes()).ok().map(|v| v.to_string());
         match text.split_once(':')? {
             ("f", name) => Some(Self::Field(name.to_owned())),
             ("k", keys) => canonical(keys).map(Self::Keys),

@@ -47,7 +47,7 @@ fn activity_key(key: &str) -> ObjectKey {
 
 /// Decodes a stored last-use time. A malformed object counts as never used.
 fn decode(stored: &StoredObject) -> Timestamp {
-    let activity = serde_json::from_slice::<KeyActivity>(&stored.value);
+    let activity = hanse_api::json::from_slice::<KeyActivity>(&stored.value);
     activity.map(|activity| activity.spec.last).unwrap_or_default()
 }
 

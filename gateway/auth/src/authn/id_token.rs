@@ -80,7 +80,7 @@ pub fn session_key(name: &str) -> ObjectKey {
 ///
 /// Returns an error if the stored object cannot be decoded.
 pub fn decode_session(stored: &StoredObject) -> Result<LoginSessionSpec, Box<Status>> {
-    let session: Result<LoginSession, _> = serde_json::from_slice(&stored.value);
+    let session: Result<LoginSession, _> = hanse_api::json::from_slice(&stored.value);
     session.map(|session| session.spec).map_err(|_| {
         let message = format!("the stored login session {:?} cannot be read", stored.name);
         Box::new(Status::new(Reason::InternalError, message))

@@ -392,11 +392,10 @@ impl Authenticator {
 }
 
 fn decode<T: DeserializeOwned>(kind: &KindName, stored: &StoredObject) -> Result<T, Box<Status>> {
-    serde_json::from_slice(&stored.value).map_err(|error| {
+    hanse_api::json::from_slice(&stored.value).map_err(|error| {
         let name = &stored.name;
         tracing::error!(%error, kind = kind.kind, name, "a stored object cannot be read");
-        let message = format!("the stored {} {name:?} cannot be read", kind.kind);
-        Box::new(Status::new(Reason::InternalError, message))
+        unauthorized("the stored credential or its owner cannot be decoded")
     })
 }
 

@@ -27,7 +27,7 @@ pub async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i6
         return Ok(false);
     }
     // A malformed SignOut exempts no key.
-    let exempt = serde_json::from_slice::<SignOut>(&stored.value).map(|out| out.spec.exempt_key);
+    let exempt = hanse_api::json::from_slice::<SignOut>(&stored.value).map(|out| out.spec.exempt_key);
     Ok(!exempt.is_ok_and(|exempt| exempt == key && !key.is_empty()))
 }
 

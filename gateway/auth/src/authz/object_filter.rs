@@ -114,7 +114,7 @@ impl AccessControl for Authorizer {
 
 /// Returns the roles that this version of a project grants to `principal`.
 async fn membership_in(authorizer: &Authorizer, principal: &Principal, project: &StoredObject) -> Option<Membership> {
-    let object: Project = serde_json::from_slice(&project.value).ok()?;
+    let object: Project = hanse_api::json::from_slice(&project.value).ok()?;
     Some(authorizer.membership(principal, &project.name, &object.spec).await)
 }
 

@@ -130,7 +130,7 @@ async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey
             return None;
         }
     };
-    match serde_json::from_slice(&stored.value) {
+    match hanse_api::json::from_slice(&stored.value) {
         Ok(object) => Some(object),
         Err(error) => {
             tracing::warn!(%error, kind = key.kind.kind, name = key.name, "cannot decode object; it grants no permissions");
@@ -180,13 +180,12 @@ async fn load_object_access(authorizer: &Authorizer, target: &Target<'_>) -> Opt
     if !valid_namespace || hanse_api::name::check_subdomain(&key.name).is_err() {
         return None;
     }
-    let object: Value = match get_local(authorizer, &key).await {
-        Some(object) => object,
-        None => {
-            let stored = authorizer.objects.get(&key).await.ok()??;
-            serde_json::from_slice(&stored.value).ok()?
-        }
+    let stored = match authorizer.objects.get_local(&key).await {
+        Ok(Some(stored)) => stored,
+        Ok(None) | Err(_) => authorizer.objects.get(&key).await.ok()??,
     };
+    // An undecodable object grants no permissions.
+    let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
     Some(object_access(&key.kind, &object["spec"]))
 }
 

@@ -87,7 +87,7 @@ fn seal_purpose(uid: &str) -> Vec<u8> {
 }
 
 fn unseal_hash(backend: &Backend, stored: &StoredObject, uid: &str) -> Option<PasswordHash> {
-    let password: Password = serde_json::from_slice(&stored.value).ok()?;
+    let password: Password = hanse_api::json::from_slice(&stored.value).ok()?;
     if password.spec.user_uid != uid {
         return None;
     }
@@ -182,7 +182,7 @@ pub async fn verify_password(
             .get(&password_key(account))
             .await
             .map_err(|e| registry_error(&e))?
-        && let Ok(found) = serde_json::from_slice::<User>(&found.value)
+        && let Ok(found) = hanse_api::json::from_slice::<User>(&found.value)
         && let Some(hashed) = unseal_hash(backend, &stored, &found.metadata.uid)
     {
         candidate = Some((found, stored, hashed));

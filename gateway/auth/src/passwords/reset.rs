@@ -33,7 +33,7 @@ async fn get_enabled_user(backend: &Backend, name: &str) -> Result<Option<(Store
         .await
         .map_err(|e| registry_error(&e))?;
     let found = stored.and_then(|stored| {
-        let user: User = serde_json::from_slice(&stored.value).ok()?;
+        let user: User = hanse_api::json::from_slice(&stored.value).ok()?;
         let is_valid = !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
         is_valid.then_some((stored, user))
     });
@@ -73,7 +73,7 @@ pub async fn reset_with_code(
         .await
         .map_err(|e| registry_error(&e))?
         .ok_or_else(invalid_code)?;
-    let found: AccessKey = serde_json::from_slice(&stored.value).map_err(|_| invalid_code())?;
+    let found: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|_| invalid_code())?;
     let (spec, now) = (found.spec, backend.clock.wall());
     let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), &spec, now).is_some();
     if !is_valid || spec.kind != RESET_KEY_TYPE || spec.disabled || spec.expires.is_none_or(|end| end <= now) {

@@ -82,7 +82,7 @@ pub(super) async fn current_claims(
     let (name, uid) = (grant.user.as_str(), grant.user_uid.as_str());
     let key = ObjectKey::new(&USERS, "", name);
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
-    let user: Option<User> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
+    let user: Option<User> = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
     let is_active =
         |user: &User| user.metadata.uid == uid && !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
     let Some(user) = user.filter(is_active) else {

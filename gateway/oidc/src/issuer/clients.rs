@@ -25,7 +25,7 @@ pub(super) async fn find_client(backend: &Backend, id: &str) -> Result<Option<Oi
     }
     let key = ObjectKey::new(&OIDC_CLIENTS, "", id);
     let stored = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))?;
-    let client: Option<OidcClient> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
+    let client: Option<OidcClient> = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
     Ok(client.filter(|client| client.metadata.deletion_timestamp.is_none()))
 }
 
@@ -34,7 +34,7 @@ async fn get_latest(backend: &Backend, name: &str) -> Result<Option<(OidcClient,
     let key = ObjectKey::new(&OIDC_CLIENTS, "", name);
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let read = |stored: StoredObject| {
-        let client: OidcClient = serde_json::from_slice(&stored.value).ok()?;
+        let client: OidcClient = hanse_api::json::from_slice(&stored.value).ok()?;
         let is_live = client.metadata.deletion_timestamp.is_none();
         is_live.then_some((client, stored.revision))
     };

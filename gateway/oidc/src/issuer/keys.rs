@@ -55,7 +55,7 @@ async fn get_local_key(backend: &Backend, period: i64) -> Result<Option<OidcKey>
     let Some(stored) = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))? else {
         return Ok(None);
     };
-    serde_json::from_slice(&stored.value)
+    hanse_api::json::from_slice(&stored.value)
         .map(Some)
         .map_err(|_| unusable_key_error(&key.name))
 }
@@ -70,7 +70,7 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
     let key = object_key(target_period);
     for _ in 0..MAX_ATTEMPTS {
         if let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? {
-            return serde_json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
+            return hanse_api::json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
         }
         let new_key = generate_key(backend, oidc, &key.name).await?;
         let mut ops = vec![Op::Create {

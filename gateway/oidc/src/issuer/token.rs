@@ -60,7 +60,7 @@ pub(super) async fn get_active_grant(
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let now = backend.clock.wall();
     let read = |stored: StoredObject| {
-        let grant: OidcGrant = serde_json::from_slice(&stored.value).ok()?;
+        let grant: OidcGrant = hanse_api::json::from_slice(&stored.value).ok()?;
         (now < grant.spec.expires).then_some((stored, grant))
     };
     let Some((stored, grant)) = stored.and_then(read) else {

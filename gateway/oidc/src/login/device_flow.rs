@@ -28,7 +28,7 @@ use hanse_auth::sealed::{Sealed, open, seal};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectKey, Op, Page};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 /// Alphabet of user codes. It has no vowels, so codes form no words, and no look-alike letters (RFC 8628, section 6.1).
@@ -84,7 +84,7 @@ fn json_string_field(body: &[u8], field: &str) -> Result<String, LoginError> {
             format!("the body must be JSON with the string field {field:?}"),
         )))
     };
-    let value: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
+    let value = hanse_api::json::parse(body).map_err(|_| invalid())?;
     value[field].as_str().map(str::to_owned).ok_or_else(invalid)
 }
 
@@ -184,7 +184,7 @@ impl LoginHandler<'_> {
             let value = json!({ "status": "pending", "interval": POLL_INTERVAL.as_secs() });
             return Ok(response::json(StatusCode::ACCEPTED, &value));
         };
-        let grant: LoginGrant = serde_json::from_slice(&stored.value).map_err(|_| expired())?;
+        let grant: LoginGrant = hanse_api::json::from_slice(&stored.value).map_err(|_| expired())?;
         if grant.spec.expires <= now {
             return Err(expired());
         }
@@ -264,7 +264,7 @@ impl LoginHandler<'_> {
         let now = self.backend.clock.wall();
         let mut ops = Vec::new();
         for stored in &list.items {
-            let grant = serde_json::from_slice::<LoginGrant>(&stored.value);
+            let grant = hanse_api::json::from_slice::<LoginGrant>(&stored.value);
             if grant.is_ok_and(|grant| grant.spec.expires < now) {
                 ops.push(Op::Delete {
                     key: ObjectKey::new(&LOGIN_GRANTS, "", &stored.name),

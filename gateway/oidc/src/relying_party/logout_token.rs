@@ -68,7 +68,7 @@ impl<'a> LogoutToken<'a> {
         let (header, claims) = signed.split_once('.').ok_or(malformed)?;
         let bytes = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let header: JoseHeader =
-            serde_json::from_slice(&bytes(header)?).map_err(|_| "its header has no known algorithm")?;
+            hanse_api::json::from_slice(&bytes(header)?).map_err(|_| "its header has no known algorithm")?;
         // Tokens of other types must not be accepted. Older providers send no type, or just `JWT`.
         let typ = header.typ.as_deref().unwrap_or("jwt").to_ascii_lowercase();
         if !matches!(typ.trim_start_matches("application/"), "logout+jwt" | "jwt") {
@@ -81,7 +81,7 @@ impl<'a> LogoutToken<'a> {
             return Err("its algorithm is not accepted");
         }
         Ok(Self {
-            claims: serde_json::from_slice(&bytes(claims)?).map_err(|_| malformed)?,
+            claims: hanse_api::json::from_slice(&bytes(claims)?).map_err(|_| malformed)?,
             signature: bytes(signature)?,
             header,
             signed,

@@ -153,7 +153,7 @@ async fn cleanup_ops(backend: &Backend, kind: &KindName) -> Result<Vec<Op>, Box<
         .map_err(|e| registry_error(&e))?;
     let now = backend.clock.wall();
     let is_expired = |stored: &&StoredObject| {
-        serde_json::from_slice::<Expiring>(&stored.value).is_ok_and(|object| object.spec.expires < now)
+        hanse_api::json::from_slice::<Expiring>(&stored.value).is_ok_and(|object| object.spec.expires < now)
     };
     let delete = |stored: &StoredObject| Op::Delete {
         key: ObjectKey::new(kind, "", &stored.name),
@@ -181,7 +181,7 @@ async fn resolve_user(
     let name = identity_name(&external_user.issuer, &external_user.subject);
     let link = get_stored(backend, &IDENTITIES, &name).await?;
     if let Some(link) = &link {
-        let identity: Identity = serde_json::from_value(Backend::parse(link)?)
+        let identity: Identity = hanse_api::json::from_slice(&link.value)
             .map_err(|_| rejected("your stored identity is corrupt; contact an administrator"))?;
         if let Some(user) = get_stored(backend, &USERS, &identity.spec.user).await?
             && let Some(logged_in) = linked_user(&identity.spec, &user)?
@@ -202,7 +202,7 @@ async fn resolve_user(
 /// Returns the user that an identity links to, or `None` if it links to an earlier user with the same name. Fails if
 /// the user is disabled.
 fn linked_user(identity: &IdentitySpec, stored: &StoredObject) -> Result<Option<AuthenticatedUser>, LoginError> {
-    let user: User = serde_json::from_slice(&stored.value)
+    let user: User = hanse_api::json::from_slice(&stored.value)
         .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
     if !identity.user_uid.is_empty() && identity.user_uid != user.metadata.uid {
         return Ok(None);
@@ -224,7 +224,7 @@ fn linked_user(identity: &IdentitySpec, stored: &StoredObject) -> Result<Option<
 /// groups. Groups from other providers and fields without a claim are kept.
 fn update_user_op(external_user: &ExternalUser, stored: &StoredObject) -> Result<Op, LoginError> {
     let key = ObjectKey::new(&USERS, "", &stored.name);
-    let mut user: Value = serde_json::from_slice(&stored.value)
+    let mut user: Value = hanse_api::json::from_slice(&stored.value)
         .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
     let previous: UserSpec = serde_json::from_value(user["spec"].clone()).unwrap_or_default();
     let groups = external_user.sso_groups(&previous.sso_groups);
@@ -337,7 +337,7 @@ pub(crate) async fn require_valid_user(
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let missing = || rejected(format!("the user {:?} was deleted or disabled", logged_in.user));
     let stored = stored.ok_or_else(missing)?;
-    let user: User = serde_json::from_slice(&stored.value).map_err(|_| missing())?;
+    let user: User = hanse_api::json::from_slice(&stored.value).map_err(|_| missing())?;
     if user.metadata.uid != logged_in.uid || user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
         return Err(missing());
     }

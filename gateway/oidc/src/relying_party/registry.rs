@@ -84,7 +84,7 @@ impl ProviderRegistry {
         let kind = backend.registry.find(names.group, names.version, names.plural);
         let kind = kind.ok_or_else(|| unusable("its kind is not registered".into()))?;
         let object = backend.present(kind, Backend::parse(stored)?)?;
-        let object: IdentityProvider = serde_json::from_value(object).map_err(|error| unusable(error.to_string()))?;
+        let object: IdentityProvider = hanse_api::json::decode(&object).map_err(|error| unusable(error.to_string()))?;
         let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
         let (secret, ca) = (
             non_empty(&object.spec.client_secret),

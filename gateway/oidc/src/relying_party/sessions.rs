@@ -252,7 +252,7 @@ async fn delete_derived(backend: &Backend, kind: &KindName, ended: &BTreeSet<Str
     for _ in 0..MAX_ATTEMPTS {
         let mut ops = Vec::new();
         let visit = |stored: &StoredObject| {
-            let parsed = serde_json::from_slice::<SessionBound>(&stored.value);
+            let parsed = hanse_api::json::from_slice::<SessionBound>(&stored.value);
             if parsed.is_ok_and(|object| ended.contains(&object.spec.session)) {
                 ops.push(Op::Delete {
                     key: ObjectKey::new(kind, "", &stored.name),

@@ -142,7 +142,7 @@ async fn who_can(context: &Context, spec: Value) -> Result<Value, Box<Status>> {
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             // Undecodable and disabled users have no permissions.
-            let Ok(user) = serde_json::from_slice::<User>(&stored.value) else {
+            let Ok(user) = hanse_api::json::from_slice::<User>(&stored.value) else {
                 continue;
             };
             if user.spec.disabled {

@@ -1,9 +1,9 @@
 //! ClusterAccess: grants direct access to connected clusters.
 
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ACCESSES, CLUSTERS, KindName};
-use hanse_api::resources::{ClusterAccessSpec, cluster_access};
+use hanse_api::resources::{ClusterAccess, ClusterAccessSpec, cluster_access};
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
@@ -76,20 +76,14 @@ impl KindHooks for ClusterAccesses {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), Box<Status>> {
-        let grants = |object: &Value| {
-            (
-                object["spec"]["clusters"].clone(),
-                object["spec"]["localClusterAccessTemplate"].clone(),
-            )
-        };
-        if old.is_some_and(|old| grants(old) == grants(new)) {
+        let change = TypedChange::<ClusterAccess>::decode(old, new)?;
+        let (before, after) = (&change.old.spec, &change.new.spec);
+        if before.clusters == after.clusters
+            && before.local_cluster_access_template == after.local_cluster_access_template
+        {
             return Ok(());
         }
-        let clusters = new["spec"]["clusters"]
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default();
-        for cluster in clusters.iter().filter_map(Value::as_str) {
+        for cluster in after.clusters.iter().map(String::as_str) {
             let name = Some(cluster).filter(|name| *name != "*");
             authz_context.require("bind", &CLUSTERS, None, ("", name)).await?;
         }

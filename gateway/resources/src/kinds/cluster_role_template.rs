@@ -1,6 +1,6 @@
 //! ClusterRoleTemplate: roles that administrators define.
 
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, VIRTUAL_CLUSTER_INSTANCES};
@@ -10,6 +10,9 @@ use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
 use hanse_apiserver::object;
 use serde_json::{Value, json};
+
+/// Maximum number of permissions in a role that the escalation check compares with those of the caller.
+const MAX_CHECKED_PERMISSIONS: usize = 10_000;
 
 pub(super) struct ClusterRoleTemplates;
 
@@ -83,10 +86,11 @@ impl KindHooks for ClusterRoleTemplates {
         if authz_context.is_admin() || escalates.await.is_ok() {
             return Ok(());
         }
-        if new["spec"]["management"] != true {
+        let spec = TypedChange::<ClusterRoleTemplate>::decode(None, new)?.new.spec;
+        if !spec.management {
             return admit_tenant_role(authz_context).await;
         }
-        if !new["spec"]["clusterRoleTemplate"]["aggregationRule"].is_null() {
+        if spec.cluster_role_template.aggregation_rule.is_some() {
             // The rules of an aggregated role depend on other roles' labels, so they cannot be checked here.
             let message = format!(
                 "User {:?} cannot define an aggregated role: that requires the escalate permission",
@@ -94,9 +98,16 @@ impl KindHooks for ClusterRoleTemplates {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        let rules = &new["spec"]["clusterRoleTemplate"]["rules"];
-        let rules: Vec<PolicyRule> = serde_json::from_value(rules.clone()).unwrap_or_default();
-        for rule in &rules {
+        let rules = &spec.cluster_role_template.rules;
+        if rules.iter().map(permission_count).fold(0, usize::saturating_add) > MAX_CHECKED_PERMISSIONS {
+            let message = format!(
+                "User {:?} cannot define a role with more than {MAX_CHECKED_PERMISSIONS} combinations of verb, resource \
+                 and name: that requires the escalate permission",
+                authz_context.principal.user
+            );
+            return Err(Box::new(Status::new(Reason::Forbidden, message)));
+        }
+        for rule in rules {
             if !authz_context.covers_rule(rule).await {
                 let message = format!(
                     "User {:?} cannot define a role with permissions that the user does not have: {}",
@@ -108,6 +119,20 @@ impl KindHooks for ClusterRoleTemplates {
         }
         Ok(())
     }
+}
+
+/// Returns an upper bound on the number of permissions that `rule` grants.
+fn permission_count(rule: &PolicyRule) -> usize {
+    let targets = rule.resources.len() + rule.non_resource_urls.len();
+    let factors = [
+        rule.verbs.len(),
+        rule.api_groups.len(),
+        targets,
+        rule.resource_names.len(),
+    ];
+    factors
+        .into_iter()
+        .fold(1, |product, factor| factor.max(1).saturating_mul(product))
 }
 
 /// Admits a role for tenant clusters. It is created in every tenant cluster whose access rules name it, so the caller

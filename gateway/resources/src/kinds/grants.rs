@@ -41,7 +41,12 @@ pub(super) async fn admit_grants(
 ) -> Result<(), Box<Status>> {
     let (namespace, subresource) = (meta_str(new, "namespace"), Some("access"));
     match old {
-        None if ObjectAccess::from_spec(&new["spec"]).owner.is(authz_context.principal) => return Ok(()),
+        None if ObjectAccess::from_spec(&new["spec"])
+            .owner
+            .is_only(authz_context.principal) =>
+        {
+            return Ok(());
+        }
         None => {
             authz_context
                 .require("create", kind, subresource, (namespace, None))
@@ -66,7 +71,7 @@ pub(super) async fn admit_owner(
 ) -> Result<(), Box<Status>> {
     let owner = ObjectAccess::from_spec(&new["spec"]).owner;
     let unchanged = old.is_some_and(|old| ObjectAccess::from_spec(&old["spec"]).owner == owner);
-    if unchanged || owner.is(authz_context.principal) || authz_context.has_member(project, &owner).await {
+    if unchanged || owner.is_only(authz_context.principal) || authz_context.has_member(project, &owner).await {
         return Ok(());
     }
     for (kind, name) in [(&USERS, &owner.user), (&TEAMS, &owner.team)] {

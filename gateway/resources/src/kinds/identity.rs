@@ -3,7 +3,7 @@
 //! The first login creates one if the provider allows just-in-time users. Otherwise, or to link an existing user, an
 //! administrator creates it.
 
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use async_trait::async_trait;
 use hanse_api::kinds::{IDENTITIES, KindName, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, identity};
@@ -90,10 +90,11 @@ impl KindHooks for Identities {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), Box<Status>> {
-        if old.is_some_and(|old| old["spec"] == new["spec"]) {
+        let change = TypedChange::<Identity>::decode(old, new)?;
+        if change.old.spec == change.new.spec {
             return Ok(());
         }
-        let user = new["spec"]["user"].as_str().unwrap_or_default();
+        let user = change.new.spec.user.as_str();
         authz_context
             .require("impersonate", &USERS, None, ("", Some(user)))
             .await

@@ -2,7 +2,7 @@
 //! provider can assert any identity, so only administrators may write one.
 
 use super::oidc::redact_last_applied;
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{IDENTITY_PROVIDERS, KindName};
@@ -166,7 +166,8 @@ impl KindHooks for IdentityProviders {
             );
             return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
-        let (name, issuer) = (object::name(new), new["spec"]["issuerUrl"].as_str().unwrap_or_default());
+        let spec = TypedChange::<IdentityProvider>::decode(None, new)?.new.spec;
+        let (name, issuer) = (object::name(new), spec.issuer_url.as_str());
         let reject = |field: &str, reason: String| {
             let names = &IDENTITY_PROVIDERS;
             Err(Box::new(Status::invalid(
@@ -203,8 +204,8 @@ impl KindHooks for IdentityProviders {
             );
         }
         let other = others.iter().filter(|other| other.name != name).find(|other| {
-            let other: Option<Value> = serde_json::from_slice(&other.value).ok();
-            other.is_some_and(|other| other["spec"]["issuerUrl"] == issuer)
+            let other = hanse_api::json::from_slice::<IdentityProvider>(&other.value);
+            other.is_ok_and(|other| other.spec.issuer_url == issuer)
         });
         match other {
             Some(other) => reject(

@@ -77,7 +77,7 @@ pub(crate) async fn of_cluster(context: &Context, name: &str) -> Result<Value, B
     let mut pages = context.backend.objects.pager(&PROJECTS, None);
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
-            match serde_json::from_slice::<Project>(&stored.value) {
+            match hanse_api::json::from_slice::<Project>(&stored.value) {
                 Ok(project) if project.spec.allows_cluster(name) => members.add_project(&project),
                 Ok(_) => {}
                 Err(error) => tracing::error!(%error, name = stored.name, "cannot decode stored project"),

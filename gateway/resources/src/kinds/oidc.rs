@@ -45,7 +45,7 @@ pub(super) fn redact_last_applied(object: &mut Value) {
     let Some(annotation) = annotation else { return };
     let applied = annotation
         .as_str()
-        .and_then(|text| serde_json::from_str::<Value>(text).ok());
+        .and_then(|text| hanse_api::json::parse(text.as_bytes()).ok());
     let Some(mut applied) = applied else {
         // This is not kubectl's format, so the secret cannot be located. Clear the annotation.
         *annotation = "{}".into();

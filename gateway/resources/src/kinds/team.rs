@@ -1,11 +1,11 @@
 //! Teams.
 
 use super::grants::admit_subject_grants;
-use super::user::{added, admit_role_bindings};
-use crate::admission::{AuthzContext, KindHooks};
+use super::user::admit_role_bindings;
+use crate::admission::{AuthzContext, KindHooks, TypedChange, added};
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, TEAMS};
-use hanse_api::resources::{TeamSpec, user};
+use hanse_api::resources::{Team, TeamSpec, user};
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
@@ -101,12 +101,15 @@ impl KindHooks for Teams {
         new: &Value,
     ) -> Result<(), Box<Status>> {
         let name = object::name(new);
-        let adds_members = !added(old, new, "users").is_empty() || !added(old, new, "groups").is_empty();
+        let change = TypedChange::<Team>::decode(old, new)?;
+        let (before, after) = (&change.old.spec, &change.new.spec);
+        let adds_members =
+            !added(&before.users, &after.users).is_empty() || !added(&before.groups, &after.groups).is_empty();
         // A new team grants only its roles, which are checked below.
         if old.is_some() && adds_members && !authz_context.principal.teams().any(|t| t == name) {
             authz_context.require("bind", &TEAMS, None, ("", Some(name))).await?;
         }
         admit_subject_grants(authz_context, &TEAMS, old, new).await?;
-        admit_role_bindings(authz_context, old, new).await
+        admit_role_bindings(authz_context, &before.cluster_roles, &after.cluster_roles).await
     }
 }

@@ -6,12 +6,12 @@ mod profile;
 pub(crate) mod subresources;
 
 use super::grants::admit_subject_grants;
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::{AuthzContext, KindHooks, TypedChange, added};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, USERS};
 use hanse_api::resources::user::{self, MANAGEMENT_ADMIN};
-use hanse_api::resources::{UserSpec, UserStatus};
+use hanse_api::resources::{RoleName, User, UserSpec, UserStatus};
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -125,8 +125,10 @@ impl KindHooks for Users {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), Box<Status>> {
-        let groups = added(old, new, "groups").into_iter();
-        for group in groups.chain(added(old, new, "ssoGroups")) {
+        let change = TypedChange::<User>::decode(old, new)?;
+        let (before, after) = (&change.old.spec, &change.new.spec);
+        let groups = added(&before.groups, &after.groups).into_iter();
+        for group in groups.chain(added(&before.sso_groups, &after.sso_groups)) {
             if !authz_context.is_admin() && !authz_context.principal.is_in(group) {
                 let message = format!(
                     "User {:?} cannot assign the group {group:?} without being a member of it",
@@ -136,7 +138,7 @@ impl KindHooks for Users {
             }
         }
         admit_subject_grants(authz_context, &USERS, old, new).await?;
-        admit_role_bindings(authz_context, old, new).await
+        admit_role_bindings(authz_context, &before.cluster_roles, &after.cluster_roles).await
     }
 
     async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
@@ -144,7 +146,7 @@ impl KindHooks for Users {
             return;
         };
         for object in objects {
-            let spec: UserSpec = serde_json::from_value(object["spec"].clone()).unwrap_or_default();
+            let spec: UserSpec = hanse_api::json::decode(&object["spec"]).unwrap_or_default();
             let groups = spec.own_groups();
             let teams = rbac.teams_of(object::name(object), &groups);
             object["status"] = json!({ "teams": teams });
@@ -152,26 +154,13 @@ impl KindHooks for Users {
     }
 }
 
-/// Returns the names that were added to the list `spec.<list>`. An item is a name or an object with a `name`.
-pub(super) fn added<'a>(old: Option<&'a Value>, new: &'a Value, list: &str) -> Vec<&'a str> {
-    let items = |object: &'a Value| -> Vec<&'a str> {
-        let items = object["spec"][list].as_array().map(Vec::as_slice).unwrap_or_default();
-        items
-            .iter()
-            .filter_map(|v| v.as_str().or_else(|| v["name"].as_str()))
-            .collect()
-    };
-    let existing = old.map(items).unwrap_or_default();
-    items(new).into_iter().filter(|item| !existing.contains(item)).collect()
-}
-
 /// Requires the `bind` permission for each role added to `clusterRoles`.
 pub(super) async fn admit_role_bindings(
     authz_context: AuthzContext<'_>,
-    old: Option<&Value>,
-    new: &Value,
+    old: &[RoleName],
+    new: &[RoleName],
 ) -> Result<(), Box<Status>> {
-    for role in added(old, new, "clusterRoles") {
+    for role in added(old.iter().map(|role| &role.name), new.iter().map(|role| &role.name)) {
         if role == MANAGEMENT_ADMIN && !authz_context.is_admin() {
             let message = format!(
                 "User {:?} cannot assign the role {role:?}: it grants all permissions",

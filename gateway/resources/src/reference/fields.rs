@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 /// Placeholders for values that vary by request.
 const NAME: &str = "<name>";
 const CALLER: &str = "<caller>";
-const PRESERVE_UNKNOWN: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Renders all fields except `apiVersion`, `kind` and `metadata`, with whether they are required and their defaults.
 pub(super) fn table(kind: &dyn Kind) -> String {
@@ -114,14 +113,11 @@ fn remove_field(object: &mut Value, path: &str) -> bool {
 }
 
 fn type_of(schema: &Value) -> String {
-    if schema[PRESERVE_UNKNOWN] == true {
-        return "any".to_owned();
-    }
     match schema["type"].as_str() {
         Some("array") => format!("list of {}", type_of(&schema["items"])),
         Some("object") if schema["properties"].is_null() => match schema.get("additionalProperties") {
             Some(values) => format!("map to {}", type_of(values)),
-            None => "any".to_owned(),
+            None => "object".to_owned(),
         },
         Some(type_name) => match schema["format"].as_str() {
             Some(format) => format!("{type_name} ({format})"),

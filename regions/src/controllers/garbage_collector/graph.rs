@@ -56,7 +56,7 @@ fn needs_all_dependents(state: DeletionState) -> bool {
 
 /// Decodes the metadata that the graph needs. Objects that cannot be decoded are never collected.
 fn decode_metadata(raw: &RawObject) -> Option<PartialMeta> {
-    match serde_json::from_slice::<PartialObject>(&raw.value) {
+    match hanse_api::json::from_slice::<PartialObject>(&raw.value) {
         Ok(object) => Some(object.metadata),
         Err(error) => {
             tracing::warn!(%error, object = %raw.object_ref, "cannot decode a stored object; it will not be collected");
@@ -127,7 +127,8 @@ impl Cache for Graph {
     }
 
     fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectKey> {
-        decode_metadata(raw).map_or_else(Vec::new, |meta| self.remove(&raw.object_ref.key(kind), &meta.uid))
+        let uid = decode_metadata(raw).map(|meta| meta.uid).unwrap_or_default();
+        self.remove(&raw.object_ref.key(kind), &uid)
     }
 
     fn is_relevant(raw: &RawObject) -> bool {

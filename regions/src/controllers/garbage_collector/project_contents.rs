@@ -1,6 +1,7 @@
 //! Deletes the contents of terminating projects.
 
 use futures::stream::{self, StreamExt};
+use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::name::project_namespace;
 use hanse_api::ownership::{DeletionState, Propagation, ServedKind};
@@ -78,7 +79,9 @@ async fn delete_object(
     kind: &KindName,
     stored: &StoredObject,
 ) -> Result<bool, StepError> {
-    let partial = serde_json::from_slice::<PartialObject>(&stored.value);
+    // No controller removes the finalizers of an undecodable object, so its deletion does not wait for them.
+    let partial =
+        hanse_api::stored::parse(kind, &stored.value).and_then(|object| json::decode::<PartialObject>(&object));
     if partial.is_ok_and(|object| object.metadata.state() != DeletionState::Live) {
         return Ok(false);
     }

@@ -181,10 +181,10 @@ impl JsonObject {
         let Some(stored) = ctx.objects.get(key).await.map_err(StepError::Management)? else {
             return Ok(None);
         };
-        let value = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
-            what: key.to_string(),
-            source,
-        })?;
+        // The graph does not track an undecodable object either.
+        let Ok(value) = hanse_api::json::parse_stored(&stored.value) else {
+            return Ok(None);
+        };
         Ok(Some(Self {
             key: key.clone(),
             revision: stored.revision,

@@ -56,7 +56,7 @@ pub(crate) async fn rotate(
     let object_key = ObjectKey::new(&ACCESS_KEYS, "", name);
     let stored = context.backend.objects.get(&object_key).await;
     let stored = stored.map_err(|e| registry_error(&e))?.ok_or_else(missing)?;
-    let mut key: AccessKey = serde_json::from_slice(&stored.value).map_err(|error| {
+    let mut key: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|error| {
         tracing::error!(%error, name, "cannot decode stored access key");
         Box::new(Status::new(
             Reason::InternalError,

@@ -234,7 +234,7 @@ async fn list_all<T: DeserializeOwned>(store: &Objects, kind: &KindName) -> Resu
     let mut pages = store.pager(kind, None).local();
     while let Some(list) = pages.next().await.map_err(|error| registry_error(&error))? {
         for stored in &list.items {
-            match serde_json::from_slice(&stored.value) {
+            match hanse_api::json::from_slice(&stored.value) {
                 Ok(object) => objects.push(object),
                 // An undecodable object grants no permissions.
                 Err(error) => {

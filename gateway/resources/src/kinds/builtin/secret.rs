@@ -166,7 +166,7 @@ fn validate_for_type(secret_type: &str, secret: &Value) -> Vec<Cause> {
     };
     let document = |key: &str| match value(key).map(decode_base64) {
         None => missing(&[key]),
-        Some(Some(text)) if serde_json::from_slice::<Map<String, Value>>(&text).is_ok() => Vec::new(),
+        Some(Some(text)) if hanse_api::json::parse(&text).is_ok_and(|value| value.is_object()) => Vec::new(),
         Some(_) => vec![invalid(
             format!("{DATA}[{key}]"),
             "<secret contents redacted>",

@@ -21,7 +21,7 @@ pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> Result<Op
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let current = match &stored {
         Some(stored) => {
-            let current: AgentKey = serde_json::from_slice(&stored.value).map_err(|error| {
+            let current: AgentKey = hanse_api::json::from_slice(&stored.value).map_err(|error| {
                 let message = format!("the stored key of the agent of cluster {cluster:?} cannot be read: {error}");
                 Box::new(Status::new(Reason::InternalError, message))
             })?;

@@ -12,6 +12,7 @@ use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::Kind;
 use hanse_apiserver::object;
+use hanse_apiserver::undecodable::parse_or_placeholder;
 use hanse_state::objects::{Op, Page};
 use std::sync::LazyLock;
 
@@ -83,7 +84,7 @@ async fn tenant_warning(backend: &Backend, project: &str, namespace: &str) -> Re
     let mut pages = backend.objects.pager(kind, Some(namespace));
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
-            let tenant = Backend::parse(stored)?;
+            let tenant = parse_or_placeholder(kind, stored);
             if !object::is_terminating(&tenant) {
                 check_deletion_protection(kind, &tenant)?;
             }

@@ -6,8 +6,8 @@ use crate::request::SpecialRequest;
 use hanse_api::access::{Action, Owner, Principal, Target};
 use hanse_api::kinds::{CLUSTERS, STORAGE_GROUP, USERS};
 use hanse_api::status::Status;
-use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::undecodable::parse_or_placeholder;
 use hanse_auth::authz::roles::{KINDS_WITH_ACCESS_RULES, object_access};
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
                     .await
                     .allowed
             {
-                let mut cluster = Backend::parse(stored)?;
+                let mut cluster = parse_or_placeholder(&CLUSTERS, stored);
                 cluster["apiVersion"] = format!("{STORAGE_GROUP}/v1").into();
                 items.push(json!({ "accounts": [request.info.name], "cluster": cluster }));
             }
@@ -78,7 +78,7 @@ pub(crate) async fn object_permissions(context: &Context, request: &SpecialReque
         let mut pages = context.backend.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
-                let spec = &Backend::parse(stored)?["spec"];
+                let spec = &parse_or_placeholder(kind, stored)["spec"];
                 let access = object_access(kind, spec);
                 let verbs = access.verbs(&principal);
                 if !verbs.is_empty() {

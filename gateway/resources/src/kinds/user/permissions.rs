@@ -68,7 +68,7 @@ async fn members(backend: &Backend, team: &TeamSpec) -> Result<Vec<Value>, Box<S
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
             // An undecodable user belongs to no team.
-            let user = serde_json::from_slice::<User>(&stored.value).ok();
+            let user = hanse_api::json::from_slice::<User>(&stored.value).ok();
             let spec = user.map(|user| user.spec);
             if let Some(spec) = spec.filter(|spec| team.has_member(&stored.name, &spec.own_groups())) {
                 members.push(json!({ "name": stored.name, "displayName": spec.display_name }));
@@ -195,7 +195,7 @@ async fn memberships(context: &Context, principal: &Principal) -> Result<Vec<Pro
     let mut pages = context.backend.objects.pager(&PROJECTS, None).local();
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
-            let Ok(project) = serde_json::from_slice::<Project>(&stored.value) else {
+            let Ok(project) = hanse_api::json::from_slice::<Project>(&stored.value) else {
                 // An undecodable project grants no permissions.
                 continue;
             };

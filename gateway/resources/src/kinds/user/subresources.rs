@@ -7,9 +7,10 @@ use crate::request::SpecialRequest;
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, TEAMS, USERS};
 use hanse_api::resources::{Team, User};
 use hanse_api::status::Status;
-use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::backend::get_typed;
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
 use hanse_apiserver::hooks::Caller;
+use hanse_apiserver::undecodable::parse_or_placeholder;
 use serde_json::{Value, json};
 
 /// Dispatches an authorized request to its subresource.
@@ -47,7 +48,7 @@ async fn access_keys(
     let mut pages = context.backend.objects.pager(&ACCESS_KEYS, None);
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
         for stored in &list.items {
-            let key = Backend::parse(stored)?;
+            let key = parse_or_placeholder(&ACCESS_KEYS, stored);
             if key["spec"][field] == name {
                 keys.push(key);
             }

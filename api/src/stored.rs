@@ -1,0 +1,59 @@
+//! The definition of a decodable object, which the API server, the authorizer and the controllers share.
+//!
+//! Writes are checked, so an undecodable object comes from another version, or from damage. It grants nothing.
+
+use crate::json::{self, Error};
+use crate::kinds::{self, KindName};
+use crate::meta::ObjectMeta;
+use crate::resources::{
+    AccessKey, Cluster, ClusterAccess, ClusterRoleTemplate, Identity, IdentityProvider, OidcClient, Project,
+    ProjectSecret, Region, Team, User, VirtualClusterInstance,
+};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// An object of a kind that has no Rust type, or that only the server writes.
+#[derive(Deserialize)]
+struct AnyObject {
+    #[serde(default, rename = "metadata")]
+    _metadata: ObjectMeta,
+}
+
+/// Checks that `object` can be decoded as the type of `kind`, which is the kind that it is stored as.
+///
+/// # Errors
+///
+/// Returns an error with the path of the first field that does not match the type.
+pub fn check(kind: &KindName, object: &Value) -> Result<(), Error> {
+    fn decodes<T: DeserializeOwned>(object: &Value) -> Result<(), Error> {
+        json::decode::<T>(object).map(drop)
+    }
+    match *kind {
+        kinds::ACCESS_KEYS => decodes::<AccessKey>(object),
+        kinds::CLUSTERS => decodes::<Cluster>(object),
+        kinds::CLUSTER_ACCESSES => decodes::<ClusterAccess>(object),
+        kinds::CLUSTER_ROLE_TEMPLATES => decodes::<ClusterRoleTemplate>(object),
+        kinds::IDENTITIES => decodes::<Identity>(object),
+        kinds::IDENTITY_PROVIDERS => decodes::<IdentityProvider>(object),
+        kinds::OIDC_CLIENTS => decodes::<OidcClient>(object),
+        kinds::PROJECTS => decodes::<Project>(object),
+        kinds::PROJECT_SECRETS | kinds::SHARED_SECRETS => decodes::<ProjectSecret>(object),
+        kinds::REGIONS => decodes::<Region>(object),
+        kinds::TEAMS => decodes::<Team>(object),
+        kinds::USERS => decodes::<User>(object),
+        kinds::VIRTUAL_CLUSTER_INSTANCES => decodes::<VirtualClusterInstance>(object),
+        _ => decodes::<AnyObject>(object),
+    }
+}
+
+/// Parses a stored object of `kind` for a reader that needs it as JSON, provided that typed readers can decode it too.
+///
+/// # Errors
+///
+/// Returns the error of [`json::parse_stored`] or [`check`].
+pub fn parse(kind: &KindName, bytes: &[u8]) -> Result<Value, Error> {
+    let object = json::parse_stored(bytes)?;
+    check(kind, &object)?;
+    Ok(object)
+}

@@ -1,0 +1,62 @@
+//! The checks that every write passes, whatever its kind and verb: the object matches its schema, and what is stored
+//! can be read back and deleted.
+
+use super::ResourceRequest;
+use crate::backend::Backend;
+use crate::kind::type_check::type_errors;
+use crate::kind::{decode_cause, schema};
+use crate::object;
+use bytes::Bytes;
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::{json, stored};
+use hanse_state::mvcc::MAX_REQUEST_BYTES;
+use serde_json::Value;
+
+/// Maximum nesting depth of a written object, including its `managedFields`. Audit events record bodies up to this
+/// depth.
+const MAX_DEPTH: usize = 64;
+/// Maximum stored size of a written object. The rest of a store request is reserved for what the server adds later,
+/// such as the status and the deletion timestamp.
+const MAX_OBJECT_BYTES: usize = MAX_REQUEST_BYTES - 128 * 1024;
+
+fn invalid(call: &ResourceRequest<'_>, object: &Value, errors: Vec<Cause>) -> Box<Status> {
+    let names = call.kind.names();
+    let name = Some(call.name()).filter(|name| !name.is_empty());
+    let name = name.unwrap_or_else(|| object::name(object));
+    Box::new(Status::invalid(names.group, names.kind, name, errors))
+}
+
+/// Fails with 422 if the object that a client asks for is nested too deeply or has a field of the wrong type. It must
+/// run before defaulting, which overwrites such fields.
+pub(super) fn check(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+    let errors = match json::check_shape(object, MAX_DEPTH) {
+        Ok(()) => type_errors(&schema::for_kind(call.kind).json, object),
+        Err(error) => vec![decode_cause(error)],
+    };
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(invalid(call, object, errors))
+}
+
+/// Encodes the final object for storage, and checks that those bytes can be decoded. `previous_bytes` is the size of
+/// the version that it replaces: an object above the size limit may still shrink.
+pub(super) fn encode(
+    backend: &Backend,
+    call: &ResourceRequest<'_>,
+    object: &Value,
+    previous_bytes: usize,
+) -> Result<Bytes, Box<Status>> {
+    let undecodable = |error| invalid(call, object, vec![decode_cause(error)]);
+    json::check_shape(object, MAX_DEPTH).map_err(undecodable)?;
+    let bytes = backend.encode(call.kind, object)?;
+    if bytes.len() > MAX_OBJECT_BYTES.max(previous_bytes) {
+        let message = format!(
+            "Request entity too large: the stored object would have {} bytes, and the limit is {MAX_OBJECT_BYTES}",
+            bytes.len()
+        );
+        return Err(Box::new(Status::new(Reason::RequestEntityTooLarge, message)));
+    }
+    stored::parse(call.kind.stored_as(), &bytes).map_err(undecodable)?;
+    Ok(bytes)
+}
