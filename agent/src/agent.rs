@@ -11,16 +11,16 @@ use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
 use crate::re_enrolment::ReEnrolment;
 use crate::server_list::KnownServers;
-use crate::tenant::render::HostInfo;
+use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache, logs};
 use crate::tools::{KubeTools, ToolSearch};
-use crate::{cluster_api, identity, simulated_pods};
+use crate::{cluster_api, egress, identity};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::intent::AgentReport;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
+use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::assertion::Verifier;
 use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::{
@@ -31,7 +31,6 @@ use rustix::fs::{FlockOperation, flock};
 use rustls::pki_types::CertificateDer;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -43,8 +42,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between log rotation checks.
 const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(30);
-/// Owner and usage under which the port of the simulated pod listener is allocated.
-const SIMULATED_PODS: (&str, &str) = ("_agent", "simulated-pods");
 
 /// Dependencies that the process injects into the agent.
 #[derive(Clone)]
@@ -248,7 +245,7 @@ impl Agent {
     ///
     /// # Errors
     ///
-    /// Returns an error if the data directory is unusable or locked, no port can be bound, or `ca` is invalid.
+    /// Returns an error if the data directory is unusable or locked, or `ca` is invalid.
     pub async fn start_offline(
         config: &AgentConfig,
         deps: &Deps,
@@ -274,20 +271,23 @@ impl Agent {
         }
         let intent_store = IntentStore::open(layout.intent_store(), &config.cluster)?;
         let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
-        let pod_port = serve_pods(&ports, &deps.supervisor).await?;
         let uplink = Arc::new(DeferredUplink::default());
         let targets = Arc::new(Targets::default());
         let info = HostInfo {
             layout,
             tools,
             address: config.listen_address,
-            pod_port,
             exec_on_host: config.simulation.exec_on_host,
             root: rustix::process::geteuid().is_root(),
         };
         let host = Arc::new(Host {
             info,
             ports,
+            egress: Arc::new(egress::Policy {
+                allow: config.egress.allow.clone(),
+                tenant_ports: config.ports.first..=config.ports.last,
+                cluster_networks: CLUSTER_NETWORKS.to_vec(),
+            }),
             uplink: uplink.clone(),
             targets: targets.clone(),
             status_cache: StatusCache::default(),
@@ -396,23 +396,6 @@ fn rotate_all(layout: &Layout) -> Result<(), AgentError> {
         }
     }
     Ok(())
-}
-
-async fn serve_pods(ports: &PortAllocator, supervisor: &Supervisor) -> Result<u16, AgentError> {
-    let (owner, usage) = SIMULATED_PODS;
-    let port = ports.get(owner, usage)?;
-    match simulated_pods::serve(SocketAddr::new(ports.address(), port), supervisor).await {
-        Ok(()) => Ok(port),
-        Err(error) => {
-            tracing::warn!(
-                error = error_chain(&error),
-                "the port for simulated pods is in use; allocating another one"
-            );
-            let port = ports.replace(owner, usage)?;
-            simulated_pods::serve(SocketAddr::new(ports.address(), port), supervisor).await?;
-            Ok(port)
-        }
-    }
 }
 
 /// Locks the data directory against use by a second agent.

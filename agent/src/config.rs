@@ -1,6 +1,7 @@
 //! The agent's configuration file, `agent.toml`. Unknown keys are errors, and all validation errors are reported
 //! together.
 
+use crate::egress::EgressConfig;
 use crate::paths::{Layout, SOCKET_PATH_MAX};
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_api::server_list::MAX_SERVERS;
@@ -40,6 +41,9 @@ pub struct AgentConfig {
     /// Simulated nodes.
     #[serde(default)]
     pub simulation: SimulationConfig,
+    /// Destinations that the tenants' API servers may connect to.
+    #[serde(default)]
+    pub egress: EgressConfig,
     /// Access to the connected cluster's own Kubernetes API, if it has one.
     #[serde(default)]
     pub kubernetes: Option<KubernetesConfig>,
@@ -111,7 +115,7 @@ const fn default_listen_address() -> IpAddr {
 }
 
 /// Number of ports that one tenant needs.
-const PORTS_PER_TENANT: u16 = 2;
+const PORTS_PER_TENANT: u16 = 3;
 
 impl Validate for AgentConfig {
     fn validate(&self, errors: &mut ConfigErrors) {
@@ -150,7 +154,7 @@ impl Validate for AgentConfig {
         let PortRange { first, last } = self.ports;
         errors.require(first > 1023, "ports.first", "must be above 1023");
         errors.require(
-            last.checked_sub(first).is_some_and(|span| span >= PORTS_PER_TENANT),
+            last.checked_sub(first).is_some_and(|span| span >= PORTS_PER_TENANT - 1),
             "ports.last",
             "must be greater than ports.first by at least 2",
         );

@@ -8,6 +8,7 @@
 //!   is pure, and one worker per tenant executes the plans.
 //! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
+//! - [`egress`]: the proxy that restricts where a tenant's kube-apiserver connects.
 //! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
 //! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
@@ -16,6 +17,7 @@ mod agent;
 pub mod api_proxy;
 pub mod cluster_api;
 pub mod config;
+pub mod egress;
 pub mod error;
 pub mod executor;
 pub mod files;

@@ -89,13 +89,13 @@ pub struct ObservedState {
 pub enum Step {
     /// Write the required files.
     WriteFiles,
-    /// Open the store socket, or update its host epoch.
+    /// Open the store socket and the tenant's other listeners, or update the host epoch.
     OpenSocket(u64),
     /// Start a process.
     Start(Component),
     /// Stop processes and wait for them to exit.
     Stop(Vec<Component>),
-    /// Close the store socket.
+    /// Close the store socket and the tenant's other listeners.
     CloseSocket,
     /// Remove the tenant's directory and release its ports.
     Remove,

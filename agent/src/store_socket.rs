@@ -159,7 +159,8 @@ impl Drop for StoreSocket {
     }
 }
 
-fn listen(path: &Path) -> Result<UnixListener, AgentError> {
+/// Binds a Unix socket that only the tenant's processes can connect to.
+pub(crate) fn listen(path: &Path) -> Result<UnixListener, AgentError> {
     let listen_error = |source| AgentError::File {
         what: "listen on",
         path: path.to_owned(),

@@ -1,6 +1,7 @@
 //! Host-specific certificates of a tenant. They are issued locally from the tenant's CA and stored on disk.
 
 use super::render::KUBERNETES_SERVICE_IP;
+use crate::egress::front_proxy;
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::TenantDir;
@@ -41,16 +42,23 @@ pub(super) fn ensure(
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && issued.address == address
+        && dir.pki().join("front-proxy-client.crt").exists()
         && now.since(Timestamp::from_millis(issued.at_millis)) < RENEW_AFTER
     {
         return Ok(());
     }
     let owner = format!("tenant {tenant}");
     let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(AgentError::keys(&owner))?;
-    for (name, spec) in [
-        ("apiserver", apiserver(address)),
-        ("kubelet", kubelet(address)),
-        ("kwok", kwok()),
+    let front_proxy_ca = front_proxy::derive_ca(&pki.ca).map_err(AgentError::keys(&owner))?;
+    files::write_atomic(
+        &dir.pki().join("front-proxy-ca.crt"),
+        front_proxy_ca.cert_pem().as_bytes(),
+    )?;
+    for (name, ca, spec) in [
+        ("apiserver", &ca, apiserver(address)),
+        ("kubelet", &ca, kubelet(address)),
+        ("kwok", &ca, kwok()),
+        ("front-proxy-client", &front_proxy_ca, front_proxy_client()),
     ] {
         let pair = ca.issue(&spec, now).map_err(AgentError::keys(&owner))?;
         files::write_atomic(&dir.pki().join(format!("{name}.key")), pair.key.as_bytes())?;
@@ -89,6 +97,16 @@ fn apiserver(address: IpAddr) -> LeafSpec {
     }
 }
 
+/// Returns the spec of the certificate that the API server presents to aggregated APIs. It is reloaded when it changes.
+fn front_proxy_client() -> LeafSpec {
+    LeafSpec {
+        common_name: front_proxy::CLIENT_NAME.into(),
+        client: true,
+        days: API_SERVER_CERT_DAYS,
+        ..LeafSpec::default()
+    }
+}
+
 fn kubelet(address: IpAddr) -> LeafSpec {
     LeafSpec {
         common_name: "simulated-nodes".into(),
@@ -117,6 +135,30 @@ mod tests {
     use crate::paths::Layout;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
+
+    #[test]
+    fn existing_tenant_gets_the_same_front_proxy_ca_on_every_host() {
+        let root = tempfile::tempdir().unwrap();
+        let [one, two] = ["one", "two"].map(|name| TenantPki {
+            ca: Ca::generate(name, 10, NOW).unwrap().key_pair(),
+            ..TenantPki::default()
+        });
+        let issue = |host: &str, pki: &TenantPki, now: Timestamp| {
+            let dir = Layout::new(&root.path().join(host)).tenant("t");
+            dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
+            let address = IpAddr::from([127, 0, 0, 1]);
+            ensure("t", &dir, pki, address, now).unwrap();
+            // An older agent left current certificates, but none for the front proxy.
+            for name in ["front-proxy-ca.crt", "front-proxy-client.crt", "front-proxy-client.key"] {
+                std::fs::remove_file(dir.pki().join(name)).unwrap();
+            }
+            ensure("t", &dir, pki, address, now).unwrap();
+            std::fs::read_to_string(dir.pki().join("front-proxy-ca.crt")).unwrap()
+        };
+        let first = issue("a", &one, NOW);
+        assert_eq!(issue("b", &one, NOW.plus(Duration::from_secs(3600))), first);
+        assert_ne!(issue("c", &two, NOW), first);
+    }
 
     #[test]
     fn certificates_are_reissued_only_when_inputs_change_or_they_age() {

@@ -4,6 +4,7 @@ mod bootstrap;
 mod certificates;
 pub mod health;
 pub mod logs;
+mod network;
 mod readiness_gate;
 pub mod render;
 pub mod roles;
@@ -14,6 +15,7 @@ mod worker;
 pub use worker::Worker;
 
 use crate::api_proxy::Targets;
+use crate::egress;
 use crate::ports::PortAllocator;
 use hanse_api::intent::TenantReport;
 use hanse_runtime::clock::SharedClock;
@@ -32,6 +34,8 @@ pub struct Host {
     pub info: HostInfo,
     /// Port allocator.
     pub ports: PortAllocator,
+    /// Destinations that the tenants' API servers may connect to.
+    pub egress: Arc<egress::Policy>,
     /// Connection to the store.
     pub uplink: Arc<dyn Uplink>,
     /// API servers that the proxy can forward to.

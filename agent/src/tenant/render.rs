@@ -1,5 +1,6 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
+use crate::egress;
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
 use crate::plan::{Component, DesiredState};
@@ -8,17 +9,20 @@ use crate::tools::KubeTools;
 use hanse_api::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
 use hanse_runtime::pki::sha256_hex;
+use ipnet::{IpNet, Ipv4Net};
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// Address range of Services. It is not routed on a host with simulated nodes.
-const SERVICE_CIDR: &str = "10.96.0.0/16";
+const SERVICE_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16));
 /// The first address of [`SERVICE_CIDR`]: the `kubernetes` Service.
-pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 1));
+pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
 /// Address range of simulated pods.
-const POD_CIDR: &str = "10.244.0.0/16";
+const POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
+/// Address ranges that exist only inside a tenant.
+pub const CLUSTER_NETWORKS: [IpNet; 2] = [SERVICE_CIDR, POD_CIDR];
 /// Issuer of service account tokens. It is the same on every host, so that tokens stay valid when the tenant moves.
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
@@ -47,8 +51,6 @@ pub struct HostInfo {
     pub tools: KubeTools,
     /// Address on which tenants' processes listen.
     pub address: IpAddr,
-    /// Port of the HTTP stub for simulated pods.
-    pub pod_port: u16,
     /// True if `kubectl exec` runs commands on the host.
     pub exec_on_host: bool,
     /// True if the agent runs as root. `kubectl exec` then runs commands as the unprivileged UID 65534.
@@ -62,6 +64,8 @@ pub struct TenantPorts {
     pub api: u16,
     /// The kubelet API of simulated nodes.
     pub kubelet: u16,
+    /// The HTTP stub for simulated pods.
+    pub pods: u16,
 }
 
 /// The files and processes that a tenant needs on this host.
@@ -180,6 +184,8 @@ impl RenderContext<'_> {
         for user in ["controller-manager", "scheduler", "kwok"] {
             files.insert(self.kubeconfig_path(user), self.kubeconfig(user));
         }
+        let store_socket = self.host_info.layout.socket(&self.intent.tenant);
+        files.insert(self.egress_config_path(), egress::selector_config(&store_socket));
         if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());
             files.insert(self.pod_log_path(), pod_log());
@@ -227,6 +233,10 @@ impl RenderContext<'_> {
         self.dir.conf().join("kwok.yaml")
     }
 
+    fn egress_config_path(&self) -> PathBuf {
+        self.dir.conf().join("egress.json")
+    }
+
     fn pod_log_path(&self) -> PathBuf {
         self.dir.conf().join("pods.log")
     }
@@ -267,7 +277,7 @@ impl RenderContext<'_> {
             kind(
                 "ClusterPortForward",
                 json!({ "forwards": [{
-                    "target": { "port": self.host_info.pod_port, "address": self.host_info.address.to_string() },
+                    "target": { "port": self.ports.pods, "address": self.host_info.address.to_string() },
                 }] }),
             ),
         ];
@@ -334,6 +344,16 @@ impl RenderContext<'_> {
             format!("--kubelet-client-certificate={}", self.pki_path("kubelet-client.crt")),
             format!("--kubelet-client-key={}", self.pki_path("kubelet-client.key")),
             "--kubelet-preferred-address-types=InternalIP".to_owned(),
+            format!("--egress-selector-config-file={}", self.egress_config_path().display()),
+            // This deprecated resource probes fixed ports of the host, without the egress selector.
+            "--runtime-config=/v1/componentstatuses=false".to_owned(),
+            format!("--proxy-client-cert-file={}", self.pki_path("front-proxy-client.crt")),
+            format!("--proxy-client-key-file={}", self.pki_path("front-proxy-client.key")),
+            format!("--requestheader-client-ca-file={}", self.pki_path("front-proxy-ca.crt")),
+            format!("--requestheader-allowed-names={}", egress::front_proxy::CLIENT_NAME),
+            "--requestheader-username-headers=X-Remote-User".to_owned(),
+            "--requestheader-group-headers=X-Remote-Group".to_owned(),
+            "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
             "--profiling=false".to_owned(),
         ];
         self.spec(
@@ -435,7 +455,6 @@ mod tests {
                 }),
             },
             address: "127.0.2.1".parse().unwrap(),
-            pod_port: 20_000,
             exec_on_host: false,
             root: true,
         }
@@ -472,6 +491,7 @@ mod tests {
             TenantPorts {
                 api: 20_001,
                 kubelet: 20_002,
+                pods: 20_000,
             },
         );
         change(&mut intent, &mut host_info, &mut ports);
@@ -544,7 +564,11 @@ mod tests {
     #[test]
     fn unrunnable_intents_are_rejected_with_a_reason() {
         let host_info = host_info();
-        let ports = TenantPorts { api: 1, kubelet: 2 };
+        let ports = TenantPorts {
+            api: 1,
+            kubelet: 2,
+            pods: 3,
+        };
         let error_message =
             |intent: &TenantIntent, host_info: &HostInfo| render(intent, host_info, ports).unwrap_err().to_string();
         let no_keys = TenantIntent { pki: None, ..intent() };

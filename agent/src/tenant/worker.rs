@@ -1,6 +1,7 @@
 //! Reconciliation loop for one tenant: observe, plan, act, and wait for a change. Each tenant has its own task.
 
 use super::health::{Health, Probe};
+use super::network::{Network, POD_PORT};
 use super::render::{RenderedTenant, TenantPorts, check_tenant, render};
 use super::{Host, certificates, health, roles, secret_sync, simulated_nodes};
 use crate::api_proxy::{self, ApiTarget};
@@ -76,6 +77,7 @@ pub struct Worker {
     backoffs: BTreeMap<Component, Backoff>,
     exit_messages: BTreeMap<Component, String>,
     socket: Option<StoreSocket>,
+    network: Option<Network>,
     api_tasks: Option<ApiServerTasks>,
     startup_permit: Option<(OwnedSemaphorePermit, Duration)>,
     files_written_at: Duration,
@@ -121,6 +123,7 @@ impl Worker {
             backoffs: BTreeMap::new(),
             exit_messages: BTreeMap::new(),
             socket: None,
+            network: None,
             api_tasks: None,
             startup_permit: None,
             files_written_at: Duration::ZERO,
@@ -170,6 +173,9 @@ impl Worker {
     async fn reconcile(&mut self, desired: Option<&TenantIntent>) -> Result<Option<Duration>, AgentError> {
         loop {
             let rendered = desired.map(|intent| self.render(intent)).transpose()?;
+            if let (Some(network), Some(intent), Some(rendered)) = (&self.network, desired, &rendered) {
+                network.update(&self.host, intent, rendered);
+            }
             self.observed.serving = self.health().serving;
             self.api_previously_serving |= self.observed.serving;
             self.release_startup_permit();
@@ -221,6 +227,7 @@ impl Worker {
         Ok(TenantPorts {
             api: get(Component::ApiServer.name())?,
             kubelet: get(Component::Kwok.name())?,
+            pods: get(POD_PORT)?,
         })
     }
 
@@ -313,6 +320,7 @@ impl Worker {
             }
             (Step::CloseSocket, _, _) => {
                 self.socket = None;
+                self.network = None;
                 self.observed.socket = None;
                 Ok(())
             }
@@ -360,6 +368,9 @@ impl Worker {
                     &self.host.supervisor,
                 )?);
             }
+        }
+        if self.network.is_none() {
+            self.network = Some(Network::open(&self.host, &self.tenant)?);
         }
         self.observed.socket = Some(epoch);
         Ok(())

@@ -96,6 +96,7 @@ impl Fixture {
                 first: self.first_port,
                 last: self.first_port.saturating_add(300),
             },
+            egress: hanse_agent::egress::EgressConfig::default(),
             kubernetes: None,
             simulation: SimulationConfig::default(),
             log_format: Format::Text,

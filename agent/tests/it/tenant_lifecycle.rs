@@ -1,7 +1,10 @@
 //! Tests a tenant's full lifecycle with real binaries: kube-apiserver on the store socket, simulated nodes, and kubectl
 //! through the proxy. The agent restarts, processes are killed, and the tenant is finally removed without leftovers.
 
+mod egress;
+
 use crate::support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
+use hanse_agent::egress::EgressConfig;
 use hanse_agent::tools::{KubeTools, ToolSearch};
 use hanse_agent::{Agent, AgentConfig, Deps, PortRange, ServerEntry, SimulationConfig, process};
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ADMINS, Principal};
@@ -64,12 +67,16 @@ impl Fixture {
 
     /// Starts an agent with its own supervisor, as a separate process would have.
     async fn agent(&self) -> (Arc<Agent>, Supervisor) {
+        self.agent_with(|_config| {}).await
+    }
+
+    async fn agent_with(&self, configure: impl FnOnce(&mut AgentConfig)) -> (Arc<Agent>, Supervisor) {
         let first = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
             .unwrap()
             .port();
-        let config = AgentConfig {
+        let mut config = AgentConfig {
             cluster: "eu".into(),
             data_dir: self.data_dir(),
             region: "eu".into(),
@@ -81,6 +88,7 @@ impl Fixture {
                 first,
                 last: first.saturating_add(500),
             },
+            egress: EgressConfig::default(),
             kubernetes: None,
             simulation: SimulationConfig { exec_on_host: true },
             log_format: Format::Text,
@@ -90,6 +98,7 @@ impl Fixture {
                 address: "127.0.0.1:1".parse().unwrap(),
             }],
         };
+        configure(&mut config);
         let supervisor = Supervisor::default();
         let deps = Deps {
             clock: SystemClock::shared(),

@@ -9,8 +9,8 @@ use hanse_chaos_tests::joining_server::{path_arg, servers};
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -118,8 +118,6 @@ impl AccessApis {
 struct Session {
     what: String,
     child: Child,
-    /// Kept open, because the command in the pod ends when its input closes.
-    stdin: Option<ChildStdin>,
     lines: mpsc::Receiver<String>,
 }
 
@@ -132,7 +130,7 @@ impl Drop for Session {
 impl Session {
     fn start(what: String, mut command: Command) -> Result<Self> {
         command
-            .stdin(Stdio::piped())
+            .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
         let mut child = command.spawn().context("start kubectl")?;
@@ -145,13 +143,7 @@ impl Session {
                 }
             }
         });
-        let stdin = child.stdin.take();
-        Ok(Self {
-            what,
-            child,
-            stdin,
-            lines,
-        })
+        Ok(Self { what, child, lines })
     }
 
     /// Waits for a line that contains `word`.
@@ -166,11 +158,10 @@ impl Session {
         }
     }
 
-    /// Sends a line to `cat` in the pod and waits for the echo.
-    fn check_echo(&mut self, word: &str) -> Result<()> {
-        let stdin = self.stdin.as_mut().context("the session has no stdin")?;
-        writeln!(stdin, "{word}").with_context(|| format!("write to {}", self.what))?;
-        self.wait_for_line(word)
+    /// Waits for a new line from the loop in the pod.
+    fn check_output(&self) -> Result<()> {
+        self.lines.try_iter().for_each(drop);
+        self.wait_for_line("tick")
     }
 
     fn has_exited(&mut self) -> Result<bool> {
@@ -214,7 +205,8 @@ impl Sessions {
         let shell = |offset, title: &str, websocket: &str| {
             let (title, mut command) = kubectl_for(offset, title, tenant);
             command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websocket);
-            command.args(["exec", "--request-timeout=0", "-i", pod, "--", "cat"]);
+            command.args(["exec", "--request-timeout=0", pod, "--", "sh", "-c"]);
+            command.arg("while echo tick; do sleep 0.5; done");
             Session::start(title, command)
         };
         let (title, mut forward) = kubectl_for(4, "port-forward", tenant);
@@ -280,7 +272,7 @@ async fn open_all_sessions(installation: &Installation, apis: &AccessApis, conte
     }
     for sessions in &mut all {
         for shell in &mut sessions.shells {
-            shell.check_echo("hello")?;
+            shell.check_output()?;
         }
         sessions.forward.wait_for_line("Forwarding from")?;
     }
@@ -321,7 +313,7 @@ async fn check_user_revocation(installation: &Installation) -> Result<()> {
     }
     let bystander = &mut all[BYSTANDER];
     for shell in &mut bystander.shells {
-        shell.check_echo("still here")?;
+        shell.check_output()?;
     }
     for session in bystander.iter_mut() {
         ensure!(!session.has_exited()?, "{} of an unaffected user exited", session.what);
