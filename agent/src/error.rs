@@ -129,6 +129,16 @@ pub enum AgentError {
         #[source]
         source: ProcessError,
     },
+    /// A tenant's API server did not respond in time.
+    #[error("the API server of tenant {tenant} did not {what} within {} s", limit.as_secs())]
+    Timeout {
+        /// Tenant ID.
+        tenant: String,
+        /// The operation that timed out, as a verb phrase.
+        what: &'static str,
+        /// The time that was allowed.
+        limit: std::time::Duration,
+    },
     /// A request by the agent to a tenant's API server failed.
     #[error("the API server of tenant {tenant} did not {what}")]
     Kube {
@@ -147,6 +157,7 @@ impl AgentError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::PortsExhausted { .. } => true,
+            Self::Timeout { .. } => true,
             Self::Process { source, .. } => source.retryable(),
             Self::Enrolment(source) | Self::Tunnel(source) => source.retryable(),
             Self::Keys { source, .. } => source.retryable(),

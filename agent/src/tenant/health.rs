@@ -176,10 +176,11 @@ impl Probe {
         };
         timeout(&*self.clock, BOOTSTRAP_TIMEOUT, all)
             .await
-            .unwrap_or_else(|elapsed| {
-                Err(AgentError::Malformed {
-                    what: "start of the tenant",
-                    reason: elapsed.to_string(),
+            .unwrap_or_else(|_elapsed| {
+                Err(AgentError::Timeout {
+                    tenant: self.target.tenant().to_owned(),
+                    what: "accept its bootstrap objects",
+                    limit: BOOTSTRAP_TIMEOUT,
                 })
             })
     }
@@ -291,5 +292,38 @@ mod tests {
         assert!(!has_started(&text(
             "[+]etcd ok\n[-]poststarthook/rbac/bootstrap-roles failed"
         )));
+    }
+
+    #[tokio::test]
+    async fn unresponsive_api_server_is_reported_as_a_retryable_timeout() {
+        use hanse_runtime::clock::{SystemClock, testing::ManualClock};
+        let now = SystemClock::shared().wall();
+        let ca = hanse_runtime::pki::Ca::generate("test", 1, now).unwrap().key_pair();
+        let pki = TenantPki {
+            admin: ca.clone(),
+            ca,
+            ..TenantPki::default()
+        };
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, clock) = (silent.local_addr().unwrap(), Arc::new(ManualClock::new(now)));
+        let client = client("t", address, &pki, None).unwrap();
+        let desired = simulated_nodes::DesiredNodes { count: 0, gpus: 0 };
+        let target = ApiTarget::new("t", address, &pki, clock.clone(), Default::default()).unwrap();
+        let probe = Probe {
+            target: Arc::new(target),
+            address,
+            previously_serving: false,
+            pki,
+            clock: clock.clone(),
+            nodes: watch::channel(desired.clone()).1,
+        };
+        let mut bootstrap = std::pin::pin!(probe.bootstrap(&client, &desired));
+        assert!(futures::poll!(&mut bootstrap).is_pending());
+        clock.advance(BOOTSTRAP_TIMEOUT);
+        let error = bootstrap.await.unwrap_err();
+        assert!(
+            error.retryable() && error.to_string().ends_with("within 30 s"),
+            "{error}"
+        );
     }
 }
