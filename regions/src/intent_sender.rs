@@ -20,6 +20,7 @@ use hanse_tunnel::AgentHub;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::ManagementCache;
+use crate::key_audit::KeyAudit;
 use crate::tenant_pki;
 
 /// Interval between retries of undelivered intents when nothing changes.
@@ -46,6 +47,8 @@ pub struct IntentSender {
     pub hub: Arc<dyn AgentHub>,
     /// Unseals the tenants' private keys.
     pub sealer: Sealer,
+    /// Records the delivery of those keys.
+    pub audit: KeyAudit,
     /// Source of time.
     pub clock: SharedClock,
 }
@@ -59,6 +62,11 @@ impl IntentSender {
             version.mark_unchanged();
             connected.mark_unchanged();
             let complete = self.deliver(&mut sent);
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                recorded = self.audit.commit() => if recorded { continue },
+            }
             let retry = async {
                 if complete {
                     futures::future::pending::<()>().await;
@@ -87,6 +95,7 @@ impl IntentSender {
             }
         }
         sent.retain(|cluster, _| sessions.contains_key(cluster));
+        self.audit.retain(|cluster| sessions.contains_key(cluster));
         let mut complete = true;
         for (cluster, session) in sessions {
             let Some(revision) = self
@@ -103,7 +112,7 @@ impl IntentSender {
                 Ok(Some(revision)) => {
                     sent.insert(cluster, SentIntent { revision, ..desired });
                 }
-                // The session has ended or the keys are not cached yet. A change to either triggers another attempt.
+                // The session has ended, or the keys are not cached or not audited yet. Another attempt follows.
                 Ok(None) => complete = false,
                 Err(error) => {
                     // Never send a partial intent: an agent removes any tenant that its intent does not list.
@@ -121,6 +130,13 @@ impl IntentSender {
         };
         let revision = sealed.intent.revision;
         let tenants = unseal_tenants(&self.sealer, &sealed)?;
+        let sessions = self.hub.sessions().into_iter();
+        let session = sessions
+            .filter(|session| session.cluster == cluster)
+            .max_by_key(|session| session.connected_at);
+        if !session.is_some_and(|session| self.audit.is_recorded(&session, &tenants, &sealed.keys)) {
+            return Ok(None);
+        }
         let intent = Intent {
             cluster: cluster.to_owned(),
             epoch: sealed.intent.object.spec.epoch,
@@ -174,15 +190,16 @@ fn unseal_tenants(sealer: &Sealer, sealed: &SealedIntent) -> Result<Vec<TenantIn
 mod tests {
     use super::*;
     use crate::testing::simulation::Agent;
-    use crate::testing::{Fixture, START, tenant_ref, vci};
+    use crate::testing::{Fixture, START, objects, tenant_ref, vci};
     use hanse_api::kinds::TENANT_STORES;
+    use hanse_runtime::clock::SystemClock;
     use hanse_runtime::clock::testing::ManualClock;
-    use hanse_runtime::rng::SeededRng;
+    use hanse_runtime::rng::{SeededRng, SystemRng};
     use hanse_tunnel::AgentEvents;
     use hanse_tunnel::testing::LoopbackHub;
 
-    #[test]
-    fn intent_is_sent_with_all_keys_once_per_session() {
+    #[tokio::test]
+    async fn intent_is_sent_with_all_keys_once_per_session() {
         let rng = SeededRng::new(4);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         let mut fixture = Fixture::new();
@@ -197,6 +214,7 @@ mod tests {
             cache: Arc::new(SharedCache::new(fixture.cache)),
             hub: Arc::clone(&hub) as Arc<dyn AgentHub>,
             sealer: sealer.clone(),
+            audit: KeyAudit::new("eu-1", objects(), SystemClock::shared(), SystemRng::shared()),
             clock: Arc::new(ManualClock::new(START)),
         };
         let mut sent = BTreeMap::new();
@@ -221,6 +239,9 @@ mod tests {
         assert!(!sender.deliver(&mut sent), "the keys of b cannot be opened");
         assert_eq!(agent.last_intent(), None);
         seal("b");
+        assert!(!sender.deliver(&mut sent), "the delivery is not audited yet");
+        assert_eq!(agent.last_intent(), None);
+        assert!(sender.audit.commit().await);
         assert!(sender.deliver(&mut sent));
         let intent = agent.take_intent().unwrap();
         assert_eq!((intent.revision, intent.tenants.len()), (revision, 2));
@@ -230,6 +251,7 @@ mod tests {
         hub.disconnect("eu");
         assert!(sender.deliver(&mut sent));
         connect();
+        assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);
         assert!(sender.deliver(&mut sent));
         assert_eq!(
             agent.last_intent().unwrap().revision,

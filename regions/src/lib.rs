@@ -7,7 +7,7 @@
 //! - [`conditions`]: status conditions of tenant clusters. `tenant_conditions` derives them from the host's
 //!   observation, and `tenant_events` records their changes as Kubernetes events.
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change.
-//! - [`intent_sender`]: delivery of intents to agents.
+//! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
 //! - [`tenant_hosts`]: authorization of agents' access to key spaces.
 //! - [`tenant_pki`]: keys and certificates of tenant control planes.
 //! - [`agent_enrolment`], [`server_join`], [`bootstrap`]: agent certificates, registration of new servers, and the
@@ -23,6 +23,7 @@ pub mod conditions;
 pub mod controllers;
 pub mod coordinator;
 pub mod intent_sender;
+pub mod key_audit;
 pub mod observation;
 pub mod server_join;
 pub mod service;

@@ -19,6 +19,7 @@ use crate::cache::ManagementCache;
 use crate::controllers::ApiServer;
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
 use crate::intent_sender::IntentSender;
+use crate::key_audit::KeyAudit;
 use crate::tenant_hosts::Hosts;
 
 /// Dependencies of [`Regions`].
@@ -92,6 +93,7 @@ impl Regions {
             cache: Arc::clone(&cache),
             hub: Arc::clone(&hub),
             sealer: sealer.clone(),
+            audit: KeyAudit::new(&server, objects.clone(), Arc::clone(&clock), Arc::clone(&rng)),
             clock: Arc::clone(&clock),
         };
         let deps = CoordinatorDeps {
