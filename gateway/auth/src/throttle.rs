@@ -192,6 +192,19 @@ impl PasswordThrottle {
         self.servers = servers;
     }
 
+    /// Returns the limit per account and address. It stays below this server's share of the account's limit, so that
+    /// one address alone can never lock the account for the others.
+    fn address_rate(&self) -> Rate {
+        let (own, shared) = (
+            self.limits.passwords,
+            self.limits.account_passwords.per_server(self.servers),
+        );
+        Rate {
+            per_minute: own.per_minute.min(shared.per_minute),
+            burst: own.burst.min(shared.burst - 1),
+        }
+    }
+
     /// Charges an attempt before its password is verified, and fails if a limit is exceeded.
     pub(crate) fn begin_attempt(&mut self, address: IpAddr, account: &str, now: Duration) -> Result<(), Throttled> {
         let (address, limits) = (network(address), self.limits);
@@ -202,7 +215,7 @@ impl PasswordThrottle {
             .take(address, limits.by_address, now)
             .map_err(throttled("address"))?;
         self.account_addresses
-            .take(key, limits.passwords, now)
+            .take(key, self.address_rate(), now)
             .map_err(throttled("account"))?;
         if trusted {
             return Ok(());
@@ -217,7 +230,7 @@ impl PasswordThrottle {
         let address = network(address);
         let key = (account.to_owned(), address);
         self.addresses.refund(&address, self.limits.by_address);
-        self.account_addresses.refund(&key, self.limits.passwords);
+        self.account_addresses.refund(&key, self.address_rate());
         let per_server = self.limits.account_passwords.per_server(self.servers);
         self.accounts.refund(account, per_server);
         self.trusted.set(key, now + TRUSTED_ADDRESS_TTL, now);
@@ -425,6 +438,18 @@ mod tests {
             "account"
         );
         assert_eq!(throttle.begin_attempt(home, "ann", SECOND), Ok(()));
+    }
+
+    #[test]
+    fn guesses_from_one_address_never_lock_an_account_for_others() {
+        for servers in [1, 3, 5, 7] {
+            let mut throttle = PasswordThrottle::new(LoginLimits::default());
+            throttle.set_servers(servers);
+            let guess = |n: &u32| throttle.begin_attempt(address("192.0.2.1"), "ann", SECOND * *n).is_ok();
+            assert!((0..3600).filter(guess).count() > 10);
+            let owner = throttle.begin_attempt(address("198.51.100.7"), "ann", SECOND * 3599);
+            assert_eq!(owner, Ok(()), "{servers} servers");
+        }
     }
 
     #[test]
