@@ -1,5 +1,6 @@
 //! The gateway's dependencies. The `server` crate provides them; tests use fakes.
 
+use crate::client_address::TrustedProxies;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -142,6 +143,8 @@ pub struct GatewayDeps {
     pub ca_sha256: String,
     /// The installation's CA certificates in PEM, for kubeconfigs.
     pub ca_pem: String,
+    /// Peers that may state a client's address.
+    pub trusted_proxies: TrustedProxies,
     /// Identity providers for login, if any.
     pub oidc: Option<Arc<Oidc>>,
     /// Policy that selects requests to audit, in addition to those that are always audited.

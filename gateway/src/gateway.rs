@@ -11,11 +11,13 @@ use hanse_api::ownership::Propagation;
 use hanse_api::status::Status;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::server::Caches;
+use hanse_audit::proxied::ProxyRecorder;
 use hanse_audit::recorder::Recorder;
 use hanse_audit::{retention, sinks};
 use hanse_auth::authn::Authenticator;
 use hanse_auth::authn::activity::ActivityTracker;
 use hanse_auth::authn::id_token::IdTokenVerifier;
+use hanse_auth::authn::service_account::ServiceAccountVerifier;
 use hanse_auth::authz::Authorizer;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::passwords::Passwords;
@@ -58,7 +60,9 @@ impl Gateway {
         let adjust_limit = management_flow.clone().adjust_limit(shutdown.phase(Phase::Controllers));
         deps.supervisor
             .spawn(TaskKind::Controller, "flow control", adjust_limit);
+        let recorder = start_audit(&deps);
         let state = GatewayState {
+            service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
             context,
             hosts: LookupCache::default(),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),
@@ -68,7 +72,8 @@ impl Gateway {
             gzip: Gzip::default(),
             metrics: GatewayMetrics::new(&deps.metrics),
             login_metrics,
-            recorder: start_audit(&deps),
+            proxy_recorder: start_proxy_audit(&deps, recorder.clone()),
+            recorder,
             throttle: Mutex::new(LoginThrottle::new(deps.limits.logins)),
             shutdown,
             deps,
@@ -173,4 +178,13 @@ fn start_audit(deps: &GatewayDeps) -> Recorder {
     supervisor.spawn(TaskKind::Controller, "audit retention", retention_task);
     sinks::start(audit_sinks, objects, (clock, rng), metrics, supervisor, &shutdown);
     recorder
+}
+
+/// Starts the task that stores the audit events of proxied requests.
+fn start_proxy_audit(deps: &GatewayDeps, recorder: Recorder) -> ProxyRecorder {
+    let proxy_recorder = ProxyRecorder::new(deps.audit_policy.clone(), deps.clock.clone(), &deps.metrics);
+    let stop = deps.supervisor.shutdown_token().phase(Phase::Controllers);
+    let task = proxy_recorder.clone().run(recorder, stop);
+    deps.supervisor.spawn(TaskKind::Controller, "proxy audit", task);
+    proxy_recorder
 }

@@ -3,6 +3,7 @@
 //!
 //! - `gateway`, `deps`, `state`: wiring, the dependencies that the server provides, and the state that requests share.
 //! - `listener`: TLS, HTTP/1.1 and HTTP/2 on one port; connection limits; draining.
+//! - `client_address`: the PROXY protocol and `X-Forwarded-For`, from trusted proxies only.
 //! - `router`: the table of all endpoints; `route`: the strict parser for the paths below `/kubernetes`.
 //! - `middleware`: the steps before every handler; `flow_control`: fairness between users.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
@@ -14,6 +15,7 @@
 //!
 //! The gateway keeps only caches and counters between requests, so any server can handle any request.
 
+mod client_address;
 mod deps;
 mod error;
 mod flow_control;
@@ -31,6 +33,7 @@ mod router;
 mod secret_sync;
 mod state;
 
+pub use client_address::{Network, TrustedProxies};
 pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, PreparedRestore, ProgressFn};
 pub use error::GatewayError;
 pub use gateway::Gateway;

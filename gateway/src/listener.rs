@@ -1,6 +1,7 @@
 //! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
 //! shutdown.
 
+use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
 use crate::middleware::ClientAddress;
 use crate::router::router;
@@ -125,18 +126,18 @@ async fn serve_connection(
     state: Arc<GatewayState>,
     router: Router,
     acceptor: TlsAcceptor,
-    stream: TcpStream,
-    (client, lane_connection): (IpAddr, ConnectionAccount),
+    mut stream: TcpStream,
+    (peer, lane_connection): (IpAddr, ConnectionAccount),
 ) -> Result<(), String> {
     stream.set_nodelay(true).map_err(|e| e.to_string())?;
-    let handshake = timeout(
-        state.deps.clock.as_ref(),
-        state.deps.limits.handshake,
-        acceptor.accept(stream),
-    );
-    let stream = handshake.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-    let account = lane_connection.clone();
+    let handshake = timeout(state.deps.clock.as_ref(), state.deps.limits.handshake, async {
+        let peer = read_proxy_header(&state, &mut stream, peer).await?;
+        acceptor.accept(stream).await.map(|stream| (stream, peer))
+    });
+    let (stream, peer) = handshake.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    let (account, trusted) = (lane_connection.clone(), state.deps.trusted_proxies.clone());
     let service = service_fn(move |mut request: http::Request<Incoming>| {
+        let client = trusted.request_client(peer, request.headers());
         request.extensions_mut().insert(account.clone());
         request.extensions_mut().insert(ClientAddress(client));
         router.clone().oneshot(request)
@@ -176,6 +177,23 @@ async fn serve_connection(
             () = &mut force_close => Ok(()),
         }
     }
+}
+
+/// Reads the PROXY protocol header, if there is one, and returns the address that the connection counts as coming from.
+///
+/// The header of an untrusted peer is ignored, not rejected. A server that is not configured for its load balancer yet
+/// therefore still serves requests.
+async fn read_proxy_header(state: &GatewayState, stream: &mut TcpStream, peer: IpAddr) -> std::io::Result<IpAddr> {
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 || !proxy_protocol::begins_header(first[0]) {
+        return Ok(peer);
+    }
+    let source = proxy_protocol::read_header(stream).await?;
+    if state.deps.trusted_proxies.trusts_header_of(peer) {
+        return Ok(source.unwrap_or(peer));
+    }
+    state.metrics.untrusted_proxy_headers.inc();
+    Ok(peer)
 }
 
 fn http1(state: &GatewayState) -> hyper::server::conn::http1::Builder {

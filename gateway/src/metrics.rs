@@ -17,6 +17,7 @@ pub(crate) struct GatewayMetrics {
     pub(crate) streams: IntGauge,
     pub(crate) connections: IntGauge,
     pub(crate) panics: IntCounter,
+    pub(crate) untrusted_proxy_headers: IntCounter,
     pub(crate) rejected: IntCounter,
 }
 
@@ -47,6 +48,10 @@ impl GatewayMetrics {
                 "Number of open watches, log streams and upgraded connections.",
             ),
             connections: gauge("hanse_gateway_connections", "Number of open connections."),
+            untrusted_proxy_headers: counter(
+                "hanse_gateway_untrusted_proxy_headers_total",
+                "Number of PROXY protocol headers that were ignored because their sender is not a trusted proxy.",
+            ),
             panics: counter(
                 "hanse_gateway_panics_total",
                 "Number of requests whose handler panicked.",

@@ -7,6 +7,7 @@
 //! 4. Serve health probes and the version, which must work when nothing else does.
 //! 5. Take an in-flight permit before doing any lookup for an unauthenticated client ([`limit_in_flight`]).
 //! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
+//!    Likewise, forward requests with a tenant cluster's own tokens ([`crate::proxy::service_account`]).
 //! 7. Authenticate. Every later response, including 404, requires credentials ([`authenticate`]).
 //! 8. Apply impersonation.
 //! 9. In the handler: apply flow control between users (docs/design/0020-flow-control.md).
@@ -64,9 +65,9 @@ impl IntoResponse for ApiError {
 
 /// What [`observe`] passes to the later steps.
 #[derive(Clone)]
-struct Observed {
-    route: Route,
-    audit: Arc<AuditContext>,
+pub(crate) struct Observed {
+    pub(crate) route: Route,
+    pub(crate) audit: Arc<AuditContext>,
 }
 
 /// A request that has passed authentication and impersonation. Handlers take it as an extractor.
@@ -75,7 +76,7 @@ pub(crate) struct Authenticated {
     pub(crate) route: Route,
     pub(crate) audit: Arc<AuditContext>,
     pub(crate) identity: Identity,
-    /// The effective principal, after impersonation.
+    /// The effective principal, after impersonation. A tenant cluster may still have to allow it.
     pub(crate) principal: Principal,
     pub(crate) in_flight: InFlightPermit,
 }
@@ -89,7 +90,7 @@ impl<S: Sync> FromRequestParts<S> for Authenticated {
 }
 
 /// Removes a value that an earlier step has added, so that the request does not keep its permits alive.
-fn take<T: Send + Sync + 'static>(extensions: &mut Extensions) -> Result<T, ApiError> {
+pub(crate) fn take<T: Send + Sync + 'static>(extensions: &mut Extensions) -> Result<T, ApiError> {
     extensions.remove().ok_or_else(|| {
         tracing::error!(missing = std::any::type_name::<T>(), "a middleware step did not run");
         internal_error()
@@ -234,7 +235,7 @@ async fn impersonate(
     state
         .context
         .authorizer
-        .effective_principal(caller, target.as_ref())
+        .requested_principal(caller, target.as_ref())
         .await
 }
 

@@ -27,6 +27,8 @@ enum Access {
     Login,
     /// Authenticated callers. The handler authorizes them, and only then checks the method.
     Authenticated,
+    /// Authenticated callers, and holders of a service account token that the addressed tenant cluster has signed.
+    Tenant,
 }
 
 /// One path pattern of the router.
@@ -87,7 +89,10 @@ fn endpoints() -> Vec<Endpoint> {
         management("/kubernetes/management/"),
         management("/kubernetes/management/{*rest}"),
         authenticated("/kubernetes/cluster/{*rest}", Parsed(Route::cluster), any(proxy::serve)),
-        authenticated("/kubernetes/project/{*rest}", Parsed(Route::tenant), any(proxy::serve)),
+        Endpoint {
+            access: Access::Tenant,
+            ..authenticated("/kubernetes/project/{*rest}", Parsed(Route::tenant), any(proxy::serve))
+        },
     ]
 }
 
@@ -156,6 +161,9 @@ fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver,
         handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::authenticate));
         if access == Access::Login {
             handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::login));
+        }
+        if access == Access::Tenant {
+            handler = handler.layer(from_fn_with_state(Arc::clone(state), proxy::service_account::intercept));
         }
         handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::limit_in_flight));
     }

@@ -3,6 +3,9 @@
 //! A tenant cluster receives only the secrets that its owner may use, because the owner can read everything inside it.
 //! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or
 //! secrets change.
+//!
+//! The values of a secret are sent only after an audit event about that is committed: once per subscription, and again
+//! after each change of the secret.
 
 use crate::gateway::Gateway;
 use crate::state::GatewayState;
@@ -10,12 +13,13 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
 use hanse_api::kinds::{PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::name::check_subdomain;
+use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
 use hanse_apiserver::backend::Backend;
 use hanse_auth::permission_changes::PermissionChanges;
+use hanse_runtime::clock::timeout;
 use hanse_state::objects::ObjectKey;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +27,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 /// Delay after a change, so that a burst of changes is handled in one pass.
 const DEBOUNCE: Duration = Duration::from_millis(200);
+/// Timeout for committing the audit event of a delivery.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One tenant cluster's subscription to project secrets.
 struct Subscription {
@@ -31,6 +37,8 @@ struct Subscription {
     /// Returns true while the requesting agent still hosts the tenant cluster.
     is_hosted: Box<dyn Fn() -> bool + Send + Sync>,
     _permit: OwnedSemaphorePermit,
+    /// Connected cluster whose agent receives the secrets.
+    cluster: String,
     namespace: String,
     tenant: String,
     requested: BTreeSet<String>,
@@ -46,6 +54,7 @@ impl Gateway {
     /// `is_hosted` returns true. Returns `None` if too many streams are open.
     pub fn watch_secrets(
         &self,
+        cluster: &str,
         (namespace, tenant): (String, String),
         request: SecretSyncRequest,
         is_hosted: impl Fn() -> bool + Send + Sync + 'static,
@@ -58,6 +67,7 @@ impl Gateway {
             changes: self.state.context.authorizer.permission_changes(),
             is_hosted: Box::new(is_hosted),
             _permit: permit,
+            cluster: cluster.to_owned(),
             namespace,
             tenant,
             requested: valid_names.take(MAX_REQUESTED_SECRETS).collect(),
@@ -74,7 +84,8 @@ impl Gateway {
 }
 
 impl Subscription {
-    /// Returns the next line, or `None` when the server drains or the tenant cluster has moved.
+    /// Returns the next line, or `None` when the server drains, the tenant cluster has moved or a delivery cannot be
+    /// audited. The agent then subscribes again, on any server.
     async fn next(&mut self, first: bool) -> Option<Bytes> {
         let mut refresh = first;
         loop {
@@ -87,9 +98,27 @@ impl Subscription {
             }
             while let Some(secret) = self.pending.pop() {
                 let (revision, data) = self.read(&secret).await;
-                if self.sent_revisions.insert(secret.clone(), revision) == Some(revision) {
+                if self.sent_revisions.get(&secret) == Some(&revision) {
                     continue;
                 }
+                if data.is_some() {
+                    // A tenant can cause deliveries at will. The secret and the owner's permissions may change while it
+                    // waits for its budget, so they are read again afterwards.
+                    let account = format!("secrets of {}/{}", self.namespace, self.tenant);
+                    if let Err(wait) = self.state.proxy_recorder.reserve(&account) {
+                        tokio::select! {
+                            () = self.state.deps.clock.sleep(wait) => {}
+                            () = self.state.drain() => return None,
+                        }
+                        self.owner = self.owner().await;
+                        self.pending.push(secret);
+                        continue;
+                    }
+                    if !self.audit_delivery(&secret, revision).await || !(self.is_hosted)() {
+                        return None;
+                    }
+                }
+                self.sent_revisions.insert(secret.clone(), revision);
                 tracing::info!(
                     tenant = self.tenant,
                     namespace = self.namespace,
@@ -108,6 +137,55 @@ impl Subscription {
             self.state.deps.clock.sleep(DEBOUNCE).await;
             refresh = true;
         }
+    }
+
+    /// Commits the audit event for the delivery of `secret` at `revision`. Returns false if that fails.
+    async fn audit_delivery(&self, secret: &str, revision: i64) -> bool {
+        let deps = &self.state.deps;
+        let sessions = deps.hub.sessions().into_iter();
+        let session = sessions
+            .filter(|session| session.cluster == self.cluster)
+            .max_by_key(|session| session.connected_at);
+        let (kind, now) = (&PROJECT_SECRETS, deps.clock.wall().to_micro_time());
+        let project = project_of_namespace(&self.namespace).unwrap_or_default();
+        let event = json!({
+            "apiVersion": "audit.k8s.io/v1",
+            "kind": "Event",
+            "level": "Metadata",
+            "auditID": deps.rng.uuid(),
+            "stage": "RequestReceived",
+            "requestURI": "",
+            "verb": "deliver",
+            "user": { "username": format!("system:hanse:agent:{}", self.cluster), "groups": ["system:hanse:agents"] },
+            "sourceIPs": Vec::from_iter(session.map(|session| session.remote.ip().to_canonical().to_string())),
+            "objectRef": {
+                "apiGroup": kind.group,
+                "apiVersion": kind.version,
+                "resource": kind.plural,
+                "namespace": self.namespace,
+                "name": secret,
+                "resourceVersion": revision.to_string(),
+            },
+            "requestReceivedTimestamp": now,
+            "stageTimestamp": now,
+            "annotations": {
+                "authorization.k8s.io/decision": "allow",
+                "hanse.dev/target": "management",
+                "hanse.dev/tenants": format!("{project}/{}", self.tenant),
+            },
+        });
+        let write = deps.objects.record_audit_events(vec![event.to_string()]);
+        let error = match timeout(deps.clock.as_ref(), AUDIT_TIMEOUT, write).await {
+            Ok(Ok(())) => return true,
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!(
+            error,
+            secret,
+            "holding back a project secret, because its delivery cannot be audited"
+        );
+        false
     }
 
     /// Returns the owner of the tenant cluster, if that owner exists and is enabled.

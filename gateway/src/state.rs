@@ -7,7 +7,9 @@ use crate::metrics::GatewayMetrics;
 use hanse_api::status::{Reason, Status};
 use hanse_audit::context::AuditContext;
 use hanse_audit::context::writer::AuditWriter;
+use hanse_audit::proxied::ProxyRecorder;
 use hanse_audit::recorder::Recorder;
+use hanse_auth::authn::service_account::ServiceAccountVerifier;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::rbac_cache::LookupCache;
 use hanse_auth::throttle::LoginThrottle;
@@ -23,6 +25,7 @@ pub(crate) struct GatewayState {
     pub(crate) deps: GatewayDeps,
     /// Dependencies of the management API, including the authenticator and the authorizer.
     pub(crate) context: Context,
+    pub(crate) service_accounts: ServiceAccountVerifier,
     /// Cache from a tenant cluster's project and name to its host cluster and its ID.
     pub(crate) hosts: LookupCache<(String, String)>,
     /// Limits the number of short requests in flight.
@@ -37,6 +40,7 @@ pub(crate) struct GatewayState {
     pub(crate) metrics: GatewayMetrics,
     pub(crate) login_metrics: LoginMetrics,
     pub(crate) recorder: Recorder,
+    pub(crate) proxy_recorder: ProxyRecorder,
     pub(crate) throttle: Mutex<LoginThrottle>,
     pub(crate) shutdown: Shutdown,
 }

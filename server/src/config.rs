@@ -2,7 +2,7 @@
 //! together.
 
 use hanse_consensus::Member;
-use hanse_gateway::{AuditSettings, OidcIssuer};
+use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};
@@ -82,12 +82,15 @@ pub struct GatewaySection {
     #[serde(default = "default_password_logins")]
     pub password_logins: bool,
     /// Maximum invalid credentials and failed logins per minute from one address. Further attempts get status 429.
-    /// Clients behind a load balancer that hides their addresses share one limit.
+    /// Clients behind a load balancer share one limit, unless it is in `trusted_proxies`.
     #[serde(default = "default_failed_logins")]
     pub failed_logins_per_minute: u32,
     /// Maximum identity provider login requests per minute from one address. Further requests get status 429.
     #[serde(default = "default_login_requests")]
     pub login_requests_per_minute: u32,
+    /// Load balancers and reverse proxies that may state a client's address.
+    #[serde(default, skip_serializing_if = "TrustedProxies::is_empty")]
+    pub trusted_proxies: TrustedProxies,
 }
 
 pub(crate) const fn default_failed_logins() -> u32 {

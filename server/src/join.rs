@@ -185,6 +185,7 @@ pub fn build_config(
             password_logins: crate::config::default_password_logins(),
             failed_logins_per_minute: crate::config::default_failed_logins(),
             login_requests_per_minute: crate::config::default_login_requests(),
+            trusted_proxies: hanse_gateway::TrustedProxies::default(),
         },
         raft: RaftSection {
             listen: bind(&own.raft)?,

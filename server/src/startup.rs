@@ -287,6 +287,7 @@ async fn serve(
         cpu_isolation: context.cpu_isolation.clone(),
         ca_sha256: fingerprint(&secrets.ca_pem)?,
         ca_pem: secrets.ca_pem.clone(),
+        trusted_proxies: config.gateway.trusted_proxies.clone(),
         oidc: Some(identity_providers(config, context, &secrets.sealer)?),
         audit_policy: config.audit.policy(),
         audit_sinks: audit_sinks(config, context)?,

@@ -90,9 +90,9 @@ impl TunnelHandlers {
         let Some(object_ref) = hosts.namespaced_name(&head.tenant) else {
             return empty_response(http::StatusCode::NOT_FOUND);
         };
-        let cluster = cluster.to_owned();
-        let is_hosted = move || hosts.check(&cluster, &head.tenant, head.epoch).is_ok();
-        match gateway.watch_secrets(object_ref, request, is_hosted) {
+        let host = cluster.to_owned();
+        let is_hosted = move || hosts.check(&host, &head.tenant, head.epoch).is_ok();
+        match gateway.watch_secrets(cluster, object_ref, request, is_hosted) {
             Some(lines) => {
                 let frames = lines.map(|line| Ok(Frame::data(line)));
                 http::Response::new(StreamBody::new(frames).boxed_unsync())

@@ -23,6 +23,12 @@ pub enum Target {
         /// ID of the tenant's key space.
         id: String,
     },
+    /// The API server of one tenant cluster, for a request that carries one of the tenant's own service account
+    /// tokens. The agent adds no credentials and no identity.
+    TenantWithToken {
+        /// ID of the tenant's key space.
+        id: String,
+    },
     /// The logs of one tenant cluster's control plane.
     Logs {
         /// ID of the tenant's key space.
@@ -33,6 +39,8 @@ pub enum Target {
 /// Prefix of the tenant ID in a logs target. IDs contain no slash, so older agents treat such a target as an unknown
 /// tenant.
 const LOGS_PREFIX: &str = "logs/";
+/// Prefix of the tenant ID in a [`Target::TenantWithToken`]. Older agents treat it as an unknown tenant too.
+const TOKEN_PREFIX: &str = "token/";
 
 impl Target {
     /// Returns the wire form of the target.
@@ -40,11 +48,15 @@ impl Target {
         match self {
             Self::Cluster => String::new(),
             Self::Tenant { id } => id.clone(),
+            Self::TenantWithToken { id } => format!("{TOKEN_PREFIX}{id}"),
             Self::Logs { id } => format!("{LOGS_PREFIX}{id}"),
         }
     }
 
     pub(crate) fn from_wire(text: String) -> Self {
+        if let Some(id) = text.strip_prefix(TOKEN_PREFIX) {
+            return Self::TenantWithToken { id: id.to_owned() };
+        }
         match text.strip_prefix(LOGS_PREFIX) {
             Some(id) => Self::Logs { id: id.to_owned() },
             None if text.is_empty() => Self::Cluster,

@@ -7,7 +7,8 @@
 use hanse_api::access::Principal;
 use hanse_tunnel::retain_headers;
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, HOST, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, SEC_WEBSOCKET_PROTOCOL, SET_COOKIE, TE, TRAILER,
+    TRANSFER_ENCODING, UPGRADE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -66,6 +67,9 @@ pub enum ForwardError {
         /// Name of the attribute.
         attribute: &'static str,
     },
+    /// A request for the API server to authenticate has no token, or several.
+    #[error("the request needs exactly one service account token")]
+    Token,
     /// `Content-Length` is not a number, or occurs more than once.
     #[error("the Content-Length of the request is malformed")]
     Length,
@@ -78,7 +82,7 @@ impl ForwardError {
     /// Returns true if the request may succeed on retry.
     pub const fn retryable(&self) -> bool {
         match self {
-            Self::Identity { .. } | Self::Length | Self::Protocol => false,
+            Self::Identity { .. } | Self::Token | Self::Length | Self::Protocol => false,
         }
     }
 }
@@ -89,8 +93,32 @@ impl ForwardError {
 ///
 /// Returns an error if `Content-Length` is malformed or an attribute of `principal` is not valid in a header.
 pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<HeaderMap, ForwardError> {
+    let mut headers = permitted_headers(from, principal.groups.len() + 4)?;
+    impersonate(&mut headers, principal)?;
+    Ok(headers)
+}
+
+/// Builds the headers of a request that the API server authenticates itself: the permitted headers in `from`, and the
+/// caller's own token and impersonation headers. They must be sent without the agent's credentials.
+pub(super) fn token_request_headers(from: &HeaderMap) -> Result<HeaderMap, ForwardError> {
+    let mut tokens = from.get_all(AUTHORIZATION).iter();
+    let (Some(token), None) = (tokens.next(), tokens.next()) else {
+        return Err(ForwardError::Token);
+    };
+    let mut headers = permitted_headers(from, 1)?;
+    headers.insert(AUTHORIZATION, token.clone());
+    for (name, value) in from {
+        if name.as_str().starts_with("impersonate-") {
+            headers.append(name.clone(), value.clone());
+        }
+    }
+    Ok(headers)
+}
+
+/// Returns the headers in `from` that may reach an API server, with capacity for `additional` more.
+fn permitted_headers(from: &HeaderMap, additional: usize) -> Result<HeaderMap, ForwardError> {
     let options = connection_options(from);
-    let mut headers = HeaderMap::with_capacity(from.len() + principal.groups.len() + 4);
+    let mut headers = HeaderMap::with_capacity(from.len() + additional);
     for (name, value) in from {
         if !is_dropped(name) && !options.iter().any(|n| n == name.as_str()) && *name != SEC_WEBSOCKET_PROTOCOL {
             headers.append(name.clone(), value.clone());
@@ -106,7 +134,6 @@ pub fn request_headers(from: &HeaderMap, principal: &Principal) -> Result<Header
     if let Some(address) = single_address(from) {
         headers.insert(FORWARDED_FOR, address);
     }
-    impersonate(&mut headers, principal)?;
     Ok(headers)
 }
 
@@ -213,6 +240,18 @@ pub fn upgrade_protocol(headers: &HeaderMap) -> Result<&'static str, ForwardErro
     let supported = ["SPDY/3.1", "websocket"].into_iter();
     let mut supported = supported.filter(|name| requested.as_bytes().eq_ignore_ascii_case(name.as_bytes()));
     supported.next().ok_or(ForwardError::Protocol)
+}
+
+/// Returns `location` as a relative reference, or `None` if it leads to another server than the one at `host`. The
+/// gateway decides which paths a redirect may lead to.
+pub(super) fn relative_location(location: &HeaderValue, host: &HeaderValue) -> Option<HeaderValue> {
+    let (text, origin) = (location.to_str().ok()?, format!("https://{}", host.to_str().ok()?));
+    let path = text.strip_prefix(&origin).filter(|path| path.starts_with('/'));
+    let relative = path.unwrap_or(text);
+    let has_scheme = relative.split(['/', '?', '#']).next()?.contains(':');
+    HeaderValue::from_str(relative)
+        .ok()
+        .filter(|_| !has_scheme && !relative.starts_with("//"))
 }
 
 /// Removes hop-by-hop, cookie and CORS headers from a response.
@@ -385,5 +424,22 @@ mod tests {
         // The order of headers with different names is not significant (RFC 9110, 5.3).
         names.sort();
         assert_eq!(names, ["audit-id", "content-type", "warning"]);
+    }
+
+    #[test]
+    fn only_locations_on_the_api_server_are_kept() {
+        let host = HeaderValue::from_static("127.0.0.1:6443");
+        for (location, expected) in [
+            ("/a:80/", Some("/a:80/")),
+            ("../b?c=d:e", Some("../b?c=d:e")),
+            ("https://127.0.0.1:6443/a", Some("/a")),
+            ("https://127.0.0.1:6443//evil", None),
+            ("https://127.0.0.1:6443@evil/", None),
+            ("https://127.0.0.1:64430/a", None),
+            ("//evil/", None),
+        ] {
+            let found = relative_location(&HeaderValue::from_static(location), &host);
+            assert_eq!(found, expected.map(HeaderValue::from_static), "{location}");
+        }
     }
 }

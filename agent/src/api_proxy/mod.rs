@@ -3,6 +3,9 @@
 //! Each request carries a signed assertion of the caller's identity. The agent verifies it, applies its own policy and
 //! builds a new header map. It then impersonates the caller towards the API server of the target tenant or of the
 //! connected cluster. The agent dials only the API servers in its own table, regardless of the request's contents.
+//!
+//! A request with one of a tenant's own service account tokens is the exception. It is sent with that token, over a
+//! connection without the agent's certificate, and nothing is impersonated on its behalf.
 
 mod coalesce;
 mod headers;
@@ -168,7 +171,7 @@ impl ApiProxy {
                 let text = "logs must be read with a plain GET request, without a protocol upgrade";
                 Err(Box::new(Status::new(Reason::BadRequest, text)))
             }
-            Target::Tenant { id } => {
+            Target::Tenant { id } | Target::TenantWithToken { id } => {
                 let target = self
                     .targets
                     .get(id)
@@ -176,7 +179,12 @@ impl ApiProxy {
                 if !target.is_open() {
                     return Err(unavailable(target.display_name(), "its API server is being started"));
                 }
-                Ok((caller, target))
+                if matches!(head.target, Target::Tenant { .. }) {
+                    return Ok((caller, target));
+                }
+                let anonymous = target.anonymous();
+                let anonymous = anonymous.ok_or_else(|| unavailable(target.display_name(), "it accepts no tokens"))?;
+                Ok((caller, anonymous))
             }
         }
     }
@@ -255,7 +263,11 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
     let mut request = Request::new(empty_body());
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = http::Uri::from(head.path_and_query.clone());
-    *request.headers_mut() = request_headers(&head.headers, principal).map_err(|error| bad_request(&error))?;
+    let headers = match head.target {
+        Target::TenantWithToken { .. } => headers::token_request_headers(&head.headers),
+        Target::Cluster | Target::Tenant { .. } | Target::Logs { .. } => request_headers(&head.headers, principal),
+    };
+    *request.headers_mut() = headers.map_err(|error| bad_request(&error))?;
     request.headers_mut().insert(http::header::HOST, target.host().clone());
     let authorization = target
         .authorization()
@@ -316,13 +328,17 @@ fn forward_response(response: Response<Incoming>, target: &Arc<ApiTarget>) -> Re
     sanitize_response(Response::from_parts(parts, body), target)
 }
 
-fn sanitize_response(response: Response<Body>, target: &ApiTarget) -> Response<Body> {
-    if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
-        let text = format!(
-            "the API server of {} responded with a redirect, which is not followed",
-            target.display_name()
-        );
-        return status_response(&Status::new(Reason::BadGateway, text));
+fn sanitize_response(mut response: Response<Body>, target: &ApiTarget) -> Response<Body> {
+    if let Some(location) = response.headers_mut().remove(LOCATION) {
+        if let Some(relative) = headers::relative_location(&location, target.host()) {
+            response.headers_mut().insert(LOCATION, relative);
+        } else if response.status().is_redirection() {
+            let text = format!(
+                "the API server of {} responded with a redirect to another host, which is not followed",
+                target.display_name()
+            );
+            return status_response(&Status::new(Reason::BadGateway, text));
+        }
     }
     let (parts, body) = response.into_parts();
     let mut sanitized = Response::new(body);

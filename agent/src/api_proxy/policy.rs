@@ -17,8 +17,9 @@ const MAX_GROUPS: usize = 1000;
 ///
 /// Returns the reason if the user or a group is empty or reserved, or if there are too many groups.
 pub fn check(principal: &Principal) -> Result<(), String> {
-    let user = principal.user.as_str();
-    if user.trim().is_empty() {
+    // The API server ignores spaces around a header's value.
+    let user = principal.user.trim();
+    if user.is_empty() {
         return Err("the user name is empty".into());
     }
     if DENIED_USERS.contains(&user) || has_denied_prefix(user) {
@@ -27,11 +28,11 @@ pub fn check(principal: &Principal) -> Result<(), String> {
     if principal.groups.len() > MAX_GROUPS {
         return Err(format!("user {user:?} has more than {MAX_GROUPS} groups"));
     }
-    for group in &principal.groups {
-        if group.trim().is_empty() {
+    for group in principal.groups.iter().map(|group| group.trim()) {
+        if group.is_empty() {
             return Err(format!("user {user:?} has a group without a name"));
         }
-        if DENIED_GROUPS.contains(&group.as_str()) || has_denied_prefix(group) {
+        if DENIED_GROUPS.contains(&group) || has_denied_prefix(group) {
             return Err(format!("group {group:?} of user {user:?} is reserved"));
         }
     }
@@ -56,6 +57,7 @@ mod tests {
             (" ", &[], false),
             ("ann", &[""], false),
             ("ann", &["a", "system:masters"], false),
+            ("ann", &[" system:masters"], false),
             ("ann", &["system:nodes"], false),
             ("ann", &["system:kube-anything"], false),
             ("ann", &["system:bootstrappers:x"], false),

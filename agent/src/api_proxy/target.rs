@@ -120,6 +120,8 @@ pub struct ApiTarget {
     server_name: ServerName<'static>,
     tls: TlsConnector,
     token: Option<Token>,
+    /// The same API server without the agent's credentials. It has its own connections and its own limit on them.
+    anonymous: Option<Arc<Self>>,
     clock: SharedClock,
     supervisor: Supervisor,
     pool: Mutex<Vec<SendRequest<Body>>>,
@@ -216,14 +218,20 @@ impl ApiTarget {
             load_certs(&pki.admin.cert).map_err(keys())?,
             load_key(&pki.admin.key).map_err(keys())?,
         );
-        let endpoint = ApiEndpoint {
-            address: (address.ip().to_string(), address.port()),
-            server_name: ServerName::from(address.ip()),
-            tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, Some(identity))?,
-            token: None,
-            display_name,
+        let target = |identity| {
+            let endpoint = ApiEndpoint {
+                address: (address.ip().to_string(), address.port()),
+                server_name: ServerName::from(address.ip()),
+                tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, identity)?,
+                token: None,
+                display_name: display_name.clone(),
+            };
+            Self::from_endpoint(tenant, endpoint, clock.clone(), supervisor.clone())
         };
-        Self::from_endpoint(tenant, endpoint, clock, supervisor)
+        Ok(Self {
+            anonymous: Some(Arc::new(target(None)?)),
+            ..target(Some(identity))?
+        })
     }
 
     /// Creates the target for the API server at `endpoint`.
@@ -256,6 +264,7 @@ impl ApiTarget {
             server_name,
             tls: TlsConnector::from(Arc::new(tls)),
             token,
+            anonymous: None,
             clock,
             supervisor,
             pool: Mutex::default(),
@@ -273,6 +282,11 @@ impl ApiTarget {
     /// Returns the tenant ID.
     pub fn tenant(&self) -> &str {
         &self.tenant
+    }
+
+    /// Returns the same API server without the agent's credentials. Only a tenant has such a target.
+    pub(super) fn anonymous(&self) -> Option<Arc<Self>> {
+        self.anonymous.clone()
     }
 
     pub(super) fn host(&self) -> &HeaderValue {
@@ -304,6 +318,9 @@ impl ApiTarget {
     pub fn close(&self) {
         self.closed.cancel();
         self.pool().clear();
+        if let Some(anonymous) = &self.anonymous {
+            anonymous.close();
+        }
     }
 
     fn pool(&self) -> MutexGuard<'_, Vec<SendRequest<Body>>> {

@@ -34,6 +34,8 @@ struct Recorded {
     requests: Mutex<Vec<(Method, String, HeaderMap, Bytes)>>,
     connections: AtomicUsize,
     client: Mutex<String>,
+    /// Number of connections that presented a client certificate.
+    certified: AtomicUsize,
 }
 
 /// Starts a fake API server that uses the tenant's certificates.
@@ -51,6 +53,7 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Recorded>) {
     roots.add(load_certs(&pki.ca.cert).unwrap().remove(0)).unwrap();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
+        .allow_unauthenticated()
         .build()
         .unwrap();
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
@@ -79,6 +82,8 @@ async fn api_server(pki: &TenantPki, ca: &Ca) -> (SocketAddr, Arc<Recorded>) {
                     .alpn_protocol()
                     .map(|p| String::from_utf8_lossy(p).into_owned());
                 *recorded.client.lock().unwrap() = alpn.unwrap_or_default();
+                let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+                recorded.certified.fetch_add(has_certificate.into(), Ordering::SeqCst);
                 let service = service_fn(move |request| serve(request, recorded.clone()));
                 let http = hyper::server::conn::http1::Builder::new();
                 let _ended = http
@@ -285,6 +290,29 @@ async fn request_is_forwarded_with_only_the_asserted_identity() {
     assert_eq!(found, expected);
     assert!(headers["host"].to_str().unwrap().starts_with("127.0.0.1:"));
     assert_eq!(*setup.recorded.client.lock().unwrap(), "http/1.1");
+}
+
+#[tokio::test]
+async fn request_with_a_token_gets_neither_the_agents_certificate_nor_an_identity() {
+    let setup = setup().await;
+    text(setup.proxy.request(setup.get("/a"), empty_body()).await).await;
+    let target = || Target::TenantWithToken { id: TENANT.into() };
+    let head = setup.head(ann(), target(), "/a", &[("authorization", "Bearer own")]);
+    assert_eq!(text(setup.proxy.request(head, empty_body()).await).await, "hello");
+    let certified = setup.recorded.certified.load(Ordering::SeqCst);
+    assert_eq!((setup.connections(), certified), (2, 1));
+    let headers = setup.recorded.requests.lock().unwrap()[1].2.clone();
+    assert_eq!(headers["authorization"], "Bearer own");
+    assert!(headers.keys().all(|name| !name.as_str().starts_with("impersonate-")));
+    let without_token = setup
+        .proxy
+        .request(setup.head(ann(), target(), "/a", &[]), empty_body());
+    assert_eq!(without_token.await.status(), StatusCode::BAD_REQUEST);
+    // An assertion for a token must not make the agent impersonate the token's account.
+    let mut relabelled = setup.head(ann(), target(), "/a", &[]);
+    relabelled.target = tenant();
+    let response = setup.proxy.request(relabelled, empty_body()).await;
+    assert_eq!((response.status(), setup.requests()), (StatusCode::FORBIDDEN, 2));
 }
 
 #[tokio::test]

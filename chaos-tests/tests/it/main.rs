@@ -16,6 +16,7 @@ mod backup;
 mod e2e_soak;
 mod e2e_vcluster;
 mod full_disk;
+mod gateway_differences;
 mod interrupted_up;
 mod linearizability;
 mod read_your_writes;

@@ -2,7 +2,7 @@
 
 use hanse_runtime::config::{ConfigErrors, Validate};
 use serde::{Deserialize, Serialize};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 /// Load balancer configuration.
@@ -19,6 +19,13 @@ pub(crate) struct LoadBalancerConfig {
     /// File in which the latest list of servers is cached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) servers_file: Option<PathBuf>,
+    /// Tells the gateways each client's address with the PROXY protocol.
+    #[serde(default)]
+    pub(crate) proxy_protocol: bool,
+    /// Address from which clients' connections reach the gateways. It lets a gateway trust the load balancer without
+    /// trusting other clients on the same host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) source_address: Option<IpAddr>,
     /// Initial gateways.
     #[serde(rename = "backend", default)]
     pub(crate) backends: Vec<BackendConfig>,

@@ -71,7 +71,11 @@ pub(crate) fn start(
         "gateway discovery".to_owned(),
         discover,
     );
-    let accept = proxy::accept(listener, backends.clone(), supervisor.clone(), clock.clone());
+    let options = proxy::Options {
+        proxy_protocol: config.proxy_protocol,
+        source_address: config.source_address,
+    };
+    let accept = proxy::accept(listener, backends.clone(), options, supervisor.clone(), clock.clone());
     supervisor.spawn(TaskKind::Listener, "load balancer", accept);
     Ok(backends)
 }

@@ -134,6 +134,8 @@ async fn start_balancer_with_key(ca: &Ca, gateways: &[SocketAddr], access_key_fi
         ca: "unused".into(),
         access_key_file,
         servers_file: None,
+        proxy_protocol: false,
+        source_address: None,
         backends: gateways
             .iter()
             .map(|a| BackendConfig {

@@ -184,6 +184,10 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         region.store(),
     ));
     text.push_str(&format!(
+        "\n[gateway.trusted_proxies]\nproxy_protocol = [\"{}\"]\n",
+        plan.load_balancer_source()
+    ));
+    text.push_str(&format!(
         "\n[bootstrap]\nadmin_key_id = {}\nadmin_key_sha256 = {}\n",
         quote(ADMIN_KEY_ID),
         quote(admin_sha256)
@@ -239,6 +243,11 @@ fn load_balancer_toml(layout: &Layout, plan: &Plan) -> String {
         path(&layout.pki("admin.key")),
         path(&layout.run("load-balancer.servers")),
     );
+    text.push_str(&format!(
+        "# The gateways trust the PROXY protocol only from this address.\nsource_address = \"{}\"\n\
+         proxy_protocol = true\n",
+        plan.load_balancer_source()
+    ));
     for region in plan.regions() {
         text.push_str(&format!(
             "\n[[backend]]\nname = {}\naddress = \"{}\"\n",
@@ -299,6 +308,7 @@ mod tests {
         }
         let balancer: LoadBalancerConfig = load(&layout.load_balancer_config()).unwrap();
         assert_eq!(balancer.backends.len(), 3);
+        assert!(balancer.proxy_protocol && balancer.source_address == "127.3.0.2".parse().ok());
         assert!(Installation::load(layout).unwrap().is_some());
     }
 

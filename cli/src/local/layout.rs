@@ -140,6 +140,12 @@ impl Plan {
         SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, self.address_block, 0, 1)), GATEWAY_PORT)
     }
 
+    /// Returns the address from which the load balancer connects to the gateways. Other local clients connect from
+    /// 127.0.0.1, unless they choose an address.
+    pub(crate) const fn load_balancer_source(&self) -> Ipv4Addr {
+        Ipv4Addr::new(127, self.address_block, 0, 2)
+    }
+
     /// Returns the URL that clients use.
     pub(crate) fn url(&self) -> String {
         format!("https://{}", self.load_balancer())

@@ -1,6 +1,7 @@
 //! The audit state of one request, and the events that describe it.
 
 pub mod event;
+mod proxy_event;
 pub mod writer;
 
 use crate::policy::{AuditLevel, AuditPolicy, AuditStage, AuditTarget, RequestAttributes, RuleMatch};
@@ -65,6 +66,8 @@ pub struct AuditContext {
     request_body: OnceLock<RecordedBody>,
     /// True once events were created for a transaction.
     has_change_events: AtomicBool,
+    /// True if [`crate::proxied`] records the response.
+    has_proxy_event: AtomicBool,
     /// Number of failed logins that this request represents.
     failed_logins: AtomicU64,
     /// User who logged in or out, if that is known only from the changed objects.
@@ -107,6 +110,7 @@ impl AuditContext {
             user_info: OnceLock::new(),
             request_body: OnceLock::new(),
             has_change_events: AtomicBool::new(false),
+            has_proxy_event: AtomicBool::new(false),
             failed_logins: AtomicU64::new(0),
             login_user: OnceLock::new(),
             error_status: OnceLock::new(),
@@ -247,7 +251,7 @@ impl AuditContext {
             AuditStage::ResponseComplete
         };
         let changed = self.has_change_events.load(Ordering::Relaxed) && code < 300;
-        if changed || !rule_match.records_stage(stage) {
+        if changed || self.has_proxy_event.load(Ordering::Relaxed) || !rule_match.records_stage(stage) {
             return None;
         }
         let details = EventDetails {

@@ -4,6 +4,7 @@
 //!   secrets. Its `writer` adds the event of a change to the transaction that makes the change, so handlers cannot
 //!   forget to audit a write.
 //! - `recorder` records requests that change nothing: denials, failed logins, sessions and sensitive reads.
+//! - `proxied` records writes and sessions inside clusters, in batches and within a budget for each caller.
 //! - `aggregator` combines repeated denials.
 //! - `retention` removes the oldest events by count and age.
 //! - `policy` holds the rules that raise or lower the default level of detail.
@@ -15,6 +16,7 @@
 pub mod aggregator;
 pub mod context;
 pub mod policy;
+pub mod proxied;
 pub mod recorder;
 pub mod retention;
 pub mod settings;

@@ -33,6 +33,9 @@ const SECRET_SUBRESOURCES: &[&str] = &[
     "token",
 ];
 
+/// Default of `audit.proxied_events_per_minute`.
+pub(crate) const DEFAULT_PROXIED_EVENTS_PER_MINUTE: u32 = 120;
+
 /// Level of detail of an event. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AuditLevel {
@@ -285,6 +288,8 @@ impl RuleMatch<'_> {
 pub struct AuditPolicy {
     rules: Arc<[AuditRule]>,
     pub(crate) max_body: usize,
+    /// `None` selects the default.
+    proxied_events_per_minute: Option<u32>,
 }
 
 impl AuditPolicy {
@@ -293,7 +298,20 @@ impl AuditPolicy {
         Self {
             rules: rules.into(),
             max_body,
+            proxied_events_per_minute: None,
         }
+    }
+
+    /// Sets the budget of each account for events about proxied requests.
+    pub(crate) const fn with_proxied_events_per_minute(mut self, events: u32) -> Self {
+        self.proxied_events_per_minute = Some(events);
+        self
+    }
+
+    /// Returns the budget of each account for events about proxied requests.
+    pub(crate) fn proxied_events_per_minute(&self) -> u32 {
+        self.proxied_events_per_minute
+            .unwrap_or(DEFAULT_PROXIED_EVENTS_PER_MINUTE)
     }
 
     /// Returns true if there are no rules.

@@ -148,6 +148,11 @@ impl Recorder {
         }
     }
 
+    /// Stores `events` without queueing them, and retries until that succeeds or `stop` is cancelled.
+    pub(crate) async fn write(&self, events: &[String], stop: &CancellationToken) {
+        self.shared.write(events, stop).await;
+    }
+
     /// Records a denial without waiting.
     pub fn record_denial(&self, denial: Denial) {
         if !self.shared.denials.lock().add(denial) {

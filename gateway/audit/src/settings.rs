@@ -1,6 +1,6 @@
 //! Audit log configuration: retention, policy rules and sinks.
 
-use crate::policy::{AuditPolicy, AuditRule};
+use crate::policy::{AuditPolicy, AuditRule, DEFAULT_PROXIED_EVENTS_PER_MINUTE};
 use hanse_api::name::check_label;
 use http::Uri;
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,9 @@ pub struct AuditSettings {
     pub keep_days: u32,
     /// Maximum size in bytes of a request or response body that is recorded in an event.
     pub max_body_bytes: usize,
+    /// Events per minute that one user, or the service accounts of one tenant cluster, may cause on one server with
+    /// requests inside clusters. See [`crate::proxied`].
+    pub proxied_events_per_minute: u32,
     /// Policy rules. The first matching rule applies.
     #[serde(rename = "rule", skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<AuditRule>,
@@ -43,6 +46,7 @@ impl Default for AuditSettings {
             keep_events: 100_000,
             keep_days: 90,
             max_body_bytes: 4_096,
+            proxied_events_per_minute: DEFAULT_PROXIED_EVENTS_PER_MINUTE,
             rules: Vec::new(),
             sinks: Vec::new(),
         }
@@ -179,6 +183,7 @@ impl AuditSettings {
     /// Returns the audit policy.
     pub fn policy(&self) -> AuditPolicy {
         AuditPolicy::new(self.rules.clone(), self.max_body_bytes)
+            .with_proxied_events_per_minute(self.proxied_events_per_minute)
     }
 
     /// Validates the settings and returns the key and message of each error.
@@ -189,6 +194,11 @@ impl AuditSettings {
                 errors.push((key.to_owned(), message.to_owned()));
             }
         };
+        require(
+            (1..=60_000).contains(&self.proxied_events_per_minute),
+            "proxied_events_per_minute",
+            "must be from 1 to 60000",
+        );
         let (events, days) = (&self.keep_events, &self.keep_days);
         require(
             KEEP_EVENTS_RANGE.contains(events),

@@ -1,7 +1,8 @@
 //! Proxies ordinary (non-upgrade) requests: sends them, retries where it is safe, and streams the response.
 
 use super::UpstreamRequest;
-use super::headers::response_headers;
+use super::headers::{response_headers, sandbox};
+use super::redirect::rewrite_location;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
 use crate::state::{GatewayState, StreamPermit};
@@ -13,7 +14,7 @@ use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authz::long_running::Grant;
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::TunnelError;
-use http::header::{CONTENT_LENGTH, LOCATION};
+use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::BodyExt;
 use std::sync::Arc;
@@ -53,9 +54,9 @@ pub(super) async fn serve(
             Err(_) => return Err(timed_out(&outgoing, limit)),
         }
     };
-    let (head, response_body) = response.into_parts();
-    check_response(&outgoing, head.status, &head.headers)?;
-    let end = is_long_running.then(|| stream_end(&state, &outgoing.grant, &outgoing.info));
+    let (mut head, response_body) = response.into_parts();
+    check_response(&outgoing, head.status, &mut head.headers)?;
+    let end = is_long_running.then(|| stream_end(&state, outgoing.grant.as_ref(), &outgoing.info));
     Ok(build_response(
         head.status,
         head.headers,
@@ -146,11 +147,11 @@ pub(super) fn timed_out(outgoing: &UpstreamRequest, limit: Duration) -> Box<Stat
     Box::new(Status::new(Reason::Timeout, message))
 }
 
-/// Rejects upstream responses that must not reach the caller, with a 502.
+/// Rejects upstream responses that must not reach the caller, with a 502, and rewrites `Location` in the others.
 pub(super) fn check_response(
     outgoing: &UpstreamRequest,
     status: StatusCode,
-    headers: &HeaderMap,
+    headers: &mut HeaderMap,
 ) -> Result<(), Box<Status>> {
     let reject = |message: String| {
         tracing::warn!(
@@ -160,9 +161,9 @@ pub(super) fn check_response(
         );
         Err(Box::new(Status::new(Reason::BadGateway, message)))
     };
-    if status.is_redirection() && headers.contains_key(LOCATION) {
+    if !rewrite_location(headers, outgoing.prefix.as_deref(), &outgoing.info) && status.is_redirection() {
         return reject(format!(
-            "{} responded with a redirect, which is not followed",
+            "{} responded with a redirect to another host or API, which is not followed",
             outgoing.upstream_name
         ));
     }
@@ -172,8 +173,8 @@ pub(super) fn check_response(
             outgoing.upstream_name
         ));
     }
-    // The caller's credentials were valid. This 401 is about the agent's, which the caller cannot renew.
-    if status == StatusCode::UNAUTHORIZED && !outgoing.info.is_app_proxy() {
+    // The gateway has accepted the caller's credentials. This 401 is about the agent's, which the caller cannot renew.
+    if status == StatusCode::UNAUTHORIZED && outgoing.grant.is_some() && !outgoing.info.is_app_proxy() {
         return reject(format!(
             "{} does not accept its agent's credentials",
             outgoing.upstream_name
@@ -188,14 +189,20 @@ pub(super) fn check_response(
 /// grace period.
 pub(super) fn stream_end(
     state: &Arc<GatewayState>,
-    grant: &Grant,
+    grant: Option<&Grant>,
     info: &RequestInfo,
 ) -> BoxFuture<'static, StreamEnd> {
-    let (state, grant) = (Arc::clone(state), grant.clone());
+    let (state, grant) = (Arc::clone(state), grant.cloned());
     let watch = info.verb == "watch";
     async move {
+        let revoked = async {
+            match grant {
+                Some(grant) => state.context.authorizer.revoked(grant).await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
-            _ending = state.context.authorizer.revoked(grant) => StreamEnd::Abort,
+            _ending = revoked => StreamEnd::Abort,
             () = state.drain() => {
                 if watch {
                     return StreamEnd::Clean;
@@ -223,6 +230,6 @@ fn build_response(
     };
     let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
-    *response.headers_mut() = response_headers(headers);
+    *response.headers_mut() = sandbox(response_headers(headers));
     response
 }

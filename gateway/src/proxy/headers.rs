@@ -73,7 +73,7 @@ const DENIED_PREFIXES: [&str; 6] = [
 pub(crate) struct ForwardingContext<'a> {
     /// Newly generated ID of this request.
     pub(crate) audit_id: &'a str,
-    /// IP address of the TCP peer.
+    /// IP address of the client.
     pub(crate) client: IpAddr,
     /// The requested protocol upgrade, if any.
     pub(crate) upgrade: Option<Protocol>,
@@ -112,6 +112,15 @@ pub(crate) fn request_headers(incoming: &HeaderMap, context: &ForwardingContext<
     }
     add_gateway_headers(context, &mut out);
     out
+}
+
+/// Copies the caller's token and impersonation headers. Call it only for a token that the target itself has issued.
+pub(crate) fn copy_credentials(incoming: &HeaderMap, out: &mut HeaderMap) {
+    for (name, value) in incoming {
+        if name == header::AUTHORIZATION || name.as_str().starts_with("impersonate-") {
+            out.append(name.clone(), value.clone());
+        }
+    }
 }
 
 /// Adds the gateway's own headers. This runs last and uses `insert`, so it replaces any copied value.
@@ -164,7 +173,12 @@ const HOP_BY_HOP: [&str; 9] = [
     "http2-settings",
 ];
 /// Response headers with which a tenant's server could affect the gateway's origin in a browser.
-const ORIGIN_BOUND: [&str; 6] = [
+const ORIGIN_BOUND: [&str; 11] = [
+    "refresh",
+    "service-worker-allowed",
+    "nel",
+    "report-to",
+    "reporting-endpoints",
     "set-cookie",
     "set-cookie2",
     "alt-svc",
@@ -192,6 +206,14 @@ pub(crate) fn response_headers(upstream: HeaderMap) -> HeaderMap {
             && !text.starts_with("access-control-")
             && !hop_by_hop.iter().any(|n| n == text)
     })
+}
+
+/// Adds the headers that keep a browser from running a proxied response as active content of the gateway's origin.
+pub(crate) fn sandbox(mut headers: HeaderMap) -> HeaderMap {
+    // A browser enforces every policy, so one from the upstream can only restrict the response further.
+    headers.append(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers
 }
 
 #[cfg(test)]

@@ -1,12 +1,16 @@
 //! Impersonating proxy to the API servers of tenant clusters and connected clusters.
 //!
 //! The gateway authorizes the request, puts the caller's identity in a signed assertion, and forwards the request to
-//! the agent. Only the agent has credentials for the API server. Bodies are streamed in both directions and never
-//! inspected.
+//! the agent. Only the agent has credentials for the API server. Bodies are streamed in both directions. Only the
+//! response to a create request is inspected, to find the object's name for the audit log.
 
+mod audit;
 mod exchange;
 mod headers;
+mod impersonation;
+mod redirect;
 mod retry;
+pub(crate) mod service_account;
 mod stream;
 mod switch;
 mod upgrade;
@@ -27,13 +31,15 @@ use hanse_apiserver::body::{Body, Response};
 use hanse_apiserver::errors::{registry_error, unknown_path};
 use hanse_apiserver::query::Query;
 use hanse_apiserver::request_info::{self, RequestInfo};
-use hanse_audit::context::is_sensitive;
+use hanse_audit::context::{AuditContext, is_sensitive};
 use hanse_auth::authz::long_running::{Grant, OwnedTarget};
+use hanse_auth::authz::record_original_user;
 use hanse_state::objects::{ObjectKey, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
+use http::header::ACCEPT_ENCODING;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Request, Version};
+use http::{HeaderMap, Request, StatusCode, Version};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +63,24 @@ pub(crate) enum Upstream {
     },
 }
 
+/// A request that may be forwarded.
+struct AdmittedRequest {
+    audit: Arc<AuditContext>,
+    /// Name under which the request counts against limits.
+    account: String,
+    upstream: Upstream,
+    /// Connected cluster whose agent receives the request, and the target at that agent.
+    cluster: String,
+    target: Target,
+    /// The identity that is asserted to the agent.
+    principal: Principal,
+    info: RequestInfo,
+    protocol: Option<upgrade::Protocol>,
+    /// `None` if the API server authenticates the request itself.
+    grant: Option<Grant>,
+    seat: Seat,
+}
+
 /// An authorized request and its destination.
 struct UpstreamRequest {
     /// Connected cluster whose agent receives the request.
@@ -65,7 +89,9 @@ struct UpstreamRequest {
     info: RequestInfo,
     /// Description of the upstream, for error messages.
     upstream_name: String,
-    grant: Grant,
+    /// Path at which the gateway serves the upstream's root, if it is an API server.
+    prefix: Option<String>,
+    grant: Option<Grant>,
     /// Seat in the concurrency limit for short requests.
     permit: Option<Seat>,
 }
@@ -101,7 +127,7 @@ pub(crate) async fn forward(
     caller: Authenticated,
     upstream: Upstream,
     path: &str,
-    mut request: Request<Body>,
+    request: Request<Body>,
 ) -> Result<Response, Box<Status>> {
     let Authenticated {
         audit,
@@ -114,11 +140,61 @@ pub(crate) async fn forward(
         .await?;
     let protocol = upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?;
     let info = parse_request(path, &request)?;
+    let account = identity.principal.user.clone();
     let authorizer = &state.context.authorizer;
     let authorized = authorizer
         .authorize_proxied(identity, &info.verbs(), authz_target(&upstream))
         .await?;
-    let (cluster, agent_target) = locate(&state, &upstream).await?;
+    let (cluster, target) = locate(&state, &upstream).await?;
+    let mut principal = authorized.upstream_identity;
+    if let Some(mut requested) = authorized.needs_review {
+        let review = impersonation::review(&state, &audit.id, (&principal, &requested), (&cluster, &target));
+        review.boxed().await?;
+        record_original_user(&mut requested, &principal);
+        principal = requested;
+    }
+    let admitted = AdmittedRequest {
+        audit,
+        account,
+        upstream,
+        cluster,
+        target,
+        principal,
+        info,
+        protocol,
+        grant: Some(authorized.grant),
+        seat,
+    };
+    dispatch(state, admitted, request).await
+}
+
+/// Forwards an admitted request, and records it in the audit log.
+async fn dispatch(
+    state: Arc<GatewayState>,
+    admitted: AdmittedRequest,
+    request: Request<Body>,
+) -> Result<Response, Box<Status>> {
+    let recorder = &state.proxy_recorder;
+    if let Some(event) = recorder.begin(&admitted.account, &admitted.audit, &admitted.info)? {
+        let info = admitted.info.clone();
+        let exchange = send(Arc::clone(&state), admitted, request).boxed();
+        return audit::record(&state, event, &info, exchange).boxed().await;
+    }
+    let has_token = admitted.grant.is_none() && !admitted.info.is_app_proxy();
+    let token_holder = has_token.then(|| (admitted.account.clone(), Arc::clone(&admitted.audit)));
+    let response = send(Arc::clone(&state), admitted, request).await?;
+    if let Some((account, audit)) = token_holder.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
+        recorder.record_unauthorized(&account, &audit);
+    }
+    Ok(response)
+}
+
+async fn send(
+    state: Arc<GatewayState>,
+    admitted: AdmittedRequest,
+    mut request: Request<Body>,
+) -> Result<Response, Box<Status>> {
+    let (audit, info, protocol) = (admitted.audit, admitted.info, admitted.protocol);
     if is_sensitive(&info) {
         state.audit_request_start(&audit).boxed().await?;
     }
@@ -128,30 +204,31 @@ pub(crate) async fn forward(
         upgrade: protocol,
         app_proxy: info.is_app_proxy(),
     };
-    let headers = headers::request_headers(request.headers(), &forwarding);
-    let path_and_query = path_and_query(&info, request.uri().query())?;
-    let assertion = sign_assertion(
-        &state.deps,
-        &audit.id,
-        authorized.upstream_identity,
-        (&cluster, &agent_target),
-    )?;
+    let mut headers = headers::request_headers(request.headers(), &forwarding);
+    if matches!(admitted.target, Target::TenantWithToken { .. }) {
+        headers::copy_credentials(request.headers(), &mut headers);
+    }
+    if audit::is_named_by_response(&info) {
+        headers.remove(ACCEPT_ENCODING);
+    }
+    let destination = (admitted.cluster.as_str(), &admitted.target);
     let head = RequestHead {
         request_id: audit.id.clone(),
-        target: agent_target,
-        assertion,
+        assertion: sign_assertion(&state.deps, &audit.id, admitted.principal, destination)?,
+        target: admitted.target,
         method: request.method().clone(),
-        path_and_query,
+        path_and_query: path_and_query(&info, request.uri().query())?,
         headers,
         upgrade: protocol.is_some(),
     };
     let outgoing = UpstreamRequest {
-        cluster,
+        cluster: admitted.cluster,
         head,
-        upstream_name: describe(&upstream),
+        upstream_name: describe(&admitted.upstream),
+        prefix: path_prefix(&admitted.upstream),
         info,
-        grant: authorized.grant,
-        permit: Some(seat),
+        grant: admitted.grant,
+        permit: Some(admitted.seat),
     };
     match protocol {
         Some(protocol) if outgoing.info.may_upgrade() => {
@@ -225,6 +302,14 @@ fn authz_target(upstream: &Upstream) -> OwnedTarget {
             namespace: project_namespace(project),
             name: name.clone(),
         },
+    }
+}
+
+fn path_prefix(upstream: &Upstream) -> Option<String> {
+    match upstream {
+        Upstream::Tenant { project, name } => Some(format!("/kubernetes/project/{project}/virtualcluster/{name}")),
+        Upstream::Cluster { name } => Some(format!("/kubernetes/cluster/{name}")),
+        Upstream::Logs { .. } => None,
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::UpstreamRequest;
 use super::exchange::{check_response, classify, outcome_unknown, stream_end, timed_out, unavailable};
-use super::headers::response_headers;
+use super::headers::{response_headers, sandbox};
 use super::retry::{RetryDecision, decide};
 use super::stream::StreamEnd;
 use super::upgrade::{Protocol, is_granted};
@@ -57,7 +57,7 @@ pub(super) async fn serve(
                 );
                 return Err(Box::new(Status::new(Reason::BadGateway, message)));
             }
-            let end = stream_end(&state, &outgoing.grant, &outgoing.info);
+            let end = stream_end(&state, outgoing.grant.as_ref(), &outgoing.info);
             spawn_splice(&state, client, io, end, stream_permit);
             Ok(switching_protocols(response.headers(), protocol))
         }
@@ -105,8 +105,8 @@ async fn forward_rejection(
     outgoing: &UpstreamRequest,
     upstream: http::Response<hanse_tunnel::Body>,
 ) -> Result<Response, Box<Status>> {
-    let (head, body) = upstream.into_parts();
-    check_response(outgoing, head.status, &head.headers)?;
+    let (mut head, body) = upstream.into_parts();
+    check_response(outgoing, head.status, &mut head.headers)?;
     let read = Limited::new(body, MAX_REJECTION_BYTES).collect();
     let bytes = match timeout(state.deps.clock.as_ref(), REJECTION_TIMEOUT, read).await {
         Ok(Ok(collected)) => collected.to_bytes(),
@@ -120,7 +120,7 @@ async fn forward_rejection(
     };
     let mut response = Response::new(body::full(bytes));
     *response.status_mut() = head.status;
-    *response.headers_mut() = response_headers(head.headers);
+    *response.headers_mut() = sandbox(response_headers(head.headers));
     response.headers_mut().remove(header::CONTENT_LENGTH);
     response
         .headers_mut()

@@ -223,7 +223,8 @@ async fn exec_and_secret_reads_are_audited_before_forwarding() {
         );
     }
     // No need to wait: the events were stored before the responses were sent.
-    let all = events(&admin).await;
+    let mut all = events(&admin).await;
+    all.retain(|object| object["status"]["stage"] != "ResponseStarted");
     assert_eq!(all.len(), 2, "{all:#?}");
     let (read, session) = (&all[0]["status"], &all[1]["status"]);
     assert_eq!(read["objectRef"]["resource"], "secrets");

@@ -260,6 +260,7 @@ impl Fixture {
             supervisor: supervisor.clone(),
             ca_sha256: "c".repeat(64),
             ca_pem: ca_pem.clone(),
+            trusted_proxies: hanse_gateway::TrustedProxies::default(),
             oidc: None,
             audit_policy: AuditPolicy::default(),
             audit_sinks: AuditSinks::default(),

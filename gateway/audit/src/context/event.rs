@@ -198,6 +198,10 @@ pub(crate) fn serialize_bounded(mut event: Value) -> String {
         }
     }
     event["annotations"]["hanse.dev/omitted"] = "groups".into();
+    // Escaping can double the length of every field. The store would reject the event together with its whole batch.
+    if event.to_string().len() > MAX_EVENT_BYTES {
+        event["requestURI"] = truncate(event["requestURI"].as_str().unwrap_or_default(), MAX_TEXT).into();
+    }
     event.to_string()
 }
 

@@ -16,6 +16,13 @@ const MAX_HEADERS: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImpersonationRequest(pub(crate) Principal);
 
+impl ImpersonationRequest {
+    /// Returns the identity as the headers state it.
+    pub const fn requested(&self) -> &Principal {
+        &self.0
+    }
+}
+
 fn bad_request(message: impl Into<String>) -> Box<Status> {
     Box::new(Status::new(Reason::BadRequest, message))
 }
@@ -35,7 +42,8 @@ pub fn parse_headers(headers: &HeaderMap) -> Result<Option<ImpersonationRequest>
         .enumerate()
     {
         has_headers = true;
-        let text = std::str::from_utf8(value.as_bytes())
+        // HTTP/2 preserves surrounding spaces, but the API server would remove them after the value was authorized.
+        let text = std::str::from_utf8(value.as_bytes().trim_ascii())
             .map_err(|_| bad_request(format!("header {name} is not UTF-8")))?
             .to_owned();
         if count >= MAX_HEADERS {

@@ -10,6 +10,7 @@ pub mod id_token;
 pub mod impersonation_headers;
 pub mod keys;
 mod scoped;
+pub mod service_account;
 pub mod sessions;
 
 pub use bearer::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX, access_key, enrolment_token};

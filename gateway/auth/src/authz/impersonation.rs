@@ -36,6 +36,55 @@ impl Authorizer {
             }
         }
     }
+
+    /// Returns the principal that a request asks to run as. Unlike [`Self::effective_principal`], it also returns one
+    /// that the target tenant cluster still has to allow ([`Self::authorize_proxied`]).
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if the impersonation is denied, or an error from the store.
+    pub async fn requested_principal(
+        &self,
+        caller: &Identity,
+        target: Option<&Target<'_>>,
+    ) -> Result<Principal, Box<Status>> {
+        let effective = self.effective_principal(caller, target).await;
+        effective.or_else(|denial| defer_to_tenant(caller, target, denial))
+    }
+}
+
+/// Handles the platform's `denial` of an impersonation. Returns the requested principal if a tenant cluster's own RBAC
+/// may still allow it. That principal gets none of the platform's groups, exactly as without the gateway.
+pub(super) fn defer_to_tenant(
+    caller: &Identity,
+    target: Option<&Target<'_>>,
+    denial: Box<Status>,
+) -> Result<Principal, Box<Status>> {
+    let (Some(ImpersonationRequest(requested)), Some(Target::Tenant { .. }), true) =
+        (&caller.impersonation, target, denial.reason == Reason::Forbidden)
+    else {
+        return Err(denial);
+    };
+    check_not_reserved(&caller.principal, requested)?;
+    Ok(requested.clone())
+}
+
+fn check_not_reserved(caller: &Principal, requested: &Principal) -> Result<(), Box<Status>> {
+    match reserved_identity(requested) {
+        Some(reserved) => Err(forbidden(format!(
+            "User {:?} cannot impersonate {reserved}: it is reserved",
+            caller.user
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Adds the extra attribute that names `caller` as the original user.
+pub fn record_original_user(principal: &mut Principal, caller: &Principal) {
+    let original = serde_json::json!({ "username": caller.user, "uid": caller.uid, "groups": caller.groups });
+    principal
+        .extra
+        .insert(ORIGINAL_USER.to_owned(), vec![original.to_string()]);
 }
 
 async fn impersonate(
@@ -52,12 +101,7 @@ async fn impersonate(
     if !admin && administered.is_none() {
         authorize_impersonation(authorizer, caller, requested).await?;
     }
-    if let Some(reserved) = reserved_identity(requested) {
-        return Err(forbidden(format!(
-            "User {:?} cannot impersonate {reserved}: it is reserved",
-            caller.user
-        )));
-    }
+    check_not_reserved(caller, requested)?;
     let existing = match (requested.groups.as_slice(), administered) {
         ([], None) => authorizer.authenticator.impersonated_user(&requested.user).await?,
         ([], Some(target)) => cluster_user(authorizer, &requested.user, target).await,
@@ -117,10 +161,7 @@ fn impersonated_principal(caller: &Principal, requested: &Principal, existing: O
     add_implied_groups(&mut principal);
     // Impersonation never lifts the scope of the caller's key.
     principal.scope = caller.scope.clone();
-    let original = serde_json::json!({ "username": caller.user, "uid": caller.uid, "groups": caller.groups });
-    principal
-        .extra
-        .insert(ORIGINAL_USER.to_owned(), vec![original.to_string()]);
+    record_original_user(&mut principal, caller);
     principal
 }
 

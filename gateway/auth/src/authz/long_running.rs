@@ -1,6 +1,7 @@
 //! Authorizes proxied requests, and re-authorizes long-running requests whenever permissions may have changed, so that
 //! revoking a key also ends the watches and exec sessions that were opened with it.
 
+use super::impersonation::defer_to_tenant;
 use super::roles::RoleCache;
 use super::{Authorizer, cluster_access};
 use crate::authn::{Identity, activity};
@@ -93,6 +94,9 @@ impl Grant {
 pub struct ProxyAuthorization {
     /// The identity to present to the cluster's API server.
     pub upstream_identity: Principal,
+    /// An identity that the caller asks to impersonate. It may replace `upstream_identity` only if the tenant
+    /// cluster allows `upstream_identity` to impersonate it.
+    pub needs_review: Option<Principal>,
     /// The authorization, for [`Authorizer::revoked`].
     pub grant: Grant,
 }
@@ -106,12 +110,21 @@ impl Authorizer {
     /// Returns 403 if the impersonation or a verb is denied, or an error from the store.
     pub async fn authorize_proxied(
         &self,
-        identity: Identity,
+        mut identity: Identity,
         verbs: &[&str],
         target: OwnedTarget,
     ) -> Result<ProxyAuthorization, Box<Status>> {
-        let (caller, borrowed) = (&identity.principal, target.as_target());
-        let principal = self.effective_principal(&identity, Some(&borrowed)).await?;
+        let borrowed = target.as_target();
+        let (principal, needs_review) = match self.effective_principal(&identity, Some(&borrowed)).await {
+            Ok(principal) => (principal, None),
+            Err(denial) => {
+                let requested = defer_to_tenant(&identity, Some(&borrowed), denial)?;
+                // The request runs for as long as the caller keeps their own access.
+                identity.impersonation = None;
+                (identity.principal.clone(), Some(requested))
+            }
+        };
+        let caller = &identity.principal;
         let upstream_identity = cluster_access::admit(self, (caller, &principal), verbs, &borrowed).await?;
         let grant = Grant {
             identity,
@@ -123,6 +136,7 @@ impl Authorizer {
         };
         Ok(ProxyAuthorization {
             upstream_identity,
+            needs_review,
             grant,
         })
     }

@@ -12,6 +12,8 @@ pub mod long_running;
 mod object_filter;
 pub mod roles;
 
+pub use impersonation::record_original_user;
+
 use crate::authn::Authenticator;
 use crate::permission_changes::PermissionChanges;
 use crate::rbac_cache::RbacCache;

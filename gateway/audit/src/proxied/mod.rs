@@ -1,0 +1,264 @@
+//! Records the writes and sessions that the gateway proxies to tenant clusters and connected clusters.
+//!
+//! A cluster accepts writes much faster than the management group should record them. Events are therefore stored in
+//! batches, and each account has a budget for them. An account is a user, or all service accounts of one tenant
+//! cluster. What happens beyond the budget depends on the request's [`EventClass`].
+
+mod buffer;
+pub mod created_name;
+
+use crate::context::{AuditContext, is_sensitive};
+use crate::policy::{AuditPolicy, AuditStage};
+use crate::recorder::Recorder;
+use buffer::EventBuffer;
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Interval between two batches. A server that crashes loses the events of this long.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Determines what happens to a request once its account has used up its budget. Each class has its own budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EventClass {
+    /// The request is served, and counted in a summary event.
+    Ordinary,
+    /// The request gets 429. It grants access, opens a session or reads secrets, so a flood must not hide it.
+    Protected,
+}
+
+/// Returns the class of a request whose response is recorded by default.
+fn classify(info: &RequestInfo) -> Option<EventClass> {
+    // Sessions and requests to applications count as `create`, whatever their method.
+    if info.verbs().iter().all(|verb| is_read(verb)) {
+        return None;
+    }
+    match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
+        // Leases and Events change constantly and grant nothing, and reviews change nothing.
+        ("coordination.k8s.io", "leases", _)
+        | ("" | "events.k8s.io", "events", _)
+        | ("authorization.k8s.io" | "authentication.k8s.io", _, _) => None,
+        (
+            "rbac.authorization.k8s.io"
+            | "certificates.k8s.io"
+            | "admissionregistration.k8s.io"
+            | "apiregistration.k8s.io",
+            _,
+            _,
+        )
+        | ("", "serviceaccounts", _)
+        | ("", "nodes", "proxy")
+        | ("", "pods", "exec" | "attach" | "portforward" | "ephemeralcontainers") => Some(EventClass::Protected),
+        _ => Some(EventClass::Ordinary),
+    }
+}
+
+fn is_read(verb: &str) -> bool {
+    matches!(verb, "get" | "list" | "watch" | "head" | "options")
+}
+
+/// Handle for recording proxied requests. Cheap to clone.
+#[derive(Clone)]
+pub struct ProxyRecorder(Arc<Shared>);
+
+struct Shared {
+    policy: AuditPolicy,
+    clock: SharedClock,
+    buffer: Mutex<EventBuffer>,
+    summarized: IntCounter,
+    throttled: IntCounter,
+}
+
+impl ProxyRecorder {
+    /// Creates a recorder. Its events are stored by [`Self::run`].
+    pub fn new(policy: AuditPolicy, clock: SharedClock, metrics: &Registry) -> Self {
+        let counter = |name, help| register(metrics, counter(name, help));
+        Self(Arc::new(Shared {
+            buffer: Mutex::new(EventBuffer::new(policy.proxied_events_per_minute(), clock.mono())),
+            policy,
+            clock,
+            summarized: counter(
+                "hanse_audit_proxied_summarized_total",
+                "Number of proxied requests that were only counted in a summary event.",
+            ),
+            throttled: counter(
+                "hanse_audit_proxied_throttled_total",
+                "Number of proxied requests and secret deliveries that had to wait for their audit budget.",
+            ),
+        }))
+    }
+
+    /// Admits an authorized request of `account`. Returns its event, unless its response is not recorded.
+    ///
+    /// # Errors
+    ///
+    /// Returns 429 if the request is [`EventClass::Protected`] and cannot have its own event now.
+    pub fn begin(
+        &self,
+        account: &str,
+        context: &Arc<AuditContext>,
+        info: &RequestInfo,
+    ) -> Result<Option<PendingEvent>, Box<Status>> {
+        let policy = &self.0.policy;
+        let class = classify(info).filter(|_| context.may_record(policy, response_stage(info)));
+        let has_start_event = is_sensitive(info) && context.may_record(policy, AuditStage::RequestReceived);
+        if has_start_event || class == Some(EventClass::Protected) {
+            self.reserve(account).map_err(too_many_requests)?;
+        }
+        Ok(class.map(|class| self.pending(account, context, class, response_stage(info))))
+    }
+
+    /// Records that a cluster has rejected the credentials of a request that has no event otherwise.
+    pub fn record_unauthorized(&self, account: &str, context: &Arc<AuditContext>) {
+        let stage = AuditStage::ResponseComplete;
+        if context.may_record(&self.0.policy, stage) {
+            self.pending(account, context, EventClass::Ordinary, stage)
+                .set_code(401);
+        }
+    }
+
+    /// Takes one event from the [`EventClass::Protected`] budget of `account`.
+    ///
+    /// # Errors
+    ///
+    /// Returns the time to wait if the budget is used up.
+    pub fn reserve(&self, account: &str) -> Result<(), Duration> {
+        let now = self.0.clock.mono();
+        let reserved = self.0.buffer.lock().reserve(account, EventClass::Protected, now);
+        reserved.inspect_err(|_| self.0.throttled.inc())
+    }
+
+    fn pending(
+        &self,
+        account: &str,
+        context: &Arc<AuditContext>,
+        class: EventClass,
+        stage: AuditStage,
+    ) -> PendingEvent {
+        context.set_has_proxy_event();
+        PendingEvent {
+            shared: Arc::clone(&self.0),
+            context: Arc::clone(context),
+            account: account.to_owned(),
+            class,
+            stage,
+            code: None,
+            name: None,
+        }
+    }
+
+    /// Stores events through `recorder` until `stop` is cancelled, then stores the rest.
+    ///
+    /// # Errors
+    ///
+    /// Logs failures and continues. The result is for the supervisor.
+    pub async fn run(self, recorder: Recorder, stop: CancellationToken) -> Result<(), BoxError> {
+        loop {
+            let is_last = tokio::select! {
+                () = stop.cancelled() => true,
+                () = self.0.clock.sleep(FLUSH_INTERVAL) => false,
+            };
+            let events = self.0.buffer.lock().flush(self.0.clock.mono(), is_last);
+            recorder.write(&events, &stop).await;
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+}
+
+fn response_stage(info: &RequestInfo) -> AuditStage {
+    if info.long_running() {
+        AuditStage::ResponseStarted
+    } else {
+        AuditStage::ResponseComplete
+    }
+}
+
+fn too_many_requests(wait: Duration) -> Box<Status> {
+    let message = "too many requests that grant access, open sessions or read secrets for the audit log to record; \
+                   try again later, or ask an administrator to raise audit.proxied_events_per_minute";
+    let seconds = u32::try_from(wait.as_secs()).unwrap_or(u32::MAX).saturating_add(1);
+    Box::new(Status::new(Reason::TooManyRequests, message).retry_after(seconds))
+}
+
+/// The event of a request in flight. Dropping it records it, so a client cannot avoid it by disconnecting.
+pub struct PendingEvent {
+    shared: Arc<Shared>,
+    context: Arc<AuditContext>,
+    account: String,
+    class: EventClass,
+    stage: AuditStage,
+    code: Option<u16>,
+    name: Option<String>,
+}
+
+impl PendingEvent {
+    /// Returns the class of the request.
+    pub const fn class(&self) -> EventClass {
+        self.class
+    }
+
+    /// Sets the status code of the response.
+    pub const fn set_code(&mut self, code: u16) {
+        self.code = Some(code);
+    }
+
+    /// Sets the name of the object, for a request whose URL has none.
+    pub fn set_name(&mut self, name: Option<String>) {
+        self.name = name;
+    }
+}
+
+impl Drop for PendingEvent {
+    fn drop(&mut self) {
+        let Shared { clock, buffer, .. } = self.shared.as_ref();
+        let event = self
+            .context
+            .proxy_event(self.stage, self.code, self.name.take(), clock.wall());
+        if !buffer.lock().add(&self.account, self.class, event, clock.mono()) {
+            self.shared.summarized.inc();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_apiserver::query::Query;
+    use hanse_apiserver::request_info;
+
+    #[test]
+    fn writes_and_sessions_are_recorded_and_grants_are_protected() {
+        use EventClass::{Ordinary, Protected};
+        for (method, path, class) in [
+            ("GET", "/api/v1/pods", None),
+            ("HEAD", "/version", None),
+            ("GET", "/apis/rbac.authorization.k8s.io/v1/clusterroles", None),
+            ("PUT", "/apis/coordination.k8s.io/v1/namespaces/a/leases/l", None),
+            ("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", None),
+            ("POST", "/api/v1/namespaces/a/configmaps", Some(Ordinary)),
+            ("DELETE", "/api/v1/namespaces/a/pods", Some(Ordinary)),
+            ("PUT", "/debug/flags/v", Some(Ordinary)),
+            ("PUT", "/apis/example.com/v1/leases/l", Some(Ordinary)),
+            ("GET", "/api/v1/namespaces/a/services/s/proxy/x", Some(Ordinary)),
+            ("GET", "/api/v1/nodes/n/proxy/exec/a/b/c", Some(Protected)),
+            ("GET", "/api/v1/namespaces/a/pods/p/exec", Some(Protected)),
+            ("POST", "/api/v1/namespaces/a/serviceaccounts/s/token", Some(Protected)),
+            (
+                "PATCH",
+                "/apis/rbac.authorization.k8s.io/v1/clusterroles/r",
+                Some(Protected),
+            ),
+        ] {
+            let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
+            assert_eq!(classify(&info), class, "{method} {path}");
+        }
+    }
+}

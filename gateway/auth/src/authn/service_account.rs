@@ -1,0 +1,160 @@
+//! Recognizes the service account tokens of tenant clusters.
+//!
+//! Only a tenant's API server can authenticate such a token, because only it knows the accepted audiences and whether
+//! the account still exists. The gateway verifies the signature first, which grants nothing by itself. It ensures that
+//! a tenant receives only tokens that it has issued, never a user's ID token, and that a forged token costs it nothing.
+
+use super::bearer;
+use crate::rbac_cache::{LookupCache, RbacCache};
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use hanse_api::Timestamp;
+use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
+use hanse_api::kinds::TENANT_STORES;
+use hanse_api::name::{check_label, check_subdomain, project_namespace};
+use hanse_api::resources::TenantStore;
+use hanse_apiserver::backend::Backend;
+use hanse_state::objects::ObjectKey;
+use http::HeaderMap;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+/// Seconds for which kube-apiserver still accepts an expired token.
+const LEEWAY_SECONDS: i64 = 60;
+
+/// A request with an unexpired token that its tenant cluster has signed.
+#[derive(Clone, Debug)]
+pub struct ServiceAccountCaller {
+    /// The account that the token names. It is for the audit log, and is never asserted to the API server.
+    pub principal: Principal,
+    /// ID of the tenant's key space.
+    pub tenant: String,
+    /// Connected cluster that hosts the tenant.
+    pub cluster: String,
+}
+
+/// The key with which a tenant cluster signs tokens, and the tenant's location.
+struct TenantKey {
+    /// `SubjectPublicKeyInfo` in DER.
+    public_key: Vec<u8>,
+    /// The `kid` of its tokens, as Kubernetes derives it from the key.
+    id: String,
+    tenant: String,
+    cluster: String,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: String,
+}
+
+#[derive(Deserialize)]
+struct Claims {
+    sub: String,
+    /// Absent from the tokens in Secrets, which do not expire.
+    exp: Option<i64>,
+}
+
+/// The public part of a [`hanse_api::intent::TenantPki`] that verifies tokens.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PublicPki {
+    service_account: PublicKey,
+}
+
+#[derive(Deserialize)]
+struct PublicKey {
+    cert: String,
+}
+
+/// Verifies service account tokens. It reads only the local replica, so anonymous clients cannot load the leader.
+pub struct ServiceAccountVerifier {
+    backend: Backend,
+    rbac: RbacCache,
+    keys: LookupCache<Arc<TenantKey>>,
+}
+
+impl ServiceAccountVerifier {
+    /// Creates a verifier for the tenant clusters in `backend`.
+    pub fn new(backend: Backend, rbac: RbacCache) -> Self {
+        Self {
+            backend,
+            rbac,
+            keys: LookupCache::default(),
+        }
+    }
+
+    /// Returns the caller if the request's only credential is a token of the tenant cluster `name` in `project`.
+    pub async fn verify(&self, headers: &HeaderMap, project: &str, name: &str) -> Option<ServiceAccountCaller> {
+        let token = bearer::id_token(headers)?;
+        let key = self.key(project, name).await?;
+        Some(ServiceAccountCaller {
+            principal: verify_token(token, &key, self.backend.clock.wall())?,
+            tenant: key.tenant.clone(),
+            cluster: key.cluster.clone(),
+        })
+    }
+
+    async fn key(&self, project: &str, name: &str) -> Option<Arc<TenantKey>> {
+        let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
+        if let Some(key) = self.keys.get(&cache_key, version) {
+            return Some(key);
+        }
+        let object_key = ObjectKey::new(&TENANT_STORES, &project_namespace(project), name);
+        let stored = self.backend.objects.get_local(&object_key).await.ok()??;
+        let spec = serde_json::from_slice::<TenantStore>(&stored.value).ok()?.spec;
+        let sealed = STANDARD.decode(&spec.sealed_pki).ok()?;
+        let plain = self.backend.sealer.open(&sealed, spec.tenant.as_bytes()).ok()?;
+        let pem = serde_json::from_slice::<PublicPki>(&plain).ok()?.service_account.cert;
+        let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+        let public_key = STANDARD.decode(base64).ok()?;
+        let key = Arc::new(TenantKey {
+            id: URL_SAFE_NO_PAD.encode(digest(&SHA256, &public_key)),
+            public_key,
+            tenant: spec.tenant,
+            cluster: spec.cluster,
+        });
+        self.keys.put(cache_key, version, Arc::clone(&key));
+        Some(key)
+    }
+}
+
+/// Returns the account that `token` names, if `key` has signed it and it has not expired.
+fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<Principal> {
+    let (signed, signature) = token.rsplit_once('.')?;
+    let (header, claims) = signed.split_once('.')?;
+    // Comparing the key ID first means that the time of a signature check does not reveal that the tenant exists.
+    decode::<Header>(header).filter(|header| header.alg == "ES256" && header.kid == key.id)?;
+    UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public_key)
+        .verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?)
+        .ok()?;
+    let Claims { sub, exp } = decode(claims)?;
+    if exp.is_some_and(|exp| exp.saturating_add(LEEWAY_SECONDS) < now.as_millis() / 1000) {
+        return None;
+    }
+    let (namespace, _) = split_user_name(&sub)?;
+    let groups = vec![
+        "system:serviceaccounts".to_owned(),
+        format!("system:serviceaccounts:{namespace}"),
+        GROUP_AUTHENTICATED.to_owned(),
+    ];
+    Some(Principal {
+        user: sub,
+        groups,
+        ..Principal::default()
+    })
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+/// Returns the namespace and name if Kubernetes takes `user` for a service account.
+pub fn split_user_name(user: &str) -> Option<(&str, &str)> {
+    let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
+    (check_label(namespace).is_ok() && check_subdomain(name).is_ok()).then_some((namespace, name))
+}

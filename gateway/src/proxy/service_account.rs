@@ -1,0 +1,77 @@
+//! Forwards requests that carry one of a tenant cluster's own service account tokens.
+//!
+//! The API server authenticates and authorizes them, including any impersonation. Neither the gateway nor the agent
+//! adds an identity or credentials. Every other request goes on to the usual authentication, so a token that the tenant
+//! has not signed gets the same 401 as on any other path.
+
+use super::{AdmittedRequest, Upstream, bad_request, dispatch, parse_request, upgrade};
+use crate::middleware::{ApiError, Observed, request_body, take};
+use crate::route::Route;
+use crate::state::GatewayState;
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use futures::FutureExt as _;
+use hanse_apiserver::body;
+use hanse_apiserver::errors::unknown_path;
+use hanse_auth::authn::impersonation_headers::{ImpersonationRequest, parse_headers};
+use hanse_auth::authn::service_account::ServiceAccountCaller;
+use hanse_runtime::cpu_isolation::ConnectionAccount;
+use hanse_tunnel::Target;
+use std::sync::Arc;
+
+/// Middleware that serves a request itself if its token is from the tenant cluster that it is addressed to.
+pub(crate) async fn intercept(
+    State(state): State<Arc<GatewayState>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    let (head, body) = request.into_parts();
+    let caller = match head.extensions.get::<Observed>().map(|observed| &observed.route) {
+        Some(Route::Tenant { project, name, .. }) => state.service_accounts.verify(&head.headers, project, name).await,
+        _ => None,
+    };
+    let request = Request::from_parts(head, body);
+    match caller {
+        Some(caller) => Ok(serve(state, caller, request).boxed().await?.into_response()),
+        None => Ok(next.run(request).await),
+    }
+}
+
+async fn serve(
+    state: Arc<GatewayState>,
+    caller: ServiceAccountCaller,
+    request: Request,
+) -> Result<body::Response, ApiError> {
+    let mut request = request.map(request_body);
+    let Observed { route, audit } = take(request.extensions_mut())?;
+    let in_flight = take(request.extensions_mut())?;
+    let Route::Tenant { project, name, rest } = route else {
+        return Err(unknown_path().into());
+    };
+    // A tenant's administrator can create any number of service accounts, so they share the limits of one user. No user
+    // has a name with spaces.
+    let account = format!("service accounts of {project}/{name}");
+    if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
+        connection.set_caller(&account);
+    }
+    let impersonation = parse_headers(request.headers())?;
+    let audited_as = impersonation
+        .as_ref()
+        .map_or(&caller.principal, ImpersonationRequest::requested);
+    audit.set_user(&caller.principal, "", audited_as);
+    let seat = state.acquire_seat(&state.proxy_flow, &account, 1, in_flight).await?;
+    let admitted = AdmittedRequest {
+        protocol: upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?,
+        info: parse_request(&rest, &request)?,
+        audit,
+        account,
+        upstream: Upstream::Tenant { project, name },
+        cluster: caller.cluster,
+        target: Target::TenantWithToken { id: caller.tenant },
+        principal: caller.principal,
+        grant: None,
+        seat,
+    };
+    Ok(dispatch(state, admitted, request).await?)
+}
