@@ -6,6 +6,7 @@ use crate::error::AgentError;
 use crate::executor::{Executor, IntentInbox, IntentPosition};
 use crate::files;
 use crate::intent_store::IntentStore;
+use crate::isolation::{self, Isolation};
 use crate::paths::Layout;
 use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
@@ -265,7 +266,8 @@ impl Agent {
         ca: &CertificateDer<'_>,
         (lock, servers): (File, Arc<KnownServers>),
     ) -> Result<Arc<Self>, AgentError> {
-        let layout = Layout::new(&config.data_dir);
+        let isolation = Isolation::open(config, &*deps.clock).await?;
+        let layout = isolation.layout().clone();
         for dir in [layout.sockets(), layout.tenants()] {
             files::private_dir(&dir)?;
         }
@@ -275,13 +277,15 @@ impl Agent {
         let targets = Arc::new(Targets::default());
         let info = HostInfo {
             layout,
-            tools,
+            tools: isolation.share_tools(tools)?,
             address: config.listen_address,
             exec_on_host: config.simulation.exec_on_host,
-            root: rustix::process::geteuid().is_root(),
+            root: rustix::process::geteuid().is_root() && !isolation.status().own_user,
+            read_only: isolation.status().read_only,
         };
         let host = Arc::new(Host {
             info,
+            isolation,
             ports,
             egress: Arc::new(egress::Policy {
                 allow: config.egress.allow.clone(),
@@ -423,9 +427,10 @@ fn lock(data_dir: &Path) -> Result<File, AgentError> {
 }
 
 /// Stops the processes of all tenants under `data_dir` and returns how many were running. Use it only while no agent is
-/// running.
+/// running. It also removes what the tenants have outside `data_dir`: cgroups, shared files and user IDs.
 ///
-/// With a zero `grace`, they are killed immediately. Only processes that provably match a record are signalled.
+/// With a zero `grace`, they are killed immediately. Only processes that provably match a record, or that have a
+/// tenant's user or cgroup, are signalled.
 ///
 /// # Errors
 ///
@@ -452,5 +457,7 @@ pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Re
     });
     // Try every tenant, even if another one fails.
     let outcomes = futures::future::join_all(all).await;
-    outcomes.into_iter().sum()
+    let stopped = outcomes.into_iter().sum::<Result<usize, AgentError>>()?;
+    isolation::release_all(data_dir, clock).await?;
+    Ok(stopped)
 }

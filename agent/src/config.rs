@@ -2,7 +2,7 @@
 //! together.
 
 use crate::egress::EgressConfig;
-use crate::paths::{Layout, SOCKET_PATH_MAX};
+use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::config::{ConfigErrors, Validate};
@@ -44,6 +44,9 @@ pub struct AgentConfig {
     /// Destinations that the tenants' API servers may connect to.
     #[serde(default)]
     pub egress: EgressConfig,
+    /// Isolation of tenants' processes from the host and from each other.
+    #[serde(default)]
+    pub isolation: IsolationConfig,
     /// Access to the connected cluster's own Kubernetes API, if it has one.
     #[serde(default)]
     pub kubernetes: Option<KubernetesConfig>,
@@ -103,11 +106,85 @@ impl Default for PortRange {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SimulationConfig {
-    /// Allows `kubectl exec` in a simulated pod to run the command on this host. The command gets a separate
-    /// environment and runs as UID 65534 if the agent is root. There is no sandbox, so enable this only on development
-    /// hosts.
+    /// Allows `kubectl exec` in a simulated pod to run the command on this host. The command runs as the tenant's
+    /// user, and never as root. It can use the host's files and network, so enable this only on development hosts.
     #[serde(default)]
     pub exec_on_host: bool,
+}
+
+/// Isolation of tenants' processes. The limits apply to all processes of one tenant together.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct IsolationConfig {
+    /// Refuses to start the agent if any part of the isolation is unavailable.
+    pub required: bool,
+    /// Runs each tenant as its own user, if the agent is root.
+    pub separate_users: bool,
+    /// Directory for the programs, files and sockets that those users open.
+    pub directory: PathBuf,
+    /// Memory limit, in MiB.
+    pub memory_mib: u32,
+    /// CPU limit, in thousandths of a CPU.
+    pub cpu_millis: u32,
+    /// Maximum number of processes and threads.
+    pub max_tasks: u32,
+    /// User and group IDs for tenants.
+    pub uids: UidRange,
+}
+
+impl Default for IsolationConfig {
+    fn default() -> Self {
+        Self {
+            required: false,
+            separate_users: true,
+            directory: "/var/lib/hanse-tenants".into(),
+            // An idle tenant uses about 400 MiB and 50 threads, and a starting one about two CPUs.
+            memory_mib: 4096,
+            cpu_millis: 4000,
+            max_tasks: 4096,
+            // Above the ranges of useradd, subuid(5) and systemd's containers.
+            uids: UidRange {
+                first: 1_900_000_000,
+                last: 1_900_065_535,
+            },
+        }
+    }
+}
+
+impl IsolationConfig {
+    fn validate(&self, simulation: &SimulationConfig, errors: &mut ConfigErrors) {
+        errors.require(
+            !self.required || self.separate_users && !simulation.exec_on_host,
+            "isolation.required",
+            "needs isolation.separate_users = true and simulation.exec_on_host = false",
+        );
+        if !self.directory.is_absolute() || self.directory.as_os_str().len() > ISOLATION_DIR_MAX {
+            let message = format!("must be an absolute path of at most {ISOLATION_DIR_MAX} bytes");
+            errors.add("isolation.directory", message);
+        }
+        for (key, value, min, max) in [
+            ("isolation.memory_mib", self.memory_mib, 64, 1 << 24),
+            ("isolation.cpu_millis", self.cpu_millis, 100, 1_000_000),
+            ("isolation.max_tasks", self.max_tasks, 64, 1 << 22),
+            // Lower IDs belong to system accounts, and some programs treat higher ones as negative.
+            ("isolation.uids.first", self.uids.first, 1000, u32::MAX / 2),
+            ("isolation.uids.last", self.uids.last, self.uids.first, u32::MAX / 2),
+        ] {
+            if !(min..=max).contains(&value) {
+                errors.add(key, format!("must be between {min} and {max}"));
+            }
+        }
+    }
+}
+
+/// Inclusive range of user IDs that the agent may allocate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UidRange {
+    /// First ID.
+    pub first: u32,
+    /// Last ID, inclusive.
+    pub last: u32,
 }
 
 const fn default_listen_address() -> IpAddr {
@@ -158,6 +235,7 @@ impl Validate for AgentConfig {
             "ports.last",
             "must be greater than ports.first by at least 2",
         );
+        self.isolation.validate(&self.simulation, errors);
         self.validate_servers(errors);
     }
 }
@@ -263,6 +341,28 @@ mod tests {
                 "server[1].name"
             ]
         );
+    }
+
+    #[test]
+    fn unsafe_isolation_settings_are_rejected() {
+        for (settings, key) in [
+            ("isolation.uids = { first = 0, last = 5 }", "isolation.uids.first"),
+            ("isolation.uids = { first = 2000, last = 1999 }", "isolation.uids.last"),
+            ("isolation.memory_mib = 0", "isolation.memory_mib"),
+            ("isolation.directory = \"tenants\"", "isolation.directory"),
+            (
+                "isolation = { required = true, separate_users = false }",
+                "isolation.required",
+            ),
+            (
+                "isolation.required = true\nsimulation.exec_on_host = true",
+                "isolation.required",
+            ),
+        ] {
+            let errors = parse(&format!("{settings}\n{VALID_CONFIG}")).unwrap_err();
+            let keys: Vec<&str> = errors.entries().iter().map(|(key, _)| key.as_str()).collect();
+            assert_eq!(keys, [key], "{settings}");
+        }
     }
 
     #[test]

@@ -103,6 +103,40 @@ pub enum AgentError {
         /// Last port of the range.
         last: u16,
     },
+    /// All user IDs in the range are in use.
+    #[error("no free user ID between {first} and {last}; widen `isolation.uids` in agent.toml")]
+    UidsExhausted {
+        /// First ID of the range.
+        first: u32,
+        /// Last ID of the range.
+        last: u32,
+    },
+    /// A directory cannot hold, or lead to, the files that tenants read.
+    #[error(
+        "{path} {problem}; `isolation.directory` in agent.toml must be a path that every user can reach and only root \
+         can change"
+    )]
+    UnsafeDirectory {
+        /// Path of the directory.
+        path: PathBuf,
+        /// What is wrong with it, as a verb phrase.
+        problem: &'static str,
+    },
+    /// The agent has no cgroup in which it can set limits.
+    #[error("{0}; give the agent a cgroup of its own, with `Delegate=yes` under systemd")]
+    NoCgroups(&'static str),
+    /// The configuration requires isolation that the host does not provide.
+    #[error("`isolation.required` is set in agent.toml, but tenants would lack {missing}")]
+    IsolationRequired {
+        /// The missing parts, each with its cause.
+        missing: String,
+    },
+    /// Processes were killed and have not exited yet.
+    #[error("the killed processes of {owner} have not exited yet")]
+    ProcessesRemain {
+        /// Their user or cgroup.
+        owner: String,
+    },
     /// A listener cannot be bound.
     #[error("cannot listen on {address}; free it or configure another")]
     Bind {
@@ -158,6 +192,8 @@ impl AgentError {
         match self {
             Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::PortsExhausted { .. } => true,
             Self::Timeout { .. } => true,
+            Self::UidsExhausted { .. } | Self::ProcessesRemain { .. } => true,
+            Self::UnsafeDirectory { .. } | Self::NoCgroups(_) | Self::IsolationRequired { .. } => false,
             Self::Process { source, .. } => source.retryable(),
             Self::Enrolment(source) | Self::Tunnel(source) => source.retryable(),
             Self::Keys { source, .. } => source.retryable(),

@@ -7,6 +7,7 @@
 //! - [`intent_store`], [`executor`], [`plan`], [`tenant`]: reconciliation of tenants with the latest intent. Planning
 //!   is pure, and one worker per tenant executes the plans.
 //! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
+//! - [`isolation`]: the user, cgroup and directories that separate a tenant from the host and from other tenants.
 //! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
 //! - [`egress`]: the proxy that restricts where a tenant's kube-apiserver connects.
 //! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
@@ -23,6 +24,7 @@ pub mod executor;
 pub mod files;
 pub mod identity;
 pub mod intent_store;
+pub mod isolation;
 pub mod paths;
 pub mod plan;
 pub mod ports;
@@ -35,5 +37,5 @@ pub mod tenant;
 pub mod tools;
 
 pub use agent::{Agent, Deps, stop_all};
-pub use config::{AgentConfig, PortRange, ServerEntry, SimulationConfig};
+pub use config::{AgentConfig, IsolationConfig, PortRange, ServerEntry, SimulationConfig};
 pub use error::AgentError;

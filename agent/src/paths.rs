@@ -1,4 +1,4 @@
-//! Layout of the agent's data directory.
+//! Layout of the agent's data directory and shared directory.
 //!
 //! ```text
 //! agent.crt, agent.key      the agent's identity
@@ -12,6 +12,17 @@
 //! tenants/<id>/log          process output
 //! tenants/<id>/run          process records
 //! tenants/<id>/home         empty HOME directory for processes
+//! tenants/<id>/cgroup.json  the tenant's cgroup
+//! shared                    link to the shared directory, if there is one
+//! ```
+//!
+//! Only the agent's user can enter the data directory. If tenants have their own users, everything that their processes
+//! open is in the agent's shared directory instead, and `pki`, `conf` and `home` above are links to it:
+//!
+//! ```text
+//! owner                     path of the data directory
+//! programs/<hash>/          a Kubernetes program or kwok stage
+//! tenants/<hash>/           pki, conf, home and the sockets of one tenant, readable by its group
 //! ```
 
 use hanse_runtime::pki::sha256_hex;
@@ -19,19 +30,56 @@ use std::path::{Path, PathBuf};
 
 /// Maximum length of a Unix socket path. `sun_path` has 108 bytes, including the terminating NUL (unix(7)).
 pub const SOCKET_PATH_MAX: usize = 107;
-/// Number of hex digits of the hash in a socket name. 48 bits are ample for the tenants of one host.
-const SOCKET_HASH_LEN: usize = 12;
+/// Number of hex digits of the hash in a file name. 48 bits are ample for the tenants of one host.
+const SHORT_HASH_LEN: usize = 12;
+/// Maximum length of `isolation.directory`. The rest of [`SOCKET_PATH_MAX`] is needed for the paths below it.
+pub const ISOLATION_DIR_MAX: usize = 40;
+
+/// Returns a hash of `text` that is short enough for socket paths.
+pub(crate) fn short_hash(text: &str) -> String {
+    let mut hash = sha256_hex(text.as_bytes());
+    hash.truncate(SHORT_HASH_LEN);
+    hash
+}
 
 /// Paths within an agent's data directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     root: PathBuf,
+    shared: Option<PathBuf>,
 }
 
 impl Layout {
     /// Creates the layout of the data directory `root`.
     pub fn new(root: &Path) -> Self {
-        Self { root: root.to_owned() }
+        Self {
+            root: root.to_owned(),
+            shared: None,
+        }
+    }
+
+    /// Returns the layout that has the files and sockets of tenants' processes in the shared directory `shared`.
+    #[must_use]
+    pub fn with_shared_dir(self, shared: &Path) -> Self {
+        Self {
+            shared: Some(shared.to_owned()),
+            ..self
+        }
+    }
+
+    /// The link to the shared directory.
+    pub fn shared_link(&self) -> PathBuf {
+        self.root.join("shared")
+    }
+
+    /// Directory of the programs in the shared directory.
+    pub fn programs(&self) -> Option<PathBuf> {
+        self.shared.as_ref().map(|shared| shared.join("programs"))
+    }
+
+    fn shared_tenant(&self, tenant: &str) -> Option<PathBuf> {
+        let shared = self.shared.as_ref()?;
+        Some(shared.join("tenants").join(short_hash(tenant)))
     }
 
     /// The data directory.
@@ -76,10 +124,8 @@ impl Layout {
 
     /// The store socket of `tenant`.
     pub fn socket(&self, tenant: &str) -> PathBuf {
-        let mut name = sha256_hex(tenant.as_bytes());
-        name.truncate(SOCKET_HASH_LEN);
-        name.push_str(".sock");
-        self.sockets().join(name)
+        let dir = self.shared_tenant(tenant).unwrap_or_else(|| self.sockets());
+        dir.join(format!("{}.sock", short_hash(tenant)))
     }
 
     /// Directory of all tenants.
@@ -89,8 +135,10 @@ impl Layout {
 
     /// Directory of `tenant`. The caller must have validated the ID.
     pub fn tenant(&self, tenant: &str) -> TenantDir {
+        let root = self.tenants().join(tenant);
         TenantDir {
-            root: self.tenants().join(tenant),
+            readable: self.shared_tenant(tenant).unwrap_or_else(|| root.clone()),
+            root,
         }
     }
 }
@@ -99,22 +147,38 @@ impl Layout {
 #[derive(Clone, Debug)]
 pub struct TenantDir {
     root: PathBuf,
+    readable: PathBuf,
 }
 
 impl TenantDir {
-    /// The directory itself.
+    /// The directory itself. The tenant's processes may be unable to reach it.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
+    /// The directory for everything that the tenant's processes open.
+    pub fn readable(&self) -> &Path {
+        &self.readable
+    }
+
+    /// The links from [`Self::root`] to [`Self::readable`] with their targets, for when the two differ.
+    pub fn links(&self) -> [(PathBuf, PathBuf); 3] {
+        ["pki", "conf", "home"].map(|name| (self.root.join(name), self.readable.join(name)))
+    }
+
+    /// The record of the tenant's cgroup.
+    pub fn cgroup_record(&self) -> PathBuf {
+        self.root.join("cgroup.json")
+    }
+
     /// Keys and certificates.
     pub fn pki(&self) -> PathBuf {
-        self.root.join("pki")
+        self.readable.join("pki")
     }
 
     /// Kubeconfigs and other configuration.
     pub fn conf(&self) -> PathBuf {
-        self.root.join("conf")
+        self.readable.join("conf")
     }
 
     /// Process output.
@@ -129,7 +193,7 @@ impl TenantDir {
 
     /// `HOME` directory of the processes.
     pub fn home(&self) -> PathBuf {
-        self.root.join("home")
+        self.readable.join("home")
     }
 
     /// All directories that must exist, parents first.
@@ -148,6 +212,15 @@ impl TenantDir {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sockets_fit_below_the_longest_isolation_directory() {
+        let shared = format!("/{}/agent-{}", "x".repeat(ISOLATION_DIR_MAX - 1), short_hash(""));
+        let layout = Layout::new(Path::new("/d")).with_shared_dir(Path::new(&shared));
+        let socket = layout.socket("a");
+        assert!(socket.as_os_str().len() <= SOCKET_PATH_MAX);
+        assert_eq!(socket.parent(), Some(layout.tenant("a").readable()));
+    }
 
     #[test]
     fn socket_paths_are_short_and_unique() {

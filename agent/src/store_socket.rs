@@ -20,7 +20,6 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use std::convert::Infallible;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -92,7 +91,7 @@ impl std::fmt::Debug for Shared {
 }
 
 impl StoreSocket {
-    /// Binds the socket of `tenant` at `path` (mode 0600, directory 0700) and starts serving it.
+    /// Binds the socket of `tenant` at `path` and starts serving it. No other tenant can connect to it.
     ///
     /// # Errors
     ///
@@ -178,7 +177,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, AgentError> {
     }
     files::remove_file(path)?;
     let listener = UnixListener::bind(path).map_err(listen_error)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(listen_error)?;
+    files::restrict_socket(path)?;
     Ok(listener)
 }
 

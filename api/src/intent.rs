@@ -131,4 +131,21 @@ pub struct TenantReport {
     pub kubernetes_version: String,
     /// Number of process restarts since the agent started managing the tenant.
     pub restarts: u32,
+    /// Isolation of the tenant's processes. `None` until the agent has set it up, and from agents that predate it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub isolation: Option<TenantIsolation>,
+}
+
+/// The parts of the isolation between a tenant's processes and their host that are in effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TenantIsolation {
+    /// True if the processes run as a user that no other tenant has.
+    pub own_user: bool,
+    /// True if their memory, CPU time and number are limited.
+    pub limited: bool,
+    /// True if they cannot change the host's file system.
+    pub read_only: bool,
+    /// True if `kubectl exec` in a simulated pod runs commands on the host.
+    pub exec_on_host: bool,
 }

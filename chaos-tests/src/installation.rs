@@ -25,6 +25,7 @@ pub struct Installation {
     block: u8,
     /// Names of its regions. Empty means the default regions.
     regions: Vec<String>,
+    exec_on_host: bool,
 }
 
 impl Installation {
@@ -69,7 +70,13 @@ impl Installation {
             kubectl: tool("kubectl"),
             block,
             regions: Vec::new(),
+            exec_on_host: false,
         })
+    }
+
+    /// Sets whether [`Self::ensure_up`] lets `kubectl exec` run commands on this machine.
+    pub fn set_exec_on_host(&mut self, enabled: bool) {
+        self.exec_on_host = enabled;
     }
 
     /// Starts `hanse up` and kills it after `delay`.
@@ -102,6 +109,7 @@ impl Installation {
         if !regions.is_empty() {
             args.extend(["--regions", &regions]);
         }
+        args.extend(self.exec_on_host.then_some("--exec-on-host"));
         self.hanse(&args)?;
         Ok(started.elapsed())
     }
@@ -335,7 +343,13 @@ impl Installation {
     ///
     /// Returns an error if any process or file is left behind.
     pub fn finish(mut self) -> Result<()> {
+        let regions = std::fs::read_dir(self.home().join("regions")).into_iter().flatten();
+        let links = regions.flatten().map(|region| region.path().join("agent/shared"));
+        let shared_dirs: Vec<PathBuf> = links.filter_map(|link| link.read_link().ok()).collect();
         self.hanse(&["down", "--delete"])?;
+        if let Some(dir) = shared_dirs.iter().find(|dir| dir.exists()) {
+            bail!("`down --delete` left {}", dir.display());
+        }
         let leftovers = self.all_processes();
         if !leftovers.is_empty() {
             bail!("processes outlived `down`: {leftovers:?}");

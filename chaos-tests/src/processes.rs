@@ -140,6 +140,9 @@ pub fn tenant_processes(agent: &Path) -> Result<BTreeMap<String, Process>> {
 }
 
 /// Returns every process whose command line contains `text`, such as a home directory, together with that command line.
+///
+/// The path of the standard output counts as part of the command line, as in a shell. It is all that ties a tenant's
+/// process to a home directory, because the files in its arguments are in the agent's shared directory.
 pub fn find_by_cmdline(text: &str) -> Vec<(Process, String)> {
     let mut found = Vec::new();
     let Ok(entries) = fs::read_dir("/proc") else {
@@ -153,7 +156,8 @@ pub fn find_by_cmdline(text: &str) -> Vec<(Process, String)> {
             continue;
         };
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
-        if line.contains(text)
+        let output = fs::read_link(entry.path().join("fd/1")).unwrap_or_default();
+        if (line.contains(text) || output.to_string_lossy().contains(text))
             && let Some((false, start)) = stat(pid)
         {
             found.push((Process { pid, start }, line));

@@ -28,7 +28,9 @@ pub(crate) fn phase(vci: &Value) -> &str {
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &Value) -> String {
     let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
-    let unmet = conditions.into_iter().flatten().find(|c| text(c, "/status") != "True");
+    // Missing isolation does not delay a tenant cluster.
+    let is_unmet = |c: &&Value| text(c, "/status") != "True" && text(c, "/type") != "Isolated";
+    let unmet = conditions.into_iter().flatten().find(is_unmet);
     let description = unmet.map(|c| match text(c, "/message") {
         "" => text(c, "/type"),
         message => message,

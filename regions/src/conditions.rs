@@ -23,6 +23,8 @@ pub const RECONCILED: &str = "Reconciled";
 
 /// The tenant's store has limits, which the message lists. Absent if there are none.
 pub const STORE_LIMITED: &str = "StoreLimited";
+/// The control plane is isolated from its host and from other tenants. It does not affect readiness.
+pub const ISOLATED: &str = "Isolated";
 
 /// Conditions in lifecycle order. The first one that is not `True` provides the reason and message of the status.
 const ORDER: [&str; 7] = [CLEANED_UP, RECONCILED, SCHEDULED, SYNCED, DEPLOYED, READY, ONLINE];

@@ -4,7 +4,7 @@ use hanse_api::intent::{TenantReport, TenantState};
 use hanse_controller::ObjectRef;
 
 use crate::cache::ManagementCache;
-use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY};
+use crate::conditions::{DEPLOYED, ISOLATED, ONLINE, ObservedCondition, READY};
 
 /// State of the connected cluster that hosts a tenant.
 pub(crate) struct HostState<'a> {
@@ -109,10 +109,94 @@ pub(crate) fn online(host: &HostState<'_>, ready: bool) -> ObservedCondition {
     }
 }
 
+/// Returns the `Isolated` condition. Its reason names the most serious gap, and its message lists all with remedies.
+pub(crate) fn isolated(host: &HostState<'_>, report: &TenantReport) -> ObservedCondition {
+    let cluster = host.cluster;
+    let Some(isolation) = report.isolation else {
+        let message =
+            format!("the agent of cluster {cluster} has not reported any isolation; upgrade it if this lasts");
+        return ObservedCondition::unknown(ISOLATED, "NotReported", message);
+    };
+    let gaps = [
+        (
+            isolation.exec_on_host,
+            "ExecOnHost",
+            "`kubectl exec` runs commands on the host (set simulation.exec_on_host = false)",
+        ),
+        (
+            !isolation.own_user,
+            "SharedUser",
+            "the control plane runs as the agent's user (run the agent as root, with isolation.separate_users)",
+        ),
+        (
+            !isolation.limited,
+            "NoResourceLimits",
+            "memory and CPU are not limited (give the agent a cgroup of its own, with Delegate=yes under systemd)",
+        ),
+        (
+            !isolation.read_only,
+            "WritableFileSystem",
+            "the host's files are not read-only, so volume claims are not bound (enable Landlock in the kernel)",
+        ),
+    ];
+    let gaps = Vec::from_iter(gaps.into_iter().filter(|(is_open, ..)| *is_open));
+    let Some((_, reason, _)) = gaps.first() else {
+        let message = "the control plane has its own user and resource limits, and cannot change the host's files";
+        return ObservedCondition::yes(ISOLATED, "Isolated", message);
+    };
+    let texts = Vec::from_iter(gaps.iter().map(|(.., text)| *text)).join("; ");
+    ObservedCondition::no(ISOLATED, reason, format!("on cluster {cluster}, {texts}"))
+}
+
 fn message_or(report: &TenantReport, default_message: &str) -> String {
     if report.message.is_empty() {
         default_message.to_owned()
     } else {
         report.message.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::intent::TenantIsolation;
+
+    #[test]
+    fn every_gap_in_the_isolation_has_a_reason_and_a_remedy() {
+        let host = HostState {
+            cluster: "eu",
+            exists: true,
+            online: true,
+        };
+        let with = |own_user, limited, read_only, exec_on_host| {
+            Some(TenantIsolation {
+                own_user,
+                limited,
+                read_only,
+                exec_on_host,
+            })
+        };
+        for (isolation, status, reason, text) in [
+            (with(true, true, true, false), "True", "Isolated", "own user"),
+            (with(true, true, true, true), "False", "ExecOnHost", "exec_on_host"),
+            (with(false, true, true, false), "False", "SharedUser", "as root"),
+            (with(true, false, true, false), "False", "NoResourceLimits", "Delegate"),
+            (
+                with(true, true, false, false),
+                "False",
+                "WritableFileSystem",
+                "Landlock",
+            ),
+            (with(false, false, true, false), "False", "SharedUser", "Delegate"),
+            (None, "Unknown", "NotReported", "upgrade"),
+        ] {
+            let report = TenantReport {
+                isolation,
+                ..TenantReport::default()
+            };
+            let condition = isolated(&host, &report);
+            assert_eq!((condition.status, condition.reason), (status, reason));
+            assert!(condition.message.contains(text), "{}", condition.message);
+        }
     }
 }

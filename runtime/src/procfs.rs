@@ -47,8 +47,9 @@ pub fn boot_id() -> io::Result<String> {
 ///
 /// Returns an error if the process exists and its status cannot be read or parsed.
 pub fn stat(pid: i32) -> io::Result<Option<Stat>> {
-    match fs::read_to_string(format!("/proc/{pid}/stat")) {
-        Ok(text) => parse_stat(&text)
+    // A process chooses its own name, which need not be UTF-8.
+    match fs::read(format!("/proc/{pid}/stat")) {
+        Ok(bytes) => parse_stat(&String::from_utf8_lossy(&bytes))
             .map(Some)
             .ok_or_else(|| io::Error::other(format!("cannot parse /proc/{pid}/stat"))),
         Err(error) if is_gone(&error) => Ok(None),

@@ -27,6 +27,9 @@ pub(crate) struct Options {
     /// Do not create the first tenant cluster
     #[arg(long)]
     no_tenant: bool,
+    /// Let `kubectl exec` in a simulated pod run its command on this machine (only for trusted users)
+    #[arg(long)]
+    exec_on_host: bool,
     /// Run an optimized binary. It is several times faster, but takes about 20 minutes to build
     #[arg(long)]
     release: bool,
@@ -38,7 +41,11 @@ impl Options {
         let regions = self.regions.as_ref().map(|names| format!("--regions={names}"));
         let block = self.address_block.map(|block| format!("--address-block={block}"));
         let no_tenant = self.no_tenant.then(|| "--no-tenant".to_owned());
-        [regions, block, no_tenant].into_iter().flatten().collect()
+        let exec_on_host = self.exec_on_host.then(|| "--exec-on-host".to_owned());
+        [regions, block, no_tenant, exec_on_host]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 

@@ -4,14 +4,18 @@
 //! the agent copies and truncates a file that has grown too large. Lines written between the copy and the truncation
 //! are lost. Logs are not rotated while no agent is running.
 
-use std::fs::{self, OpenOptions};
-use std::io;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 /// Size in bytes above which a log is rotated.
 pub const MAX_LOG_BYTES: u64 = 8 << 20;
 /// Number of rotated files kept per log.
 pub const MAX_ROTATED_LOGS: u32 = 2;
+
+/// Maximum size of a rotated file. A process can make its log arbitrarily large, so only the end is kept.
+const MAX_ROTATED_BYTES: u64 = 4 * MAX_LOG_BYTES;
 
 /// Rotates the log at `path` if it is larger than `max` bytes, keeping `keep` old files. Returns true if it rotated the
 /// log.
@@ -33,7 +37,11 @@ pub fn rotate(path: &Path, max: u64, keep: u32) -> io::Result<bool> {
         }
     }
     if keep > 0 {
-        fs::copy(path, numbered(path, 1))?;
+        let mut log = File::open(path)?;
+        log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(MAX_ROTATED_BYTES)))?;
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        io::copy(&mut log.take(MAX_ROTATED_BYTES), &mut options.open(numbered(path, 1))?)?;
     }
     OpenOptions::new().write(true).open(path)?.set_len(0)?;
     Ok(true)
@@ -49,6 +57,15 @@ fn numbered(path: &Path, n: u32) -> PathBuf {
 mod tests {
     use super::*;
     use std::io::Write;
+
+    #[test]
+    fn only_the_end_of_a_huge_sparse_log_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.log");
+        File::create(&path).unwrap().set_len(2 * MAX_ROTATED_BYTES).unwrap();
+        assert!(rotate(&path, 4, 2).unwrap());
+        assert_eq!(fs::metadata(numbered(&path, 1)).unwrap().len(), MAX_ROTATED_BYTES);
+    }
 
     #[test]
     fn writer_continues_in_the_truncated_file() {

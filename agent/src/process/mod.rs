@@ -9,13 +9,17 @@
 //! workspace forbids. A background process group receives no signal when the agent's session ends.
 
 mod logs;
+mod owner;
 mod record;
+mod restrict;
 mod spawn;
 mod stop;
 
 pub use crate::error::ProcessError;
 pub use logs::{MAX_LOG_BYTES, MAX_ROTATED_LOGS, rotate};
+pub use owner::{real_uid, real_uids};
 pub use record::{ProcessRecord, load_alive, load_all};
+pub use restrict::check_read_only;
 pub use spawn::{Process, ProcessExit, adopt, spawn};
 pub use stop::{stop, stop_records};
 
@@ -44,6 +48,8 @@ pub struct ProcessSpec {
     pub ports: Vec<u16>,
     /// Processes of a higher rank are stopped before those of a lower one.
     pub stop_rank: u8,
+    /// True if the process must be unable to change the file system. It does not start if that cannot be enforced.
+    pub read_only: bool,
 }
 
 impl ProcessSpec {
@@ -62,6 +68,7 @@ impl ProcessSpec {
         }
         add(&self.dir.to_string_lossy());
         add(&self.inputs);
+        add(if self.read_only { "read-only" } else { "writable" });
         sha256_hex(text.as_bytes())
     }
 }

@@ -1,5 +1,6 @@
 //! Spawns processes, adopts running ones, and waits for them to exit.
 
+use super::restrict::run_restricted;
 use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec};
 use hanse_runtime::procfs;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -88,10 +89,18 @@ impl Process {
 
 /// Spawns `spec`. Its record is written to `run` and its output to `<log>/<name>.log`.
 ///
+/// With a `user`, the process has that user and group ID and no supplementary groups. It can never gain privileges.
+///
 /// # Errors
 ///
 /// Returns an error if the binary cannot be started, or the record or log cannot be written.
-pub fn spawn(spec: &ProcessSpec, mark: String, run: &Path, log: &Path) -> Result<Process, ProcessError> {
+pub fn spawn(
+    spec: &ProcessSpec,
+    user: Option<u32>,
+    mark: String,
+    run: &Path,
+    log: &Path,
+) -> Result<Process, ProcessError> {
     let mut record = ProcessRecord {
         name: spec.name.clone(),
         mark,
@@ -119,7 +128,16 @@ pub fn spawn(spec: &ProcessSpec, mark: String, run: &Path, log: &Path) -> Result
         .stdin(Stdio::null())
         .stdout(output.try_clone().map_err(spawn_error)?)
         .stderr(output);
-    let child = match command.spawn() {
+    if let Some(id) = user {
+        // The standard library also drops the supplementary groups.
+        command.uid(id).gid(id);
+    }
+    let runtime = tokio::runtime::Handle::current();
+    let spawned = run_restricted(spec.read_only, || {
+        let _runtime = runtime.enter();
+        command.spawn()
+    });
+    let child = match spawned {
         Ok(child) => child,
         Err(error) => {
             record.remove(run)?;

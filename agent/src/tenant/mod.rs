@@ -16,6 +16,7 @@ pub use worker::Worker;
 
 use crate::api_proxy::Targets;
 use crate::egress;
+use crate::isolation::Isolation;
 use crate::ports::PortAllocator;
 use hanse_api::intent::TenantReport;
 use hanse_runtime::clock::SharedClock;
@@ -32,6 +33,8 @@ use tokio::sync::{Semaphore, watch};
 pub struct Host {
     /// Static information about the host.
     pub info: HostInfo,
+    /// Users, cgroups and directories of the tenants.
+    pub isolation: Isolation,
     /// Port allocator.
     pub ports: PortAllocator,
     /// Destinations that the tenants' API servers may connect to.

@@ -38,6 +38,9 @@ const CONTROLLERS: &str = "--controllers=*,-persistentvolume-attach-detach-contr
      -persistentvolume-expander-controller,-selinux-warning-controller,-node-route-controller,\
      -service-lb-controller,-cloud-node-lifecycle-controller,-node-ipam-controller,-bootstrap-signer-controller,\
      -token-cleaner-controller";
+/// Disables the volume binder. When it reclaims a `hostPath` volume, it deletes the path that the tenant named from the
+/// host on which it runs, so it may run only where it cannot change the file system.
+const NO_VOLUME_BINDER: &str = ",-persistentvolume-binder-controller";
 /// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
 /// MB, without slowing a tenant's startup.
 const GOGC_ENV: (&str, &str) = ("GOGC", "50");
@@ -53,8 +56,10 @@ pub struct HostInfo {
     pub address: IpAddr,
     /// True if `kubectl exec` runs commands on the host.
     pub exec_on_host: bool,
-    /// True if the agent runs as root. `kubectl exec` then runs commands as the unprivileged UID 65534.
+    /// True if tenants' processes run as root. `kubectl exec` then runs commands as the unprivileged UID 65534.
     pub root: bool,
+    /// True if the host can keep tenants' processes from changing the file system.
+    pub read_only: bool,
 }
 
 /// Ports of one tenant.
@@ -312,6 +317,8 @@ impl RenderContext<'_> {
             inputs: String::new(),
             ports,
             stop_rank: component.stop_rank(),
+            // Commands that kwok runs on the host need terminals and files.
+            read_only: self.host_info.read_only && !(component == Component::Kwok && self.host_info.exec_on_host),
         }
     }
 
@@ -380,7 +387,11 @@ impl RenderContext<'_> {
             "--kube-api-burst=200".to_owned(),
             format!("--node-monitor-grace-period={NODE_GRACE_PERIOD}"),
             "--node-monitor-period=30s".to_owned(),
-            CONTROLLERS.to_owned(),
+            [
+                CONTROLLERS,
+                if self.host_info.read_only { "" } else { NO_VOLUME_BINDER },
+            ]
+            .concat(),
         ];
         self.spec(
             Component::ControllerManager,
@@ -457,6 +468,7 @@ mod tests {
             address: "127.0.2.1".parse().unwrap(),
             exec_on_host: false,
             root: true,
+            read_only: true,
         }
     }
 
@@ -559,6 +571,27 @@ mod tests {
         assert!(!config(&rendered(|_, _, _| {})).contains("ClusterExec"));
         let text = config(&rendered(|_, f, _| f.exec_on_host = true));
         assert!(text.contains("ClusterExec") && text.contains("65534"), "{text}");
+    }
+
+    #[test]
+    fn tenant_objects_cannot_direct_a_process_at_host_files() {
+        let args = |r: &RenderedTenant, component| r.specs[&component].args.join(" ");
+        let confined = rendered(|_, _, _| {});
+        assert!(confined.specs.values().all(|spec| spec.read_only));
+        // With this flag, kwok would take commands, log paths and templates from objects in the tenant cluster.
+        assert!(!args(&confined, Component::Kwok).contains("--enable-crds"));
+        let controllers = args(&confined, Component::ControllerManager);
+        assert!(!controllers.contains(NO_VOLUME_BINDER));
+        // These controllers would run the host's FlexVolume drivers.
+        for name in [
+            "persistentvolume-attach-detach",
+            "persistentvolume-expander",
+            "selinux-warning",
+        ] {
+            assert!(controllers.contains(&format!(",-{name}-controller")), "{name}");
+        }
+        let unconfined = rendered(|_, host, _| host.read_only = false);
+        assert!(args(&unconfined, Component::ControllerManager).contains(NO_VOLUME_BINDER));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::{Host, certificates, health, roles, secret_sync, simulated_nodes};
 use crate::api_proxy::{self, ApiTarget};
 use crate::error::AgentError;
 use crate::files;
+use crate::isolation::Sandbox;
 use crate::paths::TenantDir;
 use crate::plan::{Component, ComponentState, ObservedState, Step, plan};
 use crate::process::{self, Process, ProcessError, ProcessRecord};
@@ -76,6 +77,8 @@ pub struct Worker {
     running: BTreeMap<Component, RunningProcess>,
     backoffs: BTreeMap<Component, Backoff>,
     exit_messages: BTreeMap<Component, String>,
+    /// Set up together with the files, before any process starts.
+    sandbox: Option<Sandbox>,
     socket: Option<StoreSocket>,
     network: Option<Network>,
     api_tasks: Option<ApiServerTasks>,
@@ -122,6 +125,7 @@ impl Worker {
             running: BTreeMap::new(),
             backoffs: BTreeMap::new(),
             exit_messages: BTreeMap::new(),
+            sandbox: None,
             socket: None,
             network: None,
             api_tasks: None,
@@ -333,24 +337,27 @@ impl Worker {
     async fn write_files(&mut self, intent: &TenantIntent, rendered: &RenderedTenant) -> Result<(), AgentError> {
         let (tenant, dir, files) = (self.tenant.clone(), self.dir.clone(), rendered.files.clone());
         let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.info.address);
-        let now = self.host.clock.wall();
+        let (host, now) = (self.host.clone(), self.host.clock.wall());
+        let running = Vec::from_iter(self.running.values().map(|running| running.record.clone()));
+        // Even a failed attempt may leave something to remove.
+        self.observed.removed = false;
         // This does many small synced writes, so keep it off the runtime's worker threads.
         let written = tokio::task::spawn_blocking(move || {
-            dir.all().iter().try_for_each(|dir| files::private_dir(dir))?;
+            let sandbox = host.isolation.prepare(&tenant, &running)?;
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }
-            certificates::ensure(&tenant, &dir, &pki, address, now)
+            certificates::ensure(&tenant, &dir, &pki, address, now).map(|()| sandbox)
         });
-        written.await.unwrap_or_else(|error| {
+        let sandbox = written.await.unwrap_or_else(|error| {
             Err(AgentError::Malformed {
                 what: "files",
                 reason: error.to_string(),
             })
         })?;
+        self.sandbox = Some(sandbox);
         self.observed.files = Some(rendered.desired.files.clone());
         self.files_written_at = self.host.clock.mono();
-        self.observed.removed = false;
         Ok(())
     }
 
@@ -398,7 +405,13 @@ impl Worker {
             return Ok(());
         }
         let mark = self.host.rng.uuid();
-        match process::spawn(spec, mark, &self.dir.run(), &self.dir.log()) {
+        let Some(sandbox) = &self.sandbox else {
+            self.observed.files = None;
+            return Ok(());
+        };
+        let spawned = process::spawn(spec, sandbox.user(), mark, &self.dir.run(), &self.dir.log());
+        let spawned = spawned.map_err(self.process_error());
+        match spawned.and_then(|process| sandbox.admit(process.record()).map(|()| process)) {
             Ok(process) => {
                 tracing::info!(
                     tenant = self.tenant,
@@ -412,7 +425,9 @@ impl Worker {
             }
             Err(error) => {
                 self.back_off(component);
-                Err(self.process_error()(error))
+                // The cgroup or a directory may have been removed.
+                self.observed.files = None;
+                Err(error)
             }
         }
     }
@@ -471,7 +486,8 @@ impl Worker {
     }
 
     fn remove(&mut self) -> Result<(), AgentError> {
-        files::remove_dir(self.dir.root())?;
+        self.host.isolation.remove(&self.tenant)?;
+        self.sandbox = None;
         self.host.ports.release(&self.tenant)?;
         self.observed.files = None;
         self.observed.removed = true;
@@ -630,7 +646,9 @@ impl Worker {
         {
             backoff.reset();
         }
-        let last = last_error_line(&self.dir.log().join(format!("{}.log", exit.component.name())));
+        let log = self.dir.log().join(format!("{}.log", exit.component.name()));
+        let oom_kill = self.sandbox.as_mut().and_then(Sandbox::take_oom_kill);
+        let last = oom_kill.unwrap_or_else(|| last_error_line(&log));
         let message = format!(
             "{} {} after {} s{last}",
             exit.component.name(),
@@ -675,6 +693,7 @@ impl Worker {
             message,
             kubernetes_version: health.version,
             restarts: self.restarts,
+            isolation: self.sandbox.as_ref().map(|_| self.host.isolation.status()),
         });
     }
 

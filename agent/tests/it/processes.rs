@@ -42,11 +42,19 @@ impl Fixture {
             inputs: String::new(),
             ports: vec![1],
             stop_rank: 0,
+            read_only: false,
         }
     }
 
     fn spawn(&self, name: &str, script: &str) -> Process {
-        spawn(&self.spec(name, script), SystemRng.uuid(), &self.run(), &self.log()).unwrap()
+        spawn(
+            &self.spec(name, script),
+            None,
+            SystemRng.uuid(),
+            &self.run(),
+            &self.log(),
+        )
+        .unwrap()
     }
 
     fn records(&self) -> Vec<ProcessRecord> {
@@ -194,7 +202,7 @@ async fn higher_ranks_are_stopped_first() {
             ..fixture.spec(name, &script(name))
         };
         records.push(
-            spawn(&spec, SystemRng.uuid(), &fixture.run(), &fixture.log())
+            spawn(&spec, None, SystemRng.uuid(), &fixture.run(), &fixture.log())
                 .unwrap()
                 .record()
                 .clone(),
@@ -243,7 +251,7 @@ async fn missing_binary_is_reported_and_leaves_no_record() {
         program: "/no/such/program".into(),
         ..fixture.spec("a", "")
     };
-    let error = spawn(&spec, "m".into(), &fixture.run(), &fixture.log()).unwrap_err();
+    let error = spawn(&spec, None, "m".into(), &fixture.run(), &fixture.log()).unwrap_err();
     assert!(error.to_string().contains("/no/such/program") && !error.retryable());
     assert!(fixture.records().is_empty());
 }

@@ -1,7 +1,9 @@
 //! Tests how the agent handles process and host failures, with shell scripts in place of the Kubernetes binaries.
 
 use hanse_agent::tools::KubeTools;
-use hanse_agent::{Agent, AgentConfig, AgentError, Deps, PortRange, SimulationConfig, process, stop_all};
+use hanse_agent::{
+    Agent, AgentConfig, AgentError, Deps, IsolationConfig, PortRange, SimulationConfig, process, stop_all,
+};
 use hanse_api::intent::{AgentReport, Intent, KeyPair, TenantIntent, TenantPki, TenantReport, TenantState};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec};
@@ -16,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-const SLEEP_SCRIPT: &str = "exec sleep 600";
+pub(crate) const SLEEP_SCRIPT: &str = "exec sleep 600";
 
 #[derive(Default)]
 struct Reports(Mutex<Vec<AgentReport>>);
@@ -34,21 +36,22 @@ impl Uplink for Reports {
     }
 }
 
-struct Fixture {
-    dir: tempfile::TempDir,
+pub(crate) struct Fixture {
+    pub(crate) dir: tempfile::TempDir,
     system: TestPki,
     pki: TenantPki,
     first_port: u16,
+    pub(crate) isolation: IsolationConfig,
 }
 
-struct RunningAgent {
-    agent: Arc<Agent>,
+pub(crate) struct RunningAgent {
+    pub(crate) agent: Arc<Agent>,
     supervisor: Supervisor,
     reports: Arc<Reports>,
 }
 
 impl Fixture {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let now = SystemClock::new().wall();
         let ca = Ca::generate("tenant", 1, now).unwrap();
         let spec = LeafSpec {
@@ -76,10 +79,11 @@ impl Fixture {
             system: TestPki::new(now).unwrap(),
             pki,
             first_port,
+            isolation: IsolationConfig::default(),
         }
     }
 
-    fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir.path().join("agent")
     }
 
@@ -99,6 +103,7 @@ impl Fixture {
             egress: hanse_agent::egress::EgressConfig::default(),
             kubernetes: None,
             simulation: SimulationConfig::default(),
+            isolation: self.isolation.clone(),
             log_format: Format::Text,
             servers: Vec::new(),
         }
@@ -106,7 +111,7 @@ impl Fixture {
 
     /// Starts an agent with `script` as kube-apiserver. The other components never start, because the script never
     /// becomes ready.
-    async fn try_agent(&self, script: &str) -> Result<RunningAgent, AgentError> {
+    pub(crate) async fn try_agent(&self, script: &str) -> Result<RunningAgent, AgentError> {
         let program = self.dir.path().join("kube-apiserver");
         std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -134,11 +139,11 @@ impl Fixture {
         })
     }
 
-    async fn agent(&self, script: &str) -> RunningAgent {
+    pub(crate) async fn agent(&self, script: &str) -> RunningAgent {
         self.try_agent(script).await.unwrap()
     }
 
-    fn intent(&self, revision: i64, tenants: &[&str]) -> bytes::Bytes {
+    pub(crate) fn intent(&self, revision: i64, tenants: &[&str]) -> bytes::Bytes {
         let tenant = |name: &&str| TenantIntent {
             tenant: (*name).into(),
             epoch: 1,
@@ -160,7 +165,7 @@ impl Fixture {
         process::load_all(&self.data_dir().join("tenants").join(tenant).join("run")).unwrap()
     }
 
-    fn pid(&self, tenant: &str) -> Option<i32> {
+    pub(crate) fn pid(&self, tenant: &str) -> Option<i32> {
         self.records(tenant)
             .into_iter()
             .find(|record| record.is_alive().unwrap())?
@@ -169,7 +174,7 @@ impl Fixture {
 
     /// Waits for a PID other than `before`. The PID is read only once, because a record changes while its process
     /// starts.
-    async fn wait_for_pid(&self, tenant: &str, before: Option<i32>) -> i32 {
+    pub(crate) async fn wait_for_pid(&self, tenant: &str, before: Option<i32>) -> i32 {
         let mut found = None;
         wait_until("it runs", || {
             found = self.pid(tenant).filter(|pid| Some(*pid) != before);
@@ -183,7 +188,7 @@ impl Fixture {
         serde_json::from_slice(&std::fs::read(self.data_dir().join("ports.json")).unwrap()).unwrap()
     }
 
-    async fn shut_down(self) {
+    pub(crate) async fn shut_down(self) {
         stop_all(&self.data_dir(), Duration::ZERO, &SystemClock::new())
             .await
             .unwrap();
@@ -191,7 +196,7 @@ impl Fixture {
 }
 
 impl RunningAgent {
-    fn report_for(&self, tenant: &str) -> TenantReport {
+    pub(crate) fn report_for(&self, tenant: &str) -> TenantReport {
         self.agent
             .status_cache()
             .all()
@@ -200,12 +205,12 @@ impl RunningAgent {
             .unwrap_or_default()
     }
 
-    async fn shut_down(self) {
+    pub(crate) async fn shut_down(self) {
         self.supervisor.shut_down(Duration::from_secs(2)).await;
     }
 }
 
-async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(
@@ -257,6 +262,7 @@ async fn crash_looping_api_server_fails_with_its_last_log_line() {
     wait_until("it is gone", || running.agent.status_cache().all().is_empty()).await;
     assert!(!fixture.data_dir().join("tenants/a").exists());
     running.shut_down().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -344,7 +350,8 @@ async fn invalid_tenants_are_reported_and_do_not_affect_others() {
 
 #[tokio::test]
 async fn keys_are_private_on_disk() {
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new();
+    fixture.isolation.separate_users = false;
     let running = fixture.agent(SLEEP_SCRIPT).await;
     running.agent.intent("eu-1", fixture.intent(1, &["a"]));
     wait_until("it runs", || fixture.pid("a").is_some()).await;

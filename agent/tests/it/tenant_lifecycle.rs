@@ -91,6 +91,7 @@ impl Fixture {
             egress: EgressConfig::default(),
             kubernetes: None,
             simulation: SimulationConfig { exec_on_host: true },
+            isolation: hanse_agent::IsolationConfig::default(),
             log_format: Format::Text,
             servers: vec![ServerEntry {
                 name: "eu-1".into(),

@@ -124,6 +124,7 @@ impl Fixture {
         let text = format!(
             "cluster = \"{cluster}\"\ndata_dir = \"{dir}/agent\"\nca_file = \"{dir}/ca.crt\"\n\
              enrolment_token_file = \"{dir}/token\"\nkube_tools = \"{dir}/tools\"\n\
+             isolation.separate_users = false\n\
              ports = {{ first = {free}, last = {} }}\n\n\
              [[server]]\nname = \"eu-1\"\nregion = \"eu\"\naddress = \"{}\"\n",
             free.saturating_add(300),

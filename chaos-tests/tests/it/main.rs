@@ -34,6 +34,7 @@ mod store_rejoin;
 mod store_socket;
 mod store_watches;
 mod tenant_grants;
+mod tenant_isolation;
 mod total_outage;
 #[path = "../../../gateway/tests/it/webhook_receiver.rs"]
 mod webhook_receiver;

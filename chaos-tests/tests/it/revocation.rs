@@ -408,7 +408,9 @@ fn check_agent_revocation(installation: &Installation) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_takes_effect_in_all_regions() -> Result<()> {
-    let installation = Installation::up(BLOCK)?;
+    let mut installation = Installation::new(BLOCK)?;
+    installation.set_exec_on_host(true);
+    installation.ensure_up()?;
     installation.hanse(&["connect", "--management"])?;
     check_user_revocation(&installation).await?;
     check_agent_revocation(&installation)?;

@@ -210,8 +210,8 @@ fn agent_toml(layout: &Layout, plan: &Plan, region: &Region) -> String {
     let mut text = format!(
         "{FILE_HEADER}cluster = {name}\ndata_dir = {}\nregion = {name}\nca_file = {}\nenrolment_token_file = {}\n\
          listen_address = \"{}\"\nlog_format = \"json\"\n\n[simulation]\n\
-         # `kubectl exec` in a simulated pod runs on this machine, without a sandbox: for development only.\n\
-         exec_on_host = true\n",
+         # `kubectl exec` in a simulated pod runs on this machine. `hanse up` sets this from --exec-on-host.\n\
+         exec_on_host = false\n",
         path(&layout.region(&region.name, "agent")),
         path(&layout.pki("ca.pem")),
         path(&enrolment_token(layout, &region.name)),

@@ -28,10 +28,10 @@ use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
 use crate::conditions::{
-    self, CLEANED_UP, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
+    self, CLEANED_UP, ISOLATED, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
 };
 use crate::controllers::intents::tenant_intent;
-use crate::tenant_conditions::{HostState, deployed, online, ready};
+use crate::tenant_conditions::{HostState, deployed, isolated, online, ready};
 use crate::tenant_events::update_tenant;
 
 /// Reconciler for the lifecycle of one scope's tenant clusters.
@@ -300,6 +300,10 @@ fn compute_status(
     match limits_condition(&tenant.metadata, spec.limits) {
         Some(condition) => observed.push(condition),
         None => conditions::clear(&mut tenant.status.conditions, STORE_LIMITED),
+    }
+    match report {
+        Some(report) => observed.push(isolated(&host, report)),
+        None => conditions::clear(&mut tenant.status.conditions, ISOLATED),
     }
     observed.push(online(&host, observed.iter().any(|o| o.kind == READY && o.is_true())));
     if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {

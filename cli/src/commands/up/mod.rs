@@ -1,5 +1,6 @@
 //! `hanse up`: brings the local installation to a running state from any current state.
 
+mod exec_on_host;
 pub(super) mod launcher;
 
 use crate::app::App;
@@ -29,6 +30,9 @@ pub(crate) struct UpArgs {
     /// Do not create an initial tenant cluster
     #[arg(long)]
     pub(crate) no_tenant: bool,
+    /// Let `kubectl exec` in a simulated pod run its command on this machine (only for trusted users)
+    #[arg(long)]
+    pub(crate) exec_on_host: bool,
 }
 
 /// Runs `hanse up`.
@@ -44,6 +48,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
         cleanup::remove_all(&layout)?;
     }
     let (installation, lock) = prepared?;
+    exec_on_host::apply(app, &installation, args.exec_on_host).await?;
     let regions = installation.plan.regions();
     let launcher = Launcher::new(app, &installation, &lock)?;
     launcher.start_servers(&regions).await?;
@@ -167,6 +172,7 @@ mod tests {
             regions: (!regions.is_empty()).then(|| regions.iter().map(|r| (*r).to_owned()).collect()),
             address_block: block,
             no_tenant: false,
+            exec_on_host: false,
         };
         let (new, existing) = resolve_plan(&layout, &args(&[], None)).unwrap();
         assert_eq!(

@@ -1,0 +1,270 @@
+//! Isolation of tenant processes from the host and from each other (docs/design/0013-tenant-isolation.md).
+//!
+//! - `users`: a user ID per tenant, unique on the host.
+//! - `shared_dir`, `programs`: the directory that those users can reach, and the programs in it.
+//! - `cgroups`: memory, CPU and process limits.
+//!
+//! What the host supports is decided once, at startup, and reported. Any later failure keeps the tenant from starting,
+//! so a tenant never runs with less isolation than reported.
+
+mod cgroups;
+mod programs;
+mod shared_dir;
+mod users;
+
+pub use shared_dir::shared_dir_of;
+pub use users::CLAIMS_DIR;
+
+use crate::config::{AgentConfig, IsolationConfig};
+use crate::error::AgentError;
+use crate::files;
+use crate::paths::{Layout, short_hash};
+use crate::process::{self, ProcessRecord};
+use crate::tools::KubeTools;
+use cgroups::Cgroup;
+use hanse_api::intent::TenantIsolation;
+use hanse_runtime::clock::Clock;
+use hanse_runtime::supervisor::error_chain;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+/// Interval between checks that killed processes have exited.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum time for killed processes to exit.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The isolation that this host gives its tenants.
+#[derive(Debug)]
+pub struct Isolation {
+    config: IsolationConfig,
+    layout: Layout,
+    /// Distinguishes the directories and cgroups of this agent from those of others on the host.
+    agent_id: String,
+    /// Parent of the tenants' cgroups.
+    cgroups: Option<Cgroup>,
+    status: TenantIsolation,
+    /// Keeps other agents from removing the shared directory.
+    _shared_lock: Option<File>,
+}
+
+impl Isolation {
+    /// Finds out what the host supports and prepares it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a privileged agent cannot use `isolation.directory`, or if `isolation.required` is set and
+    /// any part of the isolation is missing.
+    pub async fn open(config: &AgentConfig, clock: &dyn Clock) -> Result<Self, AgentError> {
+        let data_dir = config.data_dir.canonicalize();
+        let data_dir = data_dir.map_err(files::file_error("resolve", &config.data_dir))?;
+        let agent_id = short_hash(&data_dir.to_string_lossy());
+        let settings = &config.isolation;
+        let mut missing = Vec::new();
+        let mut note = |what: &str, error: &(dyn std::error::Error + 'static)| {
+            missing.push(format!("{what} ({})", error_chain(error)));
+        };
+        let own_user = users::check_available(settings).inspect_err(|error| note("a user per tenant", error));
+        let cgroups = Cgroup::open_parent(&format!("{agent_id}-probe"), settings);
+        let cgroups = cgroups.inspect_err(|error| note("resource limits", error)).ok();
+        let read_only = process::check_read_only().inspect_err(|error| note("a read-only file system", error));
+        if settings.required && !missing.is_empty() {
+            return Err(AgentError::IsolationRequired {
+                missing: missing.join(", "),
+            });
+        }
+        for missing in missing {
+            tracing::warn!(missing, "tenants are not fully isolated; see the agents guide");
+        }
+        let status = TenantIsolation {
+            own_user: own_user.is_ok(),
+            limited: cgroups.is_some(),
+            read_only: read_only.is_ok(),
+            exec_on_host: config.simulation.exec_on_host,
+        };
+        let mut layout = Layout::new(&config.data_dir);
+        let shared = status
+            .own_user
+            .then(|| shared_dir::locate(&settings.directory, &agent_id));
+        let shared = shared.transpose()?;
+        if shared_dir_of(layout.root())? != shared {
+            until_exited(clock, || shared_dir::release(layout.root())).await?;
+        }
+        let mut shared_lock = None;
+        if let Some(shared) = shared {
+            shared_lock = Some(shared_dir::open(&shared, &data_dir)?);
+            layout = layout.with_shared_dir(&shared);
+        }
+        Ok(Self {
+            config: settings.clone(),
+            layout,
+            agent_id,
+            cgroups,
+            status,
+            _shared_lock: shared_lock,
+        })
+    }
+
+    /// Returns the agent's directories, including those that tenants can reach.
+    pub fn layout(&self) -> &Layout {
+        &self.layout
+    }
+
+    /// Returns which parts of the isolation are in effect.
+    pub fn status(&self) -> TenantIsolation {
+        self.status
+    }
+
+    /// Makes `tools` available to the tenants' users, and returns the paths under which they find them.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a file can be neither linked nor copied.
+    pub fn share_tools(&self, tools: KubeTools) -> Result<KubeTools, AgentError> {
+        match self.layout.programs() {
+            Some(dir) => files::run_blocking(|| programs::install(tools, &dir)),
+            None => Ok(tools),
+        }
+    }
+
+    /// Gives `tenant` its user, directories and cgroup, unless it has them. Moves the `running` processes into the
+    /// cgroup, and kills those that run as another user.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no user ID is free, or a directory or the cgroup cannot be set up.
+    pub fn prepare(&self, tenant: &str, running: &[ProcessRecord]) -> Result<Sandbox, AgentError> {
+        let dir = self.layout.tenant(tenant);
+        files::private_dir(dir.root())?;
+        let user = self
+            .status
+            .own_user
+            .then(|| shared_dir::prepare(&dir, self.config.uids));
+        let user = user.transpose()?;
+        dir.all().iter().try_for_each(|dir| files::private_dir(dir))?;
+        let name = format!("{}-{}", self.agent_id, short_hash(tenant));
+        let cgroup = self.cgroups.as_ref().map(|parent| parent.child(&name));
+        let cgroup = cgroup.map(|cgroup| cgroup.ensure(&dir.cgroup_record(), &self.config));
+        let cgroup = cgroup.transpose()?;
+        let sandbox = Sandbox {
+            user,
+            oom_kills: cgroup.as_ref().map_or(0, Cgroup::oom_kills),
+            cgroup,
+            memory_mib: self.config.memory_mib,
+        };
+        running.iter().try_for_each(|record| sandbox.admit(record))?;
+        Ok(sandbox)
+    }
+
+    /// Kills whatever still runs for `tenant`, and removes its cgroup, files and user.
+    ///
+    /// # Errors
+    ///
+    /// Returns a retryable error until the killed processes have exited, or if a file cannot be removed.
+    pub fn remove(&self, tenant: &str) -> Result<(), AgentError> {
+        let dir = self.layout.tenant(tenant);
+        files::run_blocking(|| {
+            // The kernel removes only an empty cgroup, so no process is left when the user ID becomes free.
+            cgroups::remove_recorded(&dir.cgroup_record())?;
+            if self.status.own_user {
+                users::release(Path::new(CLAIMS_DIR), dir.readable())?;
+            }
+            files::remove_dir(dir.root())
+        })
+    }
+}
+
+/// The user and cgroup of one tenant.
+#[derive(Debug)]
+pub struct Sandbox {
+    user: Option<u32>,
+    cgroup: Option<Cgroup>,
+    memory_mib: u32,
+    /// Number of kills for lack of memory that have been reported.
+    oom_kills: u64,
+}
+
+impl Sandbox {
+    /// Returns the user and group ID of the tenant's processes, or `None` if they run as the agent's user.
+    pub fn user(&self) -> Option<u32> {
+        self.user
+    }
+
+    /// Moves the process of `record` into the cgroup, or kills it if it runs as another user.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the process cannot be moved. It is then killed.
+    pub fn admit(&self, record: &ProcessRecord) -> Result<(), AgentError> {
+        let is_alive = || record.is_alive().unwrap_or(true);
+        let Some(pid) = record.pid.filter(|_| is_alive()) else {
+            return Ok(());
+        };
+        if self.user.is_some() && process::real_uid(pid) != self.user {
+            return kill_if(pid, is_alive);
+        }
+        let added = self.cgroup.as_ref().map_or(Ok(()), |cgroup| cgroup.add(pid));
+        if added.is_err() {
+            kill_if(pid, is_alive)?;
+        }
+        added
+    }
+
+    /// Returns why a process was killed, if the memory limit has killed one that no earlier call accounted for.
+    pub fn take_oom_kill(&mut self) -> Option<String> {
+        if self.cgroup.as_ref()?.oom_kills() <= self.oom_kills {
+            return None;
+        }
+        self.oom_kills += 1;
+        Some(format!(
+            ": the tenant cluster reached its memory limit of {} MiB; delete large objects, or ask the operator to \
+             raise isolation.memory_mib in agent.toml",
+            self.memory_mib
+        ))
+    }
+}
+
+/// Removes everything that the agent of `data_dir` keeps outside it: cgroups, the shared directory and user IDs.
+/// Processes that still use them are killed. The next agent creates them again.
+pub(crate) async fn release_all(data_dir: &Path, clock: &dyn Clock) -> Result<(), AgentError> {
+    let layout = Layout::new(data_dir);
+    let release = || {
+        for tenant in files::list_names(&layout.tenants())? {
+            cgroups::remove_recorded(&layout.tenant(&tenant).cgroup_record())?;
+        }
+        shared_dir::release(data_dir)
+    };
+    until_exited(clock, release).await
+}
+
+/// Repeats `release` while it reports processes that have not exited yet.
+async fn until_exited(clock: &dyn Clock, release: impl Fn() -> Result<(), AgentError>) -> Result<(), AgentError> {
+    let deadline = clock.mono() + EXIT_TIMEOUT;
+    loop {
+        match release() {
+            Err(AgentError::ProcessesRemain { .. }) if clock.mono() < deadline => clock.sleep(EXIT_POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Kills process `pid` if `matches` returns true. The process is opened first, so a reused PID is never signalled.
+fn kill_if(pid: i32, matches: impl FnOnce() -> bool) -> Result<(), AgentError> {
+    let Some(process) = Pid::from_raw(pid) else {
+        return Ok(());
+    };
+    let killed = pidfd_open(process, PidfdFlags::empty()).and_then(|pidfd| {
+        if matches() {
+            pidfd_send_signal(pidfd, Signal::KILL)?;
+        }
+        Ok(())
+    });
+    match killed {
+        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        Err(error) => Err(files::file_error("kill", Path::new(&format!("/proc/{pid}")))(
+            io::Error::from(error),
+        )),
+    }
+}

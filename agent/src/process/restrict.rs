@@ -1,0 +1,55 @@
+//! Restrictions that a process inherits from the thread that spawns it.
+//!
+//! Running code between `fork` and `exec` requires `unsafe`. Linux keeps `no_new_privs`, capabilities and Landlock
+//! rules per thread, so a short-lived thread restricts itself and then spawns the process.
+
+use landlock::{ABI, AccessFs, PathBeneath, PathFd, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetStatus};
+use rustix::thread::{clear_ambient_capability_set, set_no_new_privs};
+use std::io;
+
+/// Newest Landlock version whose write rights are denied. An older kernel denies those that it knows.
+const LANDLOCK_ABI: ABI = ABI::V5;
+
+/// Runs `work` on a thread that cannot gain privileges and, if `read_only` is set, cannot change the file system.
+pub(super) fn run_restricted<T: Send>(read_only: bool, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            set_no_new_privs(true)?;
+            clear_ambient_capability_set()?;
+            if read_only {
+                deny_writes()?;
+            }
+            work()
+        })?;
+        thread
+            .join()
+            .unwrap_or_else(|_panic| Err(io::Error::other("the spawning thread panicked")))
+    })
+}
+
+/// Checks that the kernel can make the file system read-only for a process.
+///
+/// # Errors
+///
+/// Returns an error if Landlock is unavailable.
+pub fn check_read_only() -> io::Result<()> {
+    run_restricted(true, || Ok(()))
+}
+
+/// Denies creating, changing and removing files. Files that are already open, such as the log, stay writable.
+fn deny_writes() -> io::Result<()> {
+    let null = PathFd::new("/dev/null").map_err(io::Error::other)?;
+    let status = Ruleset::default()
+        .handle_access(AccessFs::from_write(LANDLOCK_ABI))
+        .and_then(Ruleset::create)
+        .and_then(|rules| rules.add_rule(PathBeneath::new(null, AccessFs::WriteFile)))
+        .and_then(|rules| rules.restrict_self())
+        .map_err(io::Error::other)?;
+    if status.ruleset == RulesetStatus::NotEnforced {
+        return Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "the kernel does not support Landlock, or it is disabled",
+        ));
+    }
+    Ok(())
+}
