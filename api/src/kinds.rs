@@ -72,6 +72,10 @@ pub const EVENTS: KindName = KindName {
     plural: "events",
     namespaced: true,
 };
+/// Records of what each identity has stored, for its quotas. Never served.
+pub const CHARGES: KindName = hanse("Charge", "charges", true);
+/// Objects that order the writes to the quotas of one identity or project. Never served.
+pub const QUOTA_GUARDS: KindName = hanse("QuotaGuard", "quotaguards", false);
 /// Delivery progress of each audit sink.
 pub const AUDIT_SINKS: KindName = hanse("AuditSink", "auditsinks", false);
 /// Regions.

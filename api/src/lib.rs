@@ -7,6 +7,7 @@
 //! - [`resources`]: spec, status and validation of each kind.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`access`]: the authorization model.
+//! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
@@ -15,6 +16,7 @@ pub mod access;
 pub mod intent;
 pub mod json;
 pub mod kinds;
+pub mod limits;
 pub mod meta;
 pub mod ownership;
 pub mod placement;

@@ -17,6 +17,14 @@ pub struct Candidate {
     pub allowed: bool,
     /// Number of tenant clusters that it hosts.
     pub tenants: usize,
+    /// Maximum number of tenant clusters that it may host.
+    pub capacity: usize,
+}
+
+impl Candidate {
+    const fn is_eligible(&self) -> bool {
+        self.online && !self.revoked && !self.unusable && self.allowed
+    }
 }
 
 /// Placement constraints of a tenant cluster.
@@ -28,7 +36,7 @@ pub struct PlacementRequest {
     pub region: Option<String>,
 }
 
-/// Returns the eligible cluster with the fewest tenants. Ties are broken by name.
+/// Returns the eligible cluster with the fewest tenants, among those with free capacity. Ties are broken by name.
 ///
 /// # Errors
 ///
@@ -36,7 +44,7 @@ pub struct PlacementRequest {
 pub fn choose<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Result<&'a Candidate, String> {
     matching(request, candidates)
         .into_iter()
-        .filter(|c| c.online && !c.revoked && !c.unusable && c.allowed)
+        .filter(|c| c.is_eligible() && c.tenants < c.capacity)
         .min_by(|a, b| (a.tenants, &a.cluster).cmp(&(b.tenants, &b.cluster)))
         .ok_or_else(|| explain(request, candidates))
 }
@@ -58,6 +66,13 @@ pub fn only_revoked(request: &PlacementRequest, candidates: &[Candidate]) -> boo
     usable.peek().is_some() && usable.all(|c| c.revoked)
 }
 
+/// Returns the clusters that would be eligible if they were not full.
+pub fn full_clusters<'a>(request: &PlacementRequest, candidates: &'a [Candidate]) -> Vec<&'a Candidate> {
+    let mut full = matching(request, candidates);
+    full.retain(|c| c.is_eligible() && c.tenants >= c.capacity);
+    full
+}
+
 fn explain(request: &PlacementRequest, candidates: &[Candidate]) -> String {
     let matching = matching(request, candidates);
     if matching.is_empty() {
@@ -75,7 +90,8 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate]) -> String {
                 (false, _, _) => "not allowed by the project",
                 (true, true, _) => "closed for new tenants (spec.unusable)",
                 (true, false, _) if c.revoked => "its agent was revoked",
-                (true, false, _) => "its agent is not connected",
+                (true, false, true) => "it is full",
+                (true, false, false) => "its agent is not connected",
             };
             format!("{}: {reason}", c.cluster)
         })
@@ -96,6 +112,7 @@ mod tests {
             unusable: false,
             allowed: true,
             tenants,
+            capacity: 100,
         }
     }
 

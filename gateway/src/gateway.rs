@@ -4,6 +4,7 @@ use crate::deps::GatewayDeps;
 use crate::error::GatewayError;
 use crate::flow_control::FlowController;
 use crate::gzip::Gzip;
+use crate::limits::Limiter;
 use crate::listener;
 use crate::metrics::GatewayMetrics;
 use crate::state::GatewayState;
@@ -63,6 +64,7 @@ impl Gateway {
         let recorder = start_audit(&deps);
         let state = GatewayState {
             service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
+            limiter: Arc::new(Limiter::new(&deps, context.authorizer.rbac().clone())),
             context,
             hosts: LookupCache::default(),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),

@@ -6,6 +6,7 @@
 //! - `client_address`: the PROXY protocol and `X-Forwarded-For`, from trusted proxies only.
 //! - `router`: the table of all endpoints; `route`: the strict parser for the paths below `/kubernetes`.
 //! - `middleware`: the steps before every handler; `flow_control`: fairness between users.
+//! - `limits`: quotas, streams and rates per identity and project, and the reserve for administrators.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
@@ -24,6 +25,7 @@ mod fuzzing;
 mod gateway;
 mod gzip;
 mod handlers;
+mod limits;
 mod listener;
 mod metrics;
 mod middleware;

@@ -9,10 +9,11 @@
 //! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
 //!    Likewise, forward requests with a tenant cluster's own tokens ([`crate::proxy::service_account`]).
 //! 7. Authenticate. Every later response, including 404, requires credentials ([`authenticate`]).
-//! 8. Apply impersonation.
+//! 8. Apply impersonation, and the limits of the caller's identity ([`crate::limits`]).
 //! 9. In the handler: apply flow control between users (docs/design/0020-flow-control.md).
 //! 10. In the handler: authorize and serve the request. Short requests have a timeout.
 
+use crate::limits::{Account, QuotaHook};
 use crate::route::{Resolver, Route};
 use crate::state::{GatewayState, InFlightPermit};
 use axum::extract::{FromRequestParts, Request, State};
@@ -78,6 +79,8 @@ pub(crate) struct Authenticated {
     pub(crate) identity: Identity,
     /// The effective principal, after impersonation. A tenant cluster may still have to allow it.
     pub(crate) principal: Principal,
+    /// The identity whose limits apply.
+    pub(crate) account: Account,
     pub(crate) in_flight: InFlightPermit,
 }
 
@@ -191,7 +194,7 @@ pub(crate) async fn login(
         return Ok(next.run(request).await);
     };
     let mut request = request.map(request_body);
-    let _in_flight: InFlightPermit = take(request.extensions_mut())?;
+    let _in_flight = take::<InFlightPermit>(request.extensions_mut())?.outside_reserve(&state.limiter)?;
     let result = serve_login(&state, oidc, request, login_route.clone(), Arc::clone(&audit)).await;
     Ok(count_rejected_login(&state, &audit, &login_route, result)?.into_response())
 }
@@ -203,7 +206,7 @@ pub(crate) async fn authenticate(
     next: Next,
 ) -> Result<Response, ApiError> {
     let Observed { route, audit } = take(request.extensions_mut())?;
-    let in_flight = take(request.extensions_mut())?;
+    let in_flight: InFlightPermit = take(request.extensions_mut())?;
     let identity = state.context.authenticator.authenticate(request.headers()).await;
     let mut identity = identity.map_err(|status| failed_login(&state, request.headers(), &audit, status))?;
     if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
@@ -212,15 +215,35 @@ pub(crate) async fn authenticate(
     let principal = impersonate(&state, &mut identity, request.headers(), &route).await;
     let audited_as = principal.as_ref().unwrap_or(&identity.principal);
     audit.set_user(&identity.principal, &identity.key, audited_as);
+    let account = state.limiter.account(&identity, audited_as, request.version()).await?;
+    let in_flight = admit_account(&state, &account, &audit, in_flight)?;
     let principal = principal?;
     request.extensions_mut().insert(Authenticated {
         route,
         audit,
         identity,
         principal,
+        account,
         in_flight,
     });
     Ok(next.run(request).await)
+}
+
+/// Fails with 429 if the account causes audit events too fast, or only the reserve for administrators is left.
+pub(crate) fn admit_account(
+    state: &GatewayState,
+    account: &Account,
+    audit_context: &AuditContext,
+    in_flight: InFlightPermit,
+) -> Result<InFlightPermit, Box<Status>> {
+    if !account.is_limited() {
+        return Ok(in_flight);
+    }
+    let admitted = state
+        .limiter
+        .admit_audited(account, audit_context, &state.deps.audit_policy);
+    admitted.inspect_err(|status| audit_denial(state, audit_context, status.code, &status.message))?;
+    in_flight.outside_reserve(&state.limiter)
 }
 
 /// Adds the impersonation that the headers ask for to `caller`, and returns the effective principal.
@@ -266,6 +289,7 @@ fn audit_failure(
 }
 
 fn audit_denial(state: &GatewayState, audit_context: &AuditContext, code: u16, reason: &str) {
+    state.limiter.charge_if_anonymous(audit_context);
     if let Some(denial) = audit_context.denial_event(&state.deps.audit_policy, code, reason, state.deps.clock.wall()) {
         state.recorder.record_denial(denial);
     }
@@ -310,6 +334,7 @@ async fn audit_response(state: &GatewayState, audit_context: &AuditContext, resp
     if policy.is_empty() || matches!(code, 401 | 403) {
         return response;
     }
+    state.limiter.charge_if_anonymous(audit_context);
     let Some(event) = audit_context.response_event(policy, code, state.deps.clock.wall()) else {
         return response;
     };
@@ -341,7 +366,8 @@ async fn serve_login(
     }
     let limit = state.deps.limits.request;
     let source = audit_context.source;
-    let backend = state.audited_context(audit_context).backend;
+    let quota = QuotaHook::for_login(&state.limiter);
+    let backend = state.audited_context(audit_context, Some(quota)).backend;
     let handler = LoginHandler {
         oidc,
         backend: &backend,

@@ -3,6 +3,7 @@
 use crate::deps::GatewayDeps;
 use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
+use crate::limits::{Account, Limiter, QuotaHook, Reservation};
 use crate::metrics::GatewayMetrics;
 use hanse_api::status::{Reason, Status};
 use hanse_audit::context::AuditContext;
@@ -32,6 +33,8 @@ pub(crate) struct GatewayState {
     pub(crate) requests: Arc<Semaphore>,
     /// Limits the number of long-running requests.
     pub(crate) streams: Arc<Semaphore>,
+    /// Limits per identity, and the reserve for administrators.
+    pub(crate) limiter: Arc<Limiter>,
     /// Flow control for the management API.
     pub(crate) management_flow: FlowController,
     /// Flow control for proxied requests, which spend most of their time waiting for the upstream server.
@@ -49,6 +52,17 @@ pub(crate) struct GatewayState {
 #[derive(Clone)]
 pub(crate) struct InFlightPermit {
     _permit: Arc<OwnedSemaphorePermit>,
+    _shared: Option<Arc<Reservation>>,
+}
+
+impl InFlightPermit {
+    /// Keeps the request out of the reserve for administrators. Fails with 429 if only the reserve is left.
+    pub(crate) fn outside_reserve(self, limiter: &Limiter) -> Result<Self, Box<Status>> {
+        Ok(Self {
+            _shared: Some(Arc::new(limiter.reserve_request()?)),
+            ..self
+        })
+    }
 }
 
 /// The permits that a request holds after flow control has admitted it.
@@ -60,6 +74,7 @@ pub(crate) struct Seat {
 /// Permit for one long-running request. Released on drop.
 pub(crate) struct StreamPermit {
     _permit: OwnedSemaphorePermit,
+    _reservations: Vec<Reservation>,
     _gauge_guard: GaugeGuard,
 }
 
@@ -71,6 +86,7 @@ impl GatewayState {
             .map_err(|_| self.too_many_requests())?;
         Ok(InFlightPermit {
             _permit: Arc::new(permit),
+            _shared: None,
         })
     }
 
@@ -90,12 +106,14 @@ impl GatewayState {
     }
 
     /// Acquires a permit for a long-running request, or fails with 429.
-    pub(crate) fn acquire_stream_permit(&self) -> Result<StreamPermit, Box<Status>> {
+    pub(crate) fn acquire_stream_permit(&self, account: &Account) -> Result<StreamPermit, Box<Status>> {
+        let reservations = self.limiter.reserve_stream(account)?;
         let permit = Arc::clone(&self.streams)
             .try_acquire_owned()
             .map_err(|_| self.too_many_requests())?;
         Ok(StreamPermit {
             _permit: permit,
+            _reservations: reservations,
             _gauge_guard: GaugeGuard::new(&self.metrics.streams),
         })
     }
@@ -107,10 +125,14 @@ impl GatewayState {
         Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
     }
 
-    /// Returns a context whose writes are audited as part of this request.
-    pub(crate) fn audited_context(&self, audit_context: Arc<AuditContext>) -> Context {
+    /// Returns a context whose writes are audited as part of this request, and are subject to `quota`.
+    pub(crate) fn audited_context(&self, audit_context: Arc<AuditContext>, quota: Option<QuotaHook>) -> Context {
         let writer = AuditWriter::new(audit_context, self.deps.clock.clone(), self.deps.audit_policy.clone());
-        self.context.with_author(writer)
+        let mut context = self.context.with_author(writer);
+        if let Some(quota) = quota {
+            context.backend.objects = context.backend.objects.with_hook(Arc::new(quota));
+        }
+        context
     }
 
     /// Records the start of an authorized request in the audit log, unless the audit policy omits it.

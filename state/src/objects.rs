@@ -3,6 +3,10 @@
 //!
 //! An object's `resourceVersion` is the revision of its last change. It is not part of the stored value.
 
+mod hook;
+
+pub use hook::CommitHook;
+
 use crate::error::StoreError;
 use crate::keys;
 use crate::pb::{self, compare, request_op, response_op};
@@ -326,6 +330,9 @@ pub enum ObjectError {
     /// An update or delete did not specify the expected revision.
     #[error("update or delete of {0:?} requires an expected revision: read the object first")]
     MissingRevision(String),
+    /// A [`CommitHook`] rejected the commit with this response, so nothing was changed.
+    #[error("{}", .0.message)]
+    Rejected(Box<hanse_meta::Status>),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -343,6 +350,7 @@ impl ObjectError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::Store(error) => error.retryable(),
+            Self::Rejected(status) => status.retryable(),
             Self::PreconditionFailed { .. } | Self::InvalidKey(_) | Self::MissingRevision(_) => false,
         }
     }
@@ -365,6 +373,7 @@ pub trait AuditAuthor: Send + Sync {
 pub struct Objects {
     store: Arc<dyn Store>,
     author: Option<Arc<dyn AuditAuthor>>,
+    hook: Option<Arc<dyn CommitHook>>,
     dry_run: bool,
 }
 
@@ -382,6 +391,7 @@ impl Objects {
         Self {
             store,
             author: None,
+            hook: None,
             dry_run: false,
         }
     }
@@ -390,9 +400,8 @@ impl Objects {
     #[must_use]
     pub fn with_author(&self, author: Arc<dyn AuditAuthor>) -> Self {
         Self {
-            store: Arc::clone(&self.store),
             author: Some(author),
-            dry_run: self.dry_run,
+            ..self.clone()
         }
     }
 
@@ -400,9 +409,9 @@ impl Objects {
     #[must_use]
     pub fn dry_run(&self) -> Self {
         Self {
-            store: Arc::clone(&self.store),
             author: None,
             dry_run: true,
+            ..self.clone()
         }
     }
 
@@ -569,6 +578,9 @@ impl Objects {
     /// Returns [`ObjectError::PreconditionFailed`] if a precondition fails, and another error if an operation is
     /// invalid or the store fails.
     pub async fn commit(&self, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        if let Some(hook) = &self.hook {
+            return hook.commit(self.without_hook(), ops).await;
+        }
         let mut txn = pb::TxnRequest::default();
         for op in &ops {
             if matches!(op, Op::Update { .. } | Op::Delete { .. }) && op.revision() <= 0 {

@@ -82,6 +82,10 @@ pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, r
         );
         return Decision { allowed: false, reason };
     }
+    if writes_status(verb, target) && allowed_globally(principal, verb, target, roles).is_none() {
+        let reason = "the status is written by the server; only a management role allows writing it".to_owned();
+        return Decision { allowed: false, reason };
+    }
     let allowed_by = allowed_globally(principal, verb, target, roles)
         .or_else(|| roles.project.allows(verb, target))
         .or_else(|| allowed_by_cluster_access(verb, target, roles))
@@ -97,6 +101,18 @@ pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, r
             reason: format!("no role of user {:?} allows {verb}", principal.user),
         },
     }
+}
+
+/// Returns true for a write to `/status`, which neither ownership, an access list nor a project role allows.
+fn writes_status(verb: &str, target: &Target<'_>) -> bool {
+    let is_status = matches!(
+        target,
+        Target::Resource {
+            subresource: Some("status"),
+            ..
+        }
+    );
+    is_status && !matches!(verb, "get" | "list" | "watch")
 }
 
 /// Returns the reason if a ClusterAccess allows the request. Access to a connected cluster includes reading its Cluster

@@ -109,6 +109,8 @@ pub struct VciStatus {
 
 /// Maximum number of simulated nodes per tenant cluster.
 pub const MAX_SIMULATED_NODES: u32 = 1000;
+/// Maximum number of GPUs per simulated node.
+pub const MAX_SIMULATED_GPUS: u32 = 64;
 /// Number of simulated nodes if the annotation is absent.
 pub const DEFAULT_SIMULATED_NODES: u32 = 3;
 
@@ -132,7 +134,7 @@ pub fn simulated_nodes(meta: &ObjectMeta) -> Result<u32, Cause> {
 ///
 /// Returns a field error if the annotation is not a number in the allowed range.
 pub fn simulated_gpus(meta: &ObjectMeta) -> Result<u32, Cause> {
-    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, 0, 64)
+    parse_count_annotation(meta, ANNOTATION_SIMULATED_GPUS, 0, MAX_SIMULATED_GPUS)
 }
 
 fn parse_count_annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) -> Result<u32, Cause> {
@@ -149,19 +151,32 @@ fn parse_count_annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) 
 }
 
 /// Allowed ranges of a tenant cluster's store limits. A control plane cannot start below the minimum.
-const STORE_BYTES_RANGE: (u64, u64) = (16 << 20, 1 << 40);
-const STORE_KEYS_RANGE: (u64, u64) = (1000, 100_000_000);
-const STORE_WRITES_RANGE: (u32, u32) = (20, 1_000_000);
+pub(crate) const STORE_BYTES_RANGE: (u64, u64) = (16 << 20, 1 << 40);
+pub(crate) const STORE_KEYS_RANGE: (u64, u64) = (1000, 100_000_000);
+pub(crate) const STORE_WRITES_RANGE: (u32, u32) = (20, 1_000_000);
 
-/// Returns the key space limits that the annotations set. 0 means no limit.
+/// Store limits of a tenant cluster whose annotations set none.
+pub const DEFAULT_STORE_LIMITS: StoreLimits = StoreLimits {
+    bytes: 1 << 30,
+    keys: 500_000,
+    writes_per_second: 5000,
+};
+
+/// Returns the key space limits that the annotations set, or else the defaults. 0 means no limit.
 ///
 /// # Errors
 ///
 /// Returns a field error for each annotation that is not a number in the allowed range.
 pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
-    let bytes = parse_limit_annotation(meta, ANNOTATION_STORE_BYTES, STORE_BYTES_RANGE);
-    let keys = parse_limit_annotation(meta, ANNOTATION_STORE_KEYS, STORE_KEYS_RANGE);
-    let writes = parse_limit_annotation(meta, ANNOTATION_STORE_WRITES, STORE_WRITES_RANGE);
+    let default = DEFAULT_STORE_LIMITS;
+    let bytes = parse_limit_annotation(meta, ANNOTATION_STORE_BYTES, default.bytes, STORE_BYTES_RANGE);
+    let keys = parse_limit_annotation(meta, ANNOTATION_STORE_KEYS, default.keys, STORE_KEYS_RANGE);
+    let writes = parse_limit_annotation(
+        meta,
+        ANNOTATION_STORE_WRITES,
+        default.writes_per_second,
+        STORE_WRITES_RANGE,
+    );
     match (bytes, keys, writes) {
         (Ok(bytes), Ok(keys), Ok(writes_per_second)) => Ok(StoreLimits {
             bytes,
@@ -172,12 +187,12 @@ pub fn store_limits(meta: &ObjectMeta) -> Result<StoreLimits, Vec<Cause>> {
     }
 }
 
-fn parse_limit_annotation<N>(meta: &ObjectMeta, key: &str, (min, max): (N, N)) -> Result<N, Cause>
+fn parse_limit_annotation<N>(meta: &ObjectMeta, key: &str, default: N, (min, max): (N, N)) -> Result<N, Cause>
 where
     N: Copy + Default + PartialOrd + std::str::FromStr + std::fmt::Display,
 {
     let Some(text) = meta.annotations.get(key) else {
-        return Ok(N::default());
+        return Ok(default);
     };
     match text.parse() {
         Ok(n) if n == N::default() || (min..=max).contains(&n) => Ok(n),
@@ -373,7 +388,7 @@ mod tests {
             },
             ..Default::default()
         };
-        assert!(store_limits(&ObjectMeta::default()).unwrap().is_none());
+        assert_eq!(store_limits(&ObjectMeta::default()), Ok(DEFAULT_STORE_LIMITS));
         let all = with(&[
             (ANNOTATION_STORE_BYTES, "67108864"),
             (ANNOTATION_STORE_KEYS, "0"),

@@ -28,7 +28,7 @@ pub(crate) struct CreateArgs {
     /// Connected cluster to place the tenant cluster on [default: any]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Number of simulated nodes [default: 3]
+    /// Number of simulated nodes [default: the project's, or 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) simulated_nodes: Option<u32>,
     /// Number of GPUs per simulated node [default: 0]
@@ -46,13 +46,13 @@ pub(crate) struct CreateArgs {
 /// Store limits of a tenant cluster. The server validates them.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct StoreLimitArgs {
-    /// Storage quota in bytes (minimum 16777216) [default: no limit]
+    /// Storage quota in bytes (minimum 16777216) [default: the project's]
     #[arg(long, value_name = "N")]
     pub(crate) store_bytes: Option<u64>,
-    /// Maximum number of stored objects (minimum 1000) [default: no limit]
+    /// Maximum number of stored objects (minimum 1000) [default: the project's]
     #[arg(long, value_name = "N")]
     pub(crate) store_keys: Option<u64>,
-    /// Maximum store writes per second on each server (minimum 20) [default: no limit]
+    /// Maximum store writes per second on each server (minimum 20) [default: the project's]
     #[arg(long, value_name = "N")]
     pub(crate) store_writes_per_second: Option<u32>,
 }

@@ -55,6 +55,7 @@ pub fn registry_error(error: &ObjectError) -> Box<Status> {
         ObjectError::InvalidKey(_) | ObjectError::MissingRevision(_) => {
             Status::new(Reason::BadRequest, error.to_string())
         }
+        ObjectError::Rejected(status) => return status.clone(),
         ObjectError::Store(error) => store_error(error),
     };
     Box::new(status)

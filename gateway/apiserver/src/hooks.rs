@@ -30,6 +30,13 @@ pub struct DeletePlan {
 /// Callbacks from the handlers to the owner of the kinds, which has the dependencies that they need.
 #[async_trait]
 pub trait Hooks: Send + Sync {
+    /// Applies the defaults of a new object that depend on other objects. It runs before validation.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store fails.
+    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> Result<(), Box<Status>>;
+
     /// Admits a create or update that `principal` is authorized to make. `old` is `None` for a create.
     ///
     /// # Errors

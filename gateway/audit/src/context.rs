@@ -2,6 +2,7 @@
 
 pub mod event;
 mod proxy_event;
+mod throttling;
 pub mod writer;
 
 use crate::policy::{AuditLevel, AuditPolicy, AuditStage, AuditTarget, RequestAttributes, RuleMatch};
@@ -74,6 +75,8 @@ pub struct AuditContext {
     login_user: OnceLock<String>,
     /// Status returned to the caller, if the request failed.
     error_status: OnceLock<Value>,
+    /// Budget that pays for the events, unless the caller has no limit.
+    payer: OnceLock<throttling::Payer>,
 }
 
 /// An authenticated caller.
@@ -114,6 +117,7 @@ impl AuditContext {
             failed_logins: AtomicU64::new(0),
             login_user: OnceLock::new(),
             error_status: OnceLock::new(),
+            payer: OnceLock::new(),
         }
     }
 
@@ -222,6 +226,7 @@ impl AuditContext {
             denial_reason: None,
             user: None,
         };
+        self.spend();
         Some(event::build_text(self, &details, now))
     }
 
@@ -251,7 +256,8 @@ impl AuditContext {
             AuditStage::ResponseComplete
         };
         let changed = self.has_change_events.load(Ordering::Relaxed) && code < 300;
-        if changed || self.has_proxy_event.load(Ordering::Relaxed) || !rule_match.records_stage(stage) {
+        let is_recorded = changed || self.has_proxy_event.load(Ordering::Relaxed);
+        if is_recorded || self.omits_response(code) || !rule_match.records_stage(stage) {
             return None;
         }
         let details = EventDetails {
@@ -278,6 +284,7 @@ impl AuditContext {
         if let Some(sent) = self.request_body.get() {
             event::attach_body(&mut event, event::REQUEST_FIELD, sent.clone());
         }
+        self.spend();
         Some(event::serialize_bounded(event))
     }
 
@@ -342,7 +349,7 @@ impl AuditContext {
         };
         let event = event::build(self, &details, now);
         let count = self.failed_logins.load(Ordering::Relaxed).max(1);
-        Some(Denial { key, event, count })
+        Some(self.pay_for_denial(Denial { key, event, count }))
     }
 }
 

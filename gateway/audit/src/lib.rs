@@ -7,6 +7,7 @@
 //! - `proxied` records writes and sessions inside clusters, in batches and within a budget for each caller.
 //! - `aggregator` combines repeated denials.
 //! - `retention` removes the oldest events by count and age.
+//! - `budget` limits the rate at which one identity causes events.
 //! - `policy` holds the rules that raise or lower the default level of detail.
 //! - `sinks` export the log to files, syslog and webhooks.
 //! - `settings` is the configuration.
@@ -14,6 +15,7 @@
 //! The store chains the events (`hanse_api::audit`). See docs/design/0014-audit-log.md for the design.
 
 pub mod aggregator;
+pub mod budget;
 pub mod context;
 pub mod policy;
 pub mod proxied;

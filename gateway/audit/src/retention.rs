@@ -3,6 +3,9 @@
 //! The anchor records the sequence number and hash of the last removed event, so the remaining chain can still be
 //! verified. Only the group's leader trims, and a transaction that loses a race changes nothing. Events that a sink has
 //! not received are kept longer, up to [`SINK_BACKLOG_FACTOR`] times the configured count.
+//!
+//! An event below the minimum age is never removed, so a flood cannot push out the evidence of what preceded it.
+//! [`crate::budget`] bounds the number of such events.
 
 use crate::settings::AuditRetention;
 use crate::sinks::Cursor;
@@ -27,16 +30,17 @@ const TRIM_BATCH_SIZE: i64 = 100;
 const SINK_BACKLOG_FACTOR: u64 = 2;
 
 /// Returns how many of the oldest events to remove: those beyond the count or age limit that all sinks have received
-/// (up to `delivered`), and always those beyond the backlog limit.
+/// (up to `delivered`), and always those beyond the backlog limit. Events below the minimum age stay.
 fn trim_count(oldest: &[Link], total: u64, delivered: u64, retention: &AuditRetention, now: Timestamp) -> usize {
     let beyond = |limit: u64| usize::try_from(total.saturating_sub(limit)).unwrap_or(usize::MAX);
     let too_old = |link: &&Link| now.since(Timestamp::from_millis(link.at)) > retention.age;
     let old = oldest.iter().take_while(too_old).count();
     let deliverable = oldest.iter().take_while(|link| link.sequence <= delivered).count();
     let removable = beyond(retention.events).max(old).min(deliverable);
+    let old_enough = |link: &&Link| now.since(Timestamp::from_millis(link.at)) >= retention.min_age;
     removable
         .max(beyond(retention.events.saturating_mul(SINK_BACKLOG_FACTOR)))
-        .min(oldest.len())
+        .min(oldest.iter().take_while(old_enough).count())
 }
 
 /// Trims the log periodically until `stop` is cancelled.
@@ -161,6 +165,7 @@ mod tests {
         let retention = |events: u64, seconds: u64| AuditRetention {
             events,
             age: Duration::from_secs(seconds),
+            min_age: Duration::ZERO,
         };
         let now = Timestamp::from_millis(11_000);
         let all = u64::MAX;
@@ -182,6 +187,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn flood_does_not_remove_events_below_the_minimum_age() {
+        let objects = testing::objects();
+        let events = (0..50).map(|n| format!(r#"{{"auditID":"{n}"}}"#)).collect();
+        objects.record_audit_events(events).await.unwrap();
+        let retention = AuditRetention {
+            events: 10,
+            ..AuditRetention::default()
+        };
+        let (now, hour) = (SystemClock::new().wall(), Duration::from_secs(3600));
+        for sinks in [vec![], vec!["slow".to_owned()]] {
+            assert_eq!(trim(&objects, &retention, &sinks, now.plus(23 * hour)).await, Ok(0));
+        }
+        assert_eq!(trim(&objects, &retention, &[], now.plus(25 * hour)).await, Ok(40));
+    }
+
+    #[tokio::test]
     async fn trimmed_log_still_verifies() {
         let objects = testing::objects();
         for batch in 0..5 {
@@ -191,6 +212,7 @@ mod tests {
         let retention = AuditRetention {
             events: 30,
             age: Duration::from_secs(1_000_000),
+            min_age: Duration::ZERO,
         };
         let now = SystemClock::new().wall();
         let mut trimmed = Vec::new();

@@ -27,9 +27,11 @@ pub struct AuditSettings {
     pub keep_events: u64,
     /// Maximum age of an event, in days.
     pub keep_days: u32,
+    /// Age in hours below which an event is kept even if there are more than `keep_events`.
+    pub min_keep_hours: u32,
     /// Maximum size in bytes of a request or response body that is recorded in an event.
     pub max_body_bytes: usize,
-    /// Events per minute that one user, or the service accounts of one tenant cluster, may cause on one server with
+    /// Events per minute that one user, or the service accounts of one project, may cause on one server with
     /// requests inside clusters. See [`crate::proxied`].
     pub proxied_events_per_minute: u32,
     /// Policy rules. The first matching rule applies.
@@ -45,6 +47,7 @@ impl Default for AuditSettings {
         Self {
             keep_events: 100_000,
             keep_days: 90,
+            min_keep_hours: 24,
             max_body_bytes: 4_096,
             proxied_events_per_minute: DEFAULT_PROXIED_EVENTS_PER_MINUTE,
             rules: Vec::new(),
@@ -128,13 +131,15 @@ pub struct WebhookSink {
     pub ca_file: Option<PathBuf>,
 }
 
-/// Retention limits of the audit log. An event is removed when it exceeds either limit.
+/// Retention limits of the audit log. An event that has the minimum age is removed when it exceeds either limit.
 #[derive(Clone, Debug)]
 pub struct AuditRetention {
     /// Maximum number of events.
     pub events: u64,
     /// Maximum age of an event.
     pub age: Duration,
+    /// Age below which an event is never removed.
+    pub min_age: Duration,
 }
 
 impl Default for AuditRetention {
@@ -177,6 +182,7 @@ impl AuditSettings {
         AuditRetention {
             events: self.keep_events,
             age: Duration::from_secs(u64::from(self.keep_days) * 86_400),
+            min_age: Duration::from_secs(u64::from(self.min_keep_hours) * 3600),
         }
     }
 
@@ -206,6 +212,8 @@ impl AuditSettings {
             "must be from 1000 to 1000000",
         );
         require(KEEP_DAYS_RANGE.contains(days), "keep_days", "must be from 1 to 3650");
+        let min_age = (1..=days.saturating_mul(24).max(24)).contains(&self.min_keep_hours);
+        require(min_age, "min_keep_hours", "must be at least 1, and at most keep_days");
         let body = BODY_BYTES_RANGE.contains(&self.max_body_bytes);
         require(body, "max_body_bytes", "must be from 0 to 12288");
         require(self.rules.len() <= MAX_RULES, "rule", "must have at most 256 entries");

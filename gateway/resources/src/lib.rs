@@ -5,6 +5,7 @@
 //! - `custom_handlers`: dispatch to subresources and to resources that are not stored; `request`: what they receive;
 //!   `request_schemas`: what they accept.
 //! - `admission`: the hooks of a kind; `context`, `cluster_status`: their dependencies.
+//! - `limits`: reads the configured limits, and admits changes to them.
 //! - `cleanup`: the interface to the garbage collector.
 //! - `reference`: generates `docs/api` from the kinds.
 
@@ -17,6 +18,7 @@ pub mod custom_handlers;
 #[cfg(test)]
 mod fuzzing;
 pub mod kinds;
+pub mod limits;
 pub mod reference;
 pub mod request;
 mod request_schemas;

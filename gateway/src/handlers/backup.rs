@@ -46,6 +46,7 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
         audit: audit_context,
         identity,
         principal,
+        account,
         in_flight: _in_flight,
         ..
     } = caller;
@@ -58,7 +59,7 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
     let query = Query::parse(request.uri.query().unwrap_or_default());
     let query = query.map_err(|error| Box::new(Status::new(Reason::BadRequest, error)))?;
     let scope = requested_scope(&state, &query).await?;
-    let permit = state.acquire_stream_permit()?;
+    let permit = state.acquire_stream_permit(&account)?;
     state.audit_request_start(&audit_context).await?;
     let limit = state.deps.limits.request;
     let started = timeout(

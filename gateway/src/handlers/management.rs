@@ -2,6 +2,7 @@
 
 use super::ops::{self, Probe};
 use crate::flow_control;
+use crate::limits::{Account, QuotaHook};
 use crate::middleware::{ApiError, Authenticated, request_body};
 use crate::proxy::{self, Upstream, bad_request};
 use crate::route::Route;
@@ -61,6 +62,7 @@ async fn serve_api(
         audit,
         identity,
         principal,
+        account,
         in_flight,
         ..
     } = caller;
@@ -70,13 +72,16 @@ async fn serve_api(
     }
     let query = Query::parse(head.uri.query().unwrap_or_default()).map_err(bad_request)?;
     let info = request_info::parse(path, &head.method, &query).map_err(|error| bad_request(error.0))?;
-    let terminator = watch_terminator(&state, &info, &identity, &principal)?;
+    let terminator = watch_terminator(&state, &info, &identity, &principal, &account)?;
     let cost = flow_control::cost(&info, query.first("limit"));
     let _seat = state
-        .acquire_seat(&state.management_flow, &identity.principal.user, cost, in_flight)
+        .acquire_seat(&state.management_flow, &account.name, cost, in_flight)
         .await?;
+    let _buffered = state.limiter.reserve_body(&account, &body, state.deps.limits.body)?;
+    // Marking an object for deletion makes it larger, but must work at any usage.
+    let quota = QuotaHook::for_account(&state.limiter, &account).filter(|_| head.method != Method::DELETE);
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
-    let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit)));
+    let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
     let context = audited.as_ref().unwrap_or(&state.context);
     let work = async {
         let api = ApiRequest {
@@ -187,6 +192,7 @@ fn watch_terminator(
     info: &RequestInfo,
     identity: &Identity,
     principal: &Principal,
+    account: &Account,
 ) -> Result<WatchTerminator, Box<Status>> {
     if !info.is_resource || info.verb != "watch" {
         return Ok(Box::new(|_filtered| futures::future::pending().boxed()));
@@ -199,7 +205,7 @@ fn watch_terminator(
         name: info.name.clone(),
     };
     let grant = Grant::new(identity.clone(), principal.clone(), &info.verb, target);
-    let (permit, state) = (state.acquire_stream_permit()?, Arc::clone(state));
+    let (permit, state) = (state.acquire_stream_permit(account)?, Arc::clone(state));
     let end = move |filtered: bool| {
         let end = async move {
             let _permit = permit;

@@ -60,6 +60,7 @@ async fn restore(
         audit: audit_context,
         identity,
         principal,
+        account,
         in_flight: _in_flight,
         ..
     } = caller;
@@ -81,7 +82,7 @@ async fn restore(
         Method::POST => {}
         _ => return Err(method_not_allowed()),
     }
-    let permit = state.acquire_stream_permit()?;
+    let permit = state.acquire_stream_permit(&account)?;
     let file = request.into_body().into_data_stream().boxed();
     let prepared = state
         .deps

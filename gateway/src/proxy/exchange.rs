@@ -30,7 +30,7 @@ pub(super) async fn serve(
 ) -> Result<Response, Box<Status>> {
     let is_long_running = outgoing.info.long_running();
     let stream_permit = if is_long_running {
-        Some(state.acquire_stream_permit()?)
+        Some(state.acquire_stream_permit(&outgoing.account)?)
     } else {
         None
     };

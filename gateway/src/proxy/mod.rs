@@ -16,6 +16,7 @@ mod switch;
 mod upgrade;
 
 use crate::deps::GatewayDeps;
+use crate::limits::Account;
 use crate::middleware::{ApiError, Authenticated, request_body};
 use crate::route::Route;
 use crate::state::{GatewayState, Seat};
@@ -66,8 +67,8 @@ pub(crate) enum Upstream {
 /// A request that may be forwarded.
 struct AdmittedRequest {
     audit: Arc<AuditContext>,
-    /// Name under which the request counts against limits.
-    account: String,
+    /// The identity whose limits apply.
+    account: Account,
     upstream: Upstream,
     /// Connected cluster whose agent receives the request, and the target at that agent.
     cluster: String,
@@ -92,6 +93,8 @@ struct UpstreamRequest {
     /// Path at which the gateway serves the upstream's root, if it is an API server.
     prefix: Option<String>,
     grant: Option<Grant>,
+    /// The identity whose limit on streams applies.
+    account: Account,
     /// Seat in the concurrency limit for short requests.
     permit: Option<Seat>,
 }
@@ -132,15 +135,15 @@ pub(crate) async fn forward(
     let Authenticated {
         audit,
         identity,
+        account,
         in_flight,
         ..
     } = caller;
     let seat = state
-        .acquire_seat(&state.proxy_flow, &identity.principal.user, 1, in_flight)
+        .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
     let protocol = upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?;
     let info = parse_request(path, &request)?;
-    let account = identity.principal.user.clone();
     let authorizer = &state.context.authorizer;
     let authorized = authorizer
         .authorize_proxied(identity, &info.verbs(), authz_target(&upstream))
@@ -175,13 +178,13 @@ async fn dispatch(
     request: Request<Body>,
 ) -> Result<Response, Box<Status>> {
     let recorder = &state.proxy_recorder;
-    if let Some(event) = recorder.begin(&admitted.account, &admitted.audit, &admitted.info)? {
+    if let Some(event) = recorder.begin(&admitted.account.name, &admitted.audit, &admitted.info)? {
         let info = admitted.info.clone();
         let exchange = send(Arc::clone(&state), admitted, request).boxed();
         return audit::record(&state, event, &info, exchange).boxed().await;
     }
     let has_token = admitted.grant.is_none() && !admitted.info.is_app_proxy();
-    let token_holder = has_token.then(|| (admitted.account.clone(), Arc::clone(&admitted.audit)));
+    let token_holder = has_token.then(|| (admitted.account.name.clone(), Arc::clone(&admitted.audit)));
     let response = send(Arc::clone(&state), admitted, request).await?;
     if let Some((account, audit)) = token_holder.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
         recorder.record_unauthorized(&account, &audit);
@@ -229,6 +232,7 @@ async fn send(
         info,
         grant: admitted.grant,
         permit: Some(admitted.seat),
+        account: admitted.account,
     };
     match protocol {
         Some(protocol) if outgoing.info.may_upgrade() => {

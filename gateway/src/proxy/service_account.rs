@@ -5,7 +5,7 @@
 //! has not signed gets the same 401 as on any other path.
 
 use super::{AdmittedRequest, Upstream, bad_request, dispatch, parse_request, upgrade};
-use crate::middleware::{ApiError, Observed, request_body, take};
+use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
 use crate::route::Route;
 use crate::state::GatewayState;
 use axum::extract::{Request, State};
@@ -49,18 +49,19 @@ async fn serve(
     let Route::Tenant { project, name, rest } = route else {
         return Err(unknown_path().into());
     };
-    // A tenant's administrator can create any number of service accounts, so they share the limits of one user. No user
-    // has a name with spaces.
-    let account = format!("service accounts of {project}/{name}");
+    let account = state.limiter.service_accounts(&project, request.version()).await?;
     if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
-        connection.set_caller(&account);
+        connection.set_caller(&account.name);
     }
     let impersonation = parse_headers(request.headers())?;
     let audited_as = impersonation
         .as_ref()
         .map_or(&caller.principal, ImpersonationRequest::requested);
     audit.set_user(&caller.principal, "", audited_as);
-    let seat = state.acquire_seat(&state.proxy_flow, &account, 1, in_flight).await?;
+    let in_flight = admit_account(&state, &account, &audit, in_flight)?;
+    let seat = state
+        .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
+        .await?;
     let admitted = AdmittedRequest {
         protocol: upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?,
         info: parse_request(&rest, &request)?,

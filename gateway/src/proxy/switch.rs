@@ -43,7 +43,7 @@ pub(super) async fn serve(
     protocol: Protocol,
     client: OnUpgrade,
 ) -> Result<Response, Box<Status>> {
-    let stream_permit = state.acquire_stream_permit()?;
+    let stream_permit = state.acquire_stream_permit(&outgoing.account)?;
     outgoing.permit = None;
     let limit = state.deps.limits.proxy_head;
     let result = timeout(state.deps.clock.as_ref(), limit, request_upgrade(&state, &outgoing)).await;

@@ -1,9 +1,8 @@
-//! Tests of built-in Kubernetes kinds: authorization, quotas, lifecycle, and the read-only RBAC views.
+//! Tests of built-in Kubernetes kinds: authorization, lifecycle, and the read-only RBAC views.
 
 use crate::fixture::{API, Fixture, soon};
-use futures::future::join_all;
 use hanse_api::kinds::{KindName, PROJECTS};
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
 
 const ROOT: &str = "/kubernetes/management";
@@ -51,82 +50,6 @@ async fn secrets_are_sealed_and_unknown_fields_are_dropped() {
         audit_log.contains("\"verb\":\"list\"") && !audit_log.contains("canary"),
         "{audit_log}"
     );
-}
-
-#[tokio::test]
-async fn namespace_storage_quota_is_enforced() {
-    let fixture = Fixture::start().await;
-    let admin = fixture.admin();
-    let path = format!("{CORE}/configmaps");
-    let map = |name: &str, size: usize| json!({ "metadata": { "name": name }, "data": { "a": "x".repeat(size) } });
-    let mut created = 0;
-    let rejected = loop {
-        let response = admin.post(&path, &map(&format!("m{created}"), 1_000_000)).await;
-        if !response.code.is_success() {
-            break response;
-        }
-        created += 1;
-        assert!(created < 40, "the quota was not enforced");
-    };
-    assert!(
-        rejected.fails(403)["message"]
-            .as_str()
-            .unwrap()
-            .contains("exceeded quota")
-    );
-    assert!(created > 30, "{created}");
-    admin.post(&path, &map("small", 100)).await.ok();
-    let grown = json!({ "data": { "b": "x".repeat(900_000) } });
-    admin.merge(&format!("{path}/small"), &grown).await.fails(403);
-    admin
-        .merge(&format!("{path}/m0"), &json!({ "data": { "a": "x" } }))
-        .await
-        .ok();
-    admin.merge(&format!("{path}/small"), &grown).await.ok();
-}
-
-/// The limit applies however many creations run concurrently.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_creations_do_not_exceed_the_limit() {
-    const LIMIT: usize = 1000;
-    let fixture = Fixture::start().await;
-    let admin = fixture.admin();
-    let path = format!("{CORE}/configmaps");
-    let maps = KindName {
-        kind: "ConfigMap",
-        plural: "configmaps",
-        ..SECRETS
-    };
-    let existing: Vec<Op> = (0..LIMIT - 10)
-        .map(|n| Op::Create {
-            key: ObjectKey::new(&maps, "p-default", format!("there-{n}")),
-            value: json!({ "metadata": { "name": format!("there-{n}") } })
-                .to_string()
-                .into(),
-        })
-        .collect();
-    for ops in existing.chunks(100) {
-        fixture.objects.commit(ops.to_vec()).await.unwrap();
-    }
-    let make = async |n: usize| {
-        admin
-            .post(&path, &json!({ "metadata": { "name": format!("new-{n}") } }))
-            .await
-            .code
-    };
-    let codes = join_all((0..40).map(make)).await;
-    let created = codes.iter().filter(|code| **code == 201).count();
-    assert!((1..=10).contains(&created), "{codes:?}");
-    assert!(
-        codes.iter().all(|code| [201, 403, 409].contains(&code.as_u16())),
-        "{codes:?}"
-    );
-    for n in 100..110 - created {
-        assert_eq!(make(n).await, 201);
-    }
-    assert_eq!(make(200).await, 403);
-    let all = admin.get(&path).await.ok();
-    assert_eq!(all["items"].as_array().unwrap().len(), LIMIT);
 }
 
 #[tokio::test]

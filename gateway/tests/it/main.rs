@@ -36,6 +36,7 @@ mod fixture;
 mod garbage_collection;
 mod helm;
 mod kubectl;
+mod limits;
 mod objects;
 mod oidc;
 mod oidc_browser;

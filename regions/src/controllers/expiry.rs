@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::kinds::{
-    ACCESS_KEYS, ENROLMENT_TOKENS, EVENTS, JOIN_TOKENS, KEY_ACTIVITIES, KindName, LOGIN_GRANTS, LOGIN_SESSIONS,
-    OIDC_GRANTS, SPENT_LOGINS,
+    ACCESS_KEYS, CHARGES, ENROLMENT_TOKENS, EVENTS, JOIN_TOKENS, KEY_ACTIVITIES, KindName, LOGIN_GRANTS,
+    LOGIN_SESSIONS, OIDC_GRANTS, QUOTA_GUARDS, SPENT_LOGINS,
 };
+use hanse_api::limits::quota::Charge;
 use hanse_api::resources::{AccessKey, KeyActivity};
 use hanse_api::{ObjectMeta, Timestamp};
 use hanse_controller::{NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -25,8 +26,10 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// Kinds that expire, with their retention after expiry. Credentials that users hold are kept for a day, so that users
 /// can see that and when they expired.
-const EXPIRING_KINDS: [(KindName, Duration); 9] = [
+const EXPIRING_KINDS: [(KindName, Duration); 11] = [
     (EVENTS, HOUR),
+    (CHARGES, Duration::ZERO),
+    (QUOTA_GUARDS, Duration::ZERO),
     (ACCESS_KEYS, DAY),
     (KEY_ACTIVITIES, Duration::ZERO),
     (ENROLMENT_TOKENS, DAY),
@@ -133,9 +136,16 @@ fn is_expired(kind: &KindName, value: &[u8], retention: Duration, now: Timestamp
     expiry.is_some_and(|end| end.plus(retention) < now)
 }
 
-/// Returns true if an object expired more than `retention` ago, or records the activity of a deleted key.
+/// Returns true if an object expired more than `retention` ago, or is the activity or charge of a deleted object.
 async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredObject) -> Result<bool, ObjectError> {
     let DeleteExpired { kind, retention, now } = *step;
+    if kind == CHARGES {
+        let Ok(charge) = serde_json::from_slice::<Charge>(&stored.value) else {
+            return Ok(true);
+        };
+        let value = objects.get_local_value(&charge.spec.key).await?;
+        return Ok(charge.spec.remaining(value.as_deref()).is_none());
+    }
     if kind == KEY_ACTIVITIES {
         let key = ObjectKey::new(&ACCESS_KEYS, "", &stored.name);
         return Ok(objects.get_local(&key).await?.is_none());

@@ -2,7 +2,8 @@
 //!
 //! **Flow.** [`hanse_api::placement::choose`] selects a connected cluster for each tenant cluster that has no
 //! `TenantStore`. The choice is narrowed by `spec.clusterRef.cluster` and the `hanse.dev/requested-region` annotation,
-//! and limited by the project's `allowedClusters`. The key space's fence is first raised to 1. One commit then sets the
+//! and limited by the project's `allowedClusters` and each cluster's capacity.
+//! The key space's fence is first raised to 1. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
 //!
 //! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and
@@ -19,9 +20,10 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{
     ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES,
 };
+use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
-use hanse_api::placement::{Candidate, PlacementRequest, choose, only_revoked};
+use hanse_api::placement::{Candidate, PlacementRequest, choose, full_clusters, only_revoked};
 use hanse_api::resources::{Cluster, Project, StoreLimits, TenantStore, TenantStoreSpec, VirtualClusterInstance};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
@@ -81,6 +83,8 @@ impl Reconciler for Placement {
         match change {
             Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
             Change::Project(_) | Change::Cluster(_) | Change::Region(_) => self.keys(cache),
+            // A deleted tenant frees capacity.
+            Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => self.keys(cache),
             Change::Tenant(_)
             | Change::Store(..)
             | Change::Server(_)
@@ -223,31 +227,45 @@ fn find_host<'a>(
         .iter()
         .map(|(a, _)| candidate(cache, a, &project.object))
         .collect();
-    let chosen = choose(&request, &candidates).map_err(|error| Unschedulable {
-        reason: if only_revoked(&request, &candidates) {
-            AGENT_REVOKED
-        } else {
-            "NoClusterFits"
-        },
-        message: format!(
-            "{error}. Start an agent or change the requested placement; placement is retried automatically"
-        ),
-    })?;
-    if chosen.tenants >= MAX_TENANTS {
-        // The cluster with the fewest tenants is full, so all are.
-        let message =
-            format!("every matching cluster hosts the maximum of {MAX_TENANTS} tenants; connect another cluster");
-        return Err(Unschedulable {
-            reason: "ClustersFull",
-            message,
-        });
-    }
+    let chosen = choose(&request, &candidates).map_err(|error| explain(&request, &candidates, &error))?;
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
         message: format!("cluster {} no longer exists", chosen.cluster),
     };
     let cluster = cache.clusters.get_by_name(&chosen.cluster).ok_or_else(vanished)?;
     Ok(ChosenHost { project, cluster })
+}
+
+/// Returns the reason and the remedy for an `error` from [`choose`].
+fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) -> Unschedulable {
+    let (reason, remedy) = match full_clusters(request, candidates).first() {
+        Some(full) => {
+            let remedy = format!(
+                "Cluster {} hosts {} of {} allowed tenant clusters. Delete one, connect another cluster, or ask an \
+                 administrator to raise the cluster's annotation {}",
+                full.cluster,
+                full.tenants,
+                full.capacity,
+                CLUSTER_TENANTS.annotation()
+            );
+            ("ClustersFull", remedy)
+        }
+        None => {
+            let is_revoked = only_revoked(request, candidates);
+            let reason = if is_revoked { AGENT_REVOKED } else { "NoClusterFits" };
+            (reason, "Start an agent or change the requested placement".to_owned())
+        }
+    };
+    Unschedulable {
+        reason,
+        message: format!("{error}. {remedy}; placement is retried automatically"),
+    }
+}
+
+/// Returns the maximum number of tenant clusters that `cluster` may host.
+fn capacity(cluster: &Cluster) -> usize {
+    let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), &cluster.metadata.annotations);
+    usize::try_from(limits.get(&CLUSTER_TENANTS)).map_or(MAX_TENANTS, |capacity| capacity.min(MAX_TENANTS))
 }
 
 fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project) -> Candidate {
@@ -264,6 +282,7 @@ fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project)
         unusable: cluster.is_none_or(|c| c.spec.unusable || c.metadata.deletion_timestamp.is_some()),
         allowed: project.spec.allows_cluster(name),
         tenants: cache.tenants_on(name),
+        capacity: cluster.map_or(0, |c| capacity(c)),
     }
 }
 
@@ -467,6 +486,32 @@ mod tests {
         for name in ["gone", "hosted", "absent"] {
             assert!(plan(&fixture, name).is_empty(), "{name}");
         }
+    }
+
+    #[test]
+    fn full_clusters_get_no_tenants_until_capacity_is_free() {
+        let mut fixture = Fixture::new();
+        for (name, capacity) in [("eu", "0"), ("us", "1")] {
+            let mut cluster = fixture
+                .cache
+                .clusters
+                .get_by_name(name)
+                .unwrap()
+                .object
+                .as_ref()
+                .clone();
+            let annotations = &mut cluster.metadata.annotations;
+            annotations.insert(CLUSTER_TENANTS.annotation(), capacity.into());
+            fixture.put(CLUSTERS, &ObjectRef::cluster_scoped(name), &cluster);
+        }
+        fixture.tenant(&vci("new"));
+        assert_eq!(placed_on(&plan(&fixture, "new")), Some("us"));
+        fixture.tenant(&vci("old")).store("old", "us");
+        let (reason, message) = reason_and_message(&plan(&fixture, "new"));
+        assert_eq!(reason, "ClustersFull");
+        assert!(message.contains("limits.hanse.dev/tenants"), "{message}");
+        let deleted = Change::Store(tenant_ref("gone"), vec!["us".into()]);
+        assert_eq!(Placement.affected_keys(&fixture.cache, &deleted), [tenant_ref("new")]);
     }
 
     #[test]

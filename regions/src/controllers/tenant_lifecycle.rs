@@ -240,7 +240,7 @@ fn limits_condition(meta: &ObjectMeta, applied: StoreLimits) -> Option<ObservedC
     };
     if requested != applied {
         let message = format!(
-            "{}; the annotated limits are applied once all servers run a version that supports limits",
+            "{}; its limits are applied once all servers run a version that supports limits",
             describe_limits(applied)
         );
         return Some(ObservedCondition::no(STORE_LIMITED, "LimitsPending", message));
@@ -586,6 +586,8 @@ mod tests {
         let mut limited = vci("demo");
         let annotations = &mut limited.metadata.annotations;
         annotations.insert(ANNOTATION_STORE_BYTES.into(), "67108864".into());
+        annotations.insert("hanse.dev/store-keys".into(), "0".into());
+        annotations.insert("hanse.dev/store-writes-per-second".into(), "0".into());
         fixture.tenant(&limited);
         let steps = plan(&fixture);
         let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {
@@ -593,7 +595,7 @@ mod tests {
         };
         let (is_true, reason, message) = limits_status(tenant).unwrap();
         assert!(
-            !is_true && reason == "LimitsPending" && message.starts_with("the store is not limited; "),
+            !is_true && reason == "LimitsPending" && message.starts_with("the store is limited to 1073741824 bytes"),
             "{message}"
         );
         assert_eq!(store.spec.limits.bytes, 64 << 20);
@@ -605,9 +607,12 @@ mod tests {
         let applied = observed(&fixture);
         let expected = (true, "AsAnnotated", "the store is limited to 67108864 bytes");
         assert_eq!(limits_status(&applied), Some(expected));
-        // Removing the annotation removes the limit and the condition.
+        // Setting every limit to 0 removes the condition.
         let mut free = applied.clone();
-        free.metadata.annotations.clear();
+        free.metadata
+            .annotations
+            .values_mut()
+            .for_each(|text| *text = "0".into());
         fixture.tenant(&free);
         let steps = plan(&fixture);
         let [Step::UpdateStatus { tenant, .. }, Step::SetLimits { store, .. }] = &steps[..] else {

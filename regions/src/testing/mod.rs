@@ -198,7 +198,7 @@ impl Fixture {
             cluster: cluster.into(),
             epoch: 1,
             sealed_pki: "sealed".into(),
-            ..TenantStoreSpec::default()
+            limits: hanse_api::resources::virtual_cluster_instance::DEFAULT_STORE_LIMITS,
         };
         let store: Object<TenantStoreSpec, ()> = object(TENANT_STORES, meta(name), spec);
         self.put(TENANT_STORES, &tenant_ref(name), &store);

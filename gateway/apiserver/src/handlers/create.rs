@@ -267,6 +267,7 @@ async fn commit(
         object::member_mut(&mut object, "spec");
     }
     call.kind.prepare(&mut object, call.principal);
+    server.hooks.set_defaults(call.kind, &mut object).await?;
     let mut errors = object::validate_metadata(&object);
     errors.extend(call.kind.validate(&object));
     let name = object::name(&object).to_owned();

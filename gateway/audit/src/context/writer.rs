@@ -5,7 +5,8 @@ use super::event::{self, EventDetails, ObjectReference};
 use crate::policy::{self, AuditLevel, AuditPolicy, AuditStage};
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::{
-    ACCESS_KEYS, EVENTS, KindName, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS, REVOKED_KEYS, SPENT_LOGINS,
+    ACCESS_KEYS, CHARGES, EVENTS, KindName, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS, QUOTA_GUARDS,
+    REVOKED_KEYS, SPENT_LOGINS,
 };
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{AuditAuthor, Op};
@@ -15,14 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// Resources whose changes are not audited. Most are internal bookkeeping that no user requested.
-const UNAUDITED_RESOURCES: [&str; 6] = [
+const UNAUDITED_RESOURCES: [&str; 7] = [
     // Events and leases change constantly and grant no permissions.
     EVENTS.plural,
     "leases",
     LOGIN_GRANTS.plural,
     REVOKED_KEYS.plural,
     SPENT_LOGINS.plural,
-    "projectguards",
+    CHARGES.plural,
+    QUOTA_GUARDS.plural,
 ];
 
 /// Kinds that a login creates and a logout changes. Their owner is the user who logged in or out.
@@ -141,6 +143,7 @@ impl AuditAuthor for AuditWriter {
                     json!({ "name": key.name, "group": key.kind.group, "kind": key.kind.plural });
             }
             self.add_bodies(&mut event, level, op, is_request_target);
+            self.context.spend();
             event::serialize_bounded(event)
         };
         let events: Vec<String> = ops.iter().filter(is_audited).map(event).collect();

@@ -1,8 +1,8 @@
 //! Records the writes and sessions that the gateway proxies to tenant clusters and connected clusters.
 //!
 //! A cluster accepts writes much faster than the management group should record them. Events are therefore stored in
-//! batches, and each account has a budget for them. An account is a user, or all service accounts of one tenant
-//! cluster. What happens beyond the budget depends on the request's [`EventClass`].
+//! batches, and each account has a budget for them. An account is a user, or all service accounts of one
+//! project. What happens beyond the budget depends on the request's [`EventClass`].
 
 mod buffer;
 pub mod created_name;

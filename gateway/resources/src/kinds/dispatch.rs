@@ -3,6 +3,7 @@
 use super::hooks_of;
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
+use crate::limits;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::status::Status;
@@ -30,6 +31,10 @@ fn hooks(kind: &dyn Kind) -> Result<&'static dyn KindHooks, Box<Status>> {
 
 #[async_trait]
 impl Hooks for Context {
+    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> Result<(), Box<Status>> {
+        limits::set_defaults(&self.backend.objects, kind.stored_as(), object).await
+    }
+
     async fn admit_change(
         &self,
         kind: &dyn Kind,
@@ -37,6 +42,7 @@ impl Hooks for Context {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), Box<Status>> {
+        limits::admit_change(AuthzContext::new(self, principal), kind.stored_as(), old, new).await?;
         hooks(kind)?
             .admit_change(AuthzContext::new(self, principal), old, new)
             .await
@@ -53,6 +59,7 @@ impl Hooks for Context {
         object: &Value,
     ) -> Result<DeletePlan, Box<Status>> {
         let authz_context = principal.map(|principal| AuthzContext::new(self, principal));
+        limits::admit_delete(authz_context, kind.stored_as(), object).await?;
         hooks(kind)?.admit_delete(&self.backend, authz_context, object).await
     }
 

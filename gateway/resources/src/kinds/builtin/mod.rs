@@ -10,13 +10,12 @@ pub(crate) mod config_map;
 pub(crate) mod custom_resource_definition;
 pub(crate) mod event;
 pub(crate) mod lease;
-mod quota;
 pub(crate) mod rbac;
 pub(crate) mod secret;
 pub(crate) mod service_account;
 
 use super::project::require_active_project;
-use crate::admission::{AuthzContext, KindHooks};
+use crate::admission::KindHooks;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE};
@@ -237,33 +236,17 @@ impl Kind for BuiltinKind {
 
 #[async_trait]
 impl KindHooks for BuiltinKind {
-    /// Enforces the namespace's quota when an object grows.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
-        match old {
-            Some(old) => quota::admit_growth(authz_context.backend, self, old, new).await,
-            None => Ok(()),
-        }
-    }
-
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
         let namespace = meta_str(object, "namespace");
-        let mut guards = if namespace == PLATFORM_NAMESPACE {
-            Vec::new()
-        } else {
-            let project_guard = require_active_project(backend, self.names, object).await;
-            // Kubernetes clients know only namespaces, so report the missing project as one.
-            project_guard.map_err(|status| match status.reason {
-                Reason::NotFound => Box::new(Status::not_found("", "namespaces", namespace)),
-                _ => status,
-            })?
-        };
-        guards.extend(quota::admit_new(backend, self, object).await?);
-        Ok(guards)
+        if namespace == PLATFORM_NAMESPACE {
+            return Ok(Vec::new());
+        }
+        let project_guard = require_active_project(backend, self.names, object).await;
+        // Kubernetes clients know only namespaces, so report the missing project as one.
+        project_guard.map_err(|status| match status.reason {
+            Reason::NotFound => Box::new(Status::not_found("", "namespaces", namespace)),
+            _ => status,
+        })
     }
 }
 

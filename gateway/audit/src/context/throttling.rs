@@ -1,0 +1,87 @@
+//! The connection between a request's events and the [`EventBudget`] that pays for them.
+
+use super::{AuditContext, Denial, DenialKey, Destination, is_sensitive};
+use crate::budget::{EventBudget, Priority};
+use crate::policy::{AuditPolicy, AuditStage};
+use http::Method;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+/// The budget that pays for a request's events.
+#[derive(Debug)]
+pub(super) struct Payer {
+    budget: Arc<EventBudget>,
+    /// True if the budget was used up when the request was admitted.
+    is_exhausted: bool,
+}
+
+impl AuditContext {
+    /// Makes `budget` pay for the events of this request. Only the first call has an effect.
+    pub fn set_budget(&self, budget: &Arc<EventBudget>, is_exhausted: bool) {
+        self.payer.get_or_init(|| Payer {
+            budget: Arc::clone(budget),
+            is_exhausted,
+        });
+    }
+
+    /// Returns true if the request has no authenticated caller.
+    pub fn is_anonymous(&self) -> bool {
+        self.user_info().is_none()
+    }
+
+    /// Returns the priority with which the request draws on its budget, or `None` if it causes no event when it is
+    /// allowed.
+    pub fn priority(&self, policy: &AuditPolicy) -> Option<Priority> {
+        let parsed = self.parse_request();
+        // Writes inside clusters are recorded within a budget of their own.
+        let is_change = matches!(self.destination, Destination::Management { .. })
+            && !matches!(self.method, Method::GET | Method::HEAD);
+        let stages = [AuditStage::ResponseStarted, AuditStage::ResponseComplete];
+        let has_rule = self
+            .match_rule(policy, &parsed)
+            .is_some_and(|rule| stages.into_iter().any(|stage| rule.records_stage(stage)));
+        if !is_change && !has_rule && !parsed.info.as_ref().is_some_and(is_sensitive) {
+            return None;
+        }
+        // These writes are normally not audited, and clients fail without them.
+        let resource = parsed.info.as_ref().map_or("", |info| info.resource.as_str());
+        let is_routine = matches!(resource, "leases" | "events" | "selves") || resource.ends_with("reviews");
+        Some(match self.method == Method::DELETE || is_routine {
+            true => Priority::High,
+            false => Priority::Normal,
+        })
+    }
+
+    /// Pays for one event.
+    pub(super) fn spend(&self) {
+        if let Some(payer) = self.payer.get() {
+            payer.budget.spend();
+        }
+    }
+
+    fn is_exhausted(&self) -> bool {
+        self.payer.get().is_some_and(|payer| payer.is_exhausted)
+    }
+
+    /// Returns true if a response gets no event of its own, because the request was throttled or cannot be.
+    pub(super) fn omits_response(&self, code: u16) -> bool {
+        self.is_exhausted() && (code == 429 || self.is_anonymous())
+    }
+
+    /// Pays for a denial. If the budget is exhausted, it is instead merged with the caller's other denials.
+    pub(super) fn pay_for_denial(&self, mut denial: Denial) -> Denial {
+        if !self.is_exhausted() {
+            self.spend();
+            return denial;
+        }
+        denial.event["annotations"]["hanse.dev/aggregated"] =
+            "the caller exceeded its rate of audit events; the count may include other requests".into();
+        denial.key = DenialKey {
+            source: Ipv4Addr::UNSPECIFIED.into(),
+            verb: String::new(),
+            target: String::new(),
+            ..denial.key
+        };
+        denial
+    }
+}

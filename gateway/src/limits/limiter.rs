@@ -1,0 +1,370 @@
+//! What each identity uses of this server: streams, buffered bodies and the rate of audit events. Also keeps a reserve
+//! of the server's capacity for administrators.
+
+use crate::deps::GatewayDeps;
+use hanse_api::access::{GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
+use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, TEAMS, USERS};
+use hanse_api::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, STREAMS};
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_audit::budget::{EventBudget, Priority};
+use hanse_audit::context::AuditContext;
+use hanse_audit::policy::AuditPolicy;
+use hanse_auth::authn::Identity;
+use hanse_auth::rbac_cache::{LookupCache, RbacCache};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{IntCounterVec, counter_vec, register};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use http::Version;
+use parking_lot::Mutex;
+use serde_json::Value;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// One in this many requests, streams and connections of a server is reserved for administrators.
+const RESERVE_DIVISOR: usize = 10;
+/// Maximum bytes of request bodies that a server buffers for all callers other than administrators.
+const SHARED_REQUEST_BYTES: u64 = 512 << 20;
+/// Audit events per minute that all unauthenticated clients together may cause in full detail.
+const ANONYMOUS_EVENTS_PER_MINUTE: u64 = 300;
+/// Maximum number of keys that are read to find the creator of a team's key. No valid key has more ancestors.
+const MAX_KEY_CHAIN: usize = 8;
+/// Prefix of the account of a project's service accounts. No user has a name with spaces.
+const SERVICE_ACCOUNTS_PREFIX: &str = "service accounts of project ";
+/// Number of entries from which those without any usage are removed. The threshold is twice the number that remain.
+const MIN_SWEEP_THRESHOLD: usize = 1024;
+
+/// An amount that is in use.
+#[derive(Default)]
+struct Pool(Arc<AtomicU64>);
+
+/// A part of a [`Pool`]. It is returned on drop.
+pub(crate) struct Reservation {
+    used: Arc<AtomicU64>,
+    amount: u64,
+}
+
+impl Pool {
+    /// Reserves `amount`, or returns the current usage if the total would exceed `max`.
+    fn reserve(&self, amount: u64, max: u64) -> Result<Reservation, u64> {
+        let add = |used: u64| used.checked_add(amount).filter(|total| *total <= max);
+        self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, add)?;
+        Ok(Reservation {
+            used: Arc::clone(&self.0),
+            amount,
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.load(Ordering::SeqCst) == 0
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.used.fetch_sub(self.amount, Ordering::SeqCst);
+    }
+}
+
+/// The part of a server's capacity that is not reserved for administrators.
+struct SharedPool {
+    pool: Pool,
+    max: u64,
+}
+
+impl SharedPool {
+    fn new(max: u64) -> Self {
+        Self {
+            pool: Pool::default(),
+            max,
+        }
+    }
+
+    fn without_reserve(total: usize) -> Self {
+        Self::new((total - total / RESERVE_DIVISOR) as u64)
+    }
+}
+
+/// What is in use under one name on this server.
+#[derive(Default)]
+pub(super) struct ServerUsage {
+    streams: Pool,
+    request_bytes: Pool,
+    pub(super) events: Arc<EventBudget>,
+    /// Orders this server's writes to one quota, which would otherwise fail each other's preconditions.
+    pub(super) writer: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The identity that a request counts against.
+#[derive(Clone)]
+pub(crate) struct Account {
+    /// Name of a user, of a team's group, or of a project's service accounts.
+    pub(crate) name: String,
+    /// `None` for an administrator, who has no limits.
+    limited: Option<(Arc<LimitValues>, Arc<ServerUsage>)>,
+    /// True if a stream occupies a whole connection.
+    is_http1: bool,
+}
+
+impl Account {
+    /// Returns true unless the caller is an administrator.
+    pub(crate) const fn is_limited(&self) -> bool {
+        self.limited.is_some()
+    }
+}
+
+/// Describes an account in a message.
+pub(super) fn describe(account: &str) -> String {
+    if let Some(project) = account.strip_prefix(SERVICE_ACCOUNTS_PREFIX) {
+        return format!("project {project:?}, with its service accounts,");
+    }
+    match account.strip_prefix(GROUP_TEAM_PREFIX) {
+        Some(team) => format!("team {team:?}"),
+        None => format!("user {account:?}"),
+    }
+}
+
+/// Reads the limits of an account from the local replica.
+pub(super) async fn load_limits(objects: &Objects, account: &str) -> Result<LimitValues, ObjectError> {
+    if let Some(project) = account.strip_prefix(SERVICE_ACCOUNTS_PREFIX) {
+        return hanse_resources::limits::load(objects, &PROJECTS, project).await;
+    }
+    match account.strip_prefix(GROUP_TEAM_PREFIX) {
+        Some(team) => hanse_resources::limits::load(objects, &TEAMS, team).await,
+        None => hanse_resources::limits::load(objects, &USERS, account).await,
+    }
+}
+
+#[derive(Default)]
+struct UsageTable {
+    entries: HashMap<String, Arc<ServerUsage>>,
+    sweep_threshold: usize,
+}
+
+/// Enforces the limits of all identities on one server.
+pub(crate) struct Limiter {
+    objects: Objects,
+    pub(super) clock: SharedClock,
+    rbac: RbacCache,
+    limits: LookupCache<Arc<LimitValues>>,
+    usage: Mutex<UsageTable>,
+    requests: SharedPool,
+    streams: SharedPool,
+    connections: SharedPool,
+    request_bytes: SharedPool,
+    anonymous_events: Arc<EventBudget>,
+    rejections: IntCounterVec,
+}
+
+impl Limiter {
+    pub(crate) fn new(deps: &GatewayDeps, rbac: RbacCache) -> Self {
+        let help = "Number of requests rejected because of a limit of an identity or a project.";
+        let rejections = counter_vec("hanse_gateway_limit_rejections_total", help, &["limit"]);
+        Self {
+            objects: deps.objects.clone(),
+            clock: deps.clock.clone(),
+            rbac,
+            limits: LookupCache::default(),
+            usage: Mutex::default(),
+            requests: SharedPool::without_reserve(deps.limits.requests),
+            streams: SharedPool::without_reserve(deps.limits.streams),
+            connections: SharedPool::without_reserve(deps.limits.connections),
+            request_bytes: SharedPool::new(SHARED_REQUEST_BYTES),
+            anonymous_events: Arc::default(),
+            rejections: register(&deps.metrics, rejections),
+        }
+    }
+
+    /// Returns the account of a request that `caller` makes as `effective`.
+    pub(crate) async fn account(
+        &self,
+        caller: &Identity,
+        effective: &Principal,
+        version: Version,
+    ) -> Result<Account, Box<Status>> {
+        // The holder of the credential pays, so that neither team keys nor impersonation multiply a limit. Only an
+        // administrator who impersonates a user acts on that user's account.
+        let is_admin = caller.principal.is_in(GROUP_ADMINS);
+        let is_limited = !is_admin || !effective.is_in(GROUP_ADMINS);
+        let creator = match !is_admin && caller.principal.user.starts_with(GROUP_TEAM_PREFIX) {
+            true => Box::pin(self.creator_of_team_key(&caller.key)).await?,
+            false => None,
+        };
+        let holder = creator.as_ref().unwrap_or(&caller.principal.user);
+        let name = if is_admin { &effective.user } else { holder };
+        let limited = match is_limited {
+            true => Some((self.cached_limits(name).await?, self.usage(name))),
+            false => None,
+        };
+        Ok(Account {
+            name: name.clone(),
+            limited,
+            is_http1: version < Version::HTTP_2,
+        })
+    }
+
+    /// Returns the account that all service accounts of a project's tenant clusters share. Users can create more of
+    /// both, so neither may have limits of its own.
+    pub(crate) async fn service_accounts(&self, project: &str, version: Version) -> Result<Account, Box<Status>> {
+        let name = format!("{SERVICE_ACCOUNTS_PREFIX}{project}");
+        Ok(Account {
+            limited: Some((self.cached_limits(&name).await?, self.usage(&name))),
+            name,
+            is_http1: version < Version::HTTP_2,
+        })
+    }
+
+    /// Returns the user who created a team's key or the key that it derives from, unless that is an administrator.
+    async fn creator_of_team_key(&self, key: &str) -> Result<Option<String>, Box<Status>> {
+        let mut name = key.to_owned();
+        for _ in 0..MAX_KEY_CHAIN {
+            let stored = self.objects.get_local(&ObjectKey::new(&ACCESS_KEYS, "", name)).await;
+            let stored = stored.map_err(|e| registry_error(&e))?;
+            let key: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
+            let text = |pointer| Some(key.as_ref()?.pointer(pointer)?.as_str()?.to_owned());
+            if let Some(user) = text("/spec/binding/creator/user").or_else(|| text("/spec/user")) {
+                let owner = Owner {
+                    user,
+                    ..Owner::default()
+                };
+                let is_admin = self.rbac.principal_of(&owner).await?.is_in(GROUP_ADMINS);
+                return Ok((!is_admin).then_some(owner.user));
+            }
+            match text("/spec/binding/parent/name") {
+                Some(parent) => name = parent,
+                None => break,
+            }
+        }
+        Ok(None)
+    }
+
+    async fn cached_limits(&self, name: &str) -> Result<Arc<LimitValues>, Box<Status>> {
+        let version = self.rbac.version();
+        if let Some(limits) = self.limits.get(name.as_bytes(), version) {
+            return Ok(limits);
+        }
+        let limits = Arc::new(load_limits(&self.objects, name).await.map_err(|e| registry_error(&e))?);
+        self.limits.put(name.into(), version, Arc::clone(&limits));
+        Ok(limits)
+    }
+
+    /// Returns the usage under `name`. It is remembered for as long as it is referenced or not zero.
+    pub(super) fn usage(&self, name: &str) -> Arc<ServerUsage> {
+        let mut table = self.usage.lock();
+        if let Some(usage) = table.entries.get(name) {
+            return Arc::clone(usage);
+        }
+        if table.entries.len() >= table.sweep_threshold {
+            let now = self.clock.mono();
+            table.entries.retain(|_, usage| {
+                let is_referenced = Arc::strong_count(usage) > 1
+                    || Arc::strong_count(&usage.events) > 1
+                    || Arc::strong_count(&usage.writer) > 1;
+                is_referenced
+                    || !usage.streams.is_empty()
+                    || !usage.request_bytes.is_empty()
+                    || !usage.events.is_unused(now)
+            });
+            table.sweep_threshold = MIN_SWEEP_THRESHOLD.max(table.entries.len() * 2);
+        }
+        Arc::clone(table.entries.entry(name.to_owned()).or_default())
+    }
+
+    pub(super) fn count_rejection(&self, limit: &str) {
+        self.rejections.with_label_values(&[limit]).inc();
+    }
+
+    /// Returns the 429 error for a limit of an account. `usage` completes a sentence about the account.
+    pub(super) fn throttled(&self, account: &str, limit: &Limit, usage: &str, retry_after: u32) -> Box<Status> {
+        self.count_rejection(limit.name);
+        let message = format!(
+            "{} {usage} on this server; try again later, or ask an administrator to raise {}",
+            describe(account),
+            limit.annotation()
+        );
+        Box::new(Status::new(Reason::TooManyRequests, message).retry_after(retry_after))
+    }
+
+    fn reserve_shared(&self, shared: &SharedPool, amount: u64) -> Result<Reservation, Box<Status>> {
+        shared.pool.reserve(amount, shared.max).map_err(|_| {
+            self.count_rejection("administrator-reserve");
+            let message = "this server is handling too many requests; try again later";
+            Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
+        })
+    }
+
+    /// Reserves a short request of a caller other than an administrator, or fails with 429.
+    pub(crate) fn reserve_request(&self) -> Result<Reservation, Box<Status>> {
+        self.reserve_shared(&self.requests, 1)
+    }
+
+    /// Reserves a long-running request, or fails with 429.
+    pub(crate) fn reserve_stream(&self, account: &Account) -> Result<Vec<Reservation>, Box<Status>> {
+        let Some((limits, usage)) = &account.limited else {
+            return Ok(Vec::new());
+        };
+        let max = limits.get(&STREAMS);
+        let own = usage.streams.reserve(1, max).map_err(|used| {
+            let usage = format!("has {used} of {max} allowed watches and other streams open");
+            self.throttled(&account.name, &STREAMS, &usage, 1)
+        })?;
+        let mut reservations = vec![own, self.reserve_shared(&self.streams, 1)?];
+        if account.is_http1 {
+            reservations.push(self.reserve_shared(&self.connections, 1)?);
+        }
+        Ok(reservations)
+    }
+
+    /// Reserves memory for a request body that is about to be buffered, or fails with 429. A body of unknown length
+    /// counts as `max_body` bytes.
+    pub(crate) fn reserve_body(
+        &self,
+        account: &Account,
+        body: &impl http_body::Body,
+        max_body: usize,
+    ) -> Result<Vec<Reservation>, Box<Status>> {
+        let Some((limits, usage)) = account.limited.as_ref().filter(|_| !body.is_end_stream()) else {
+            return Ok(Vec::new());
+        };
+        let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(max_body as u64);
+        let max = limits.get(&REQUEST_BYTES);
+        let own = usage.request_bytes.reserve(bytes, max).map_err(|used| {
+            let usage = format!("has {used} of {max} allowed bytes of request bodies in progress");
+            self.throttled(&account.name, &REQUEST_BYTES, &usage, 1)
+        })?;
+        Ok(vec![own, self.reserve_shared(&self.request_bytes, bytes)?])
+    }
+
+    /// Makes the account pay for the audit events of a request. Fails with 429 if it would cause one and cannot pay.
+    pub(crate) fn admit_audited(
+        &self,
+        account: &Account,
+        audit: &AuditContext,
+        policy: &AuditPolicy,
+    ) -> Result<(), Box<Status>> {
+        let Some((limits, usage)) = &account.limited else {
+            return Ok(());
+        };
+        let (rate, now) = (limits.get(&AUDIT_EVENTS_PER_MINUTE), self.clock.mono());
+        let is_exhausted = usage.events.delay(rate, Priority::Normal, now).is_some();
+        audit.set_budget(&usage.events, is_exhausted);
+        let priority = is_exhausted.then(|| audit.priority(policy)).flatten();
+        match priority.and_then(|priority| usage.events.delay(rate, priority, now)) {
+            None => Ok(()),
+            Some(seconds) => {
+                let usage = format!("has caused more than {rate} audit events per minute");
+                Err(self.throttled(&account.name, &AUDIT_EVENTS_PER_MINUTE, &usage, seconds))
+            }
+        }
+    }
+
+    /// Makes the budget that all unauthenticated clients share pay for a request, if it has no caller.
+    pub(crate) fn charge_if_anonymous(&self, audit: &AuditContext) {
+        if audit.is_anonymous() {
+            let budget = &self.anonymous_events;
+            let delay = budget.delay(ANONYMOUS_EVENTS_PER_MINUTE, Priority::Normal, self.clock.mono());
+            audit.set_budget(budget, delay.is_some());
+        }
+    }
+}

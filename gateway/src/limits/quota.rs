@@ -1,0 +1,282 @@
+//! The commit hook that enforces quotas. It sees every write of a request, whichever handler makes it.
+//!
+//! Usage is counted on the local replica. The transaction also rewrites a guard object of the identity and of the
+//! project, at the revision that was read before counting. Of two writes that counted the same usage, on any servers,
+//! one therefore fails and counts again.
+
+use super::charges::{Charges, Growth, hashed_name, upsert};
+use super::limiter::{Account, Limiter, describe, load_limits};
+use async_trait::async_trait;
+use hanse_api::kinds::{ACCESS_KEYS, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PROJECTS, QUOTA_GUARDS};
+use hanse_api::limits::quota::{Exceeded, GRANTS, Quota, SESSIONS, Usage, stored_uid};
+use hanse_api::limits::{LOGINS_PER_MINUTE, LimitValues, MAX_OBJECT_SIZE};
+use hanse_api::name::project_of_namespace;
+use hanse_api::status::{Reason, Status};
+use hanse_audit::budget::Priority;
+use hanse_state::objects::{CommitHook, ObjectError, ObjectKey, Objects, Op};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum number of attempts while other servers write to the same quota.
+const MAX_ATTEMPTS: usize = 32;
+/// Time after its last use at which a guard is deleted. It is far longer than a request, which therefore cannot miss
+/// that a guard was created and deleted again.
+const GUARD_TTL: Duration = Duration::from_secs(3600);
+/// Page size when measuring a project. Each object may be about a megabyte.
+const PAGE_SIZE: i64 = 32;
+
+/// Enforces quotas on the commits of one request.
+pub(crate) struct QuotaHook {
+    limiter: Arc<Limiter>,
+    /// `None` for a login, whose user is known only from what it writes.
+    account: Option<String>,
+}
+
+#[async_trait]
+impl CommitHook for QuotaHook {
+    async fn commit(&self, objects: Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        if let Some(account) = &self.account {
+            return self.commit_within_quota(&objects, account, ops).await;
+        }
+        let Some((user, activity)) = ops.iter().find_map(login_activity) else {
+            return objects.commit(ops).await;
+        };
+        // These budgets are separate from the user's audit events and from each other, so that neither a stolen key nor
+        // an OIDC client can keep the user from logging in.
+        let usage = self.limiter.usage(&format!("{activity}/{user}"));
+        let rate = load_limits(&objects, &user).await?.get(&LOGINS_PER_MINUTE);
+        if let Some(seconds) = usage.events.delay(rate, Priority::Normal, self.limiter.clock.mono()) {
+            let usage = format!("has more than {rate} {activity} per minute");
+            let status = self.limiter.throttled(&user, &LOGINS_PER_MINUTE, &usage, seconds);
+            return Err(ObjectError::Rejected(status));
+        }
+        let revision = self.commit_within_quota(&objects, &user, ops).await?;
+        usage.events.spend();
+        Ok(revision)
+    }
+}
+
+/// Returns the user for whom an operation starts or extends a session, and the name of that activity.
+fn login_activity(op: &Op) -> Option<(String, &'static str)> {
+    let (value, activity) = match op {
+        Op::Update { key, value, .. } if key.kind == OIDC_GRANTS => (value, "token refreshes"),
+        Op::Update { key, value, .. } if key.kind == LOGIN_SESSIONS => (value, "logins"),
+        Op::Create { key, value } if [ACCESS_KEYS, OIDC_GRANTS, LOGIN_SESSIONS, LOGIN_GRANTS].contains(&key.kind) => {
+            (value, "logins")
+        }
+        _ => return None,
+    };
+    let object: Value = serde_json::from_slice(value).ok()?;
+    let is_logout = !object["spec"]["ended"].is_null();
+    let user = object["spec"]["user"].as_str().filter(|_| !is_logout)?;
+    Some((user.to_owned(), activity))
+}
+
+impl QuotaHook {
+    /// Returns the hook for an authenticated request, or `None` if no limits apply.
+    pub(crate) fn for_account(limiter: &Arc<Limiter>, account: &Account) -> Option<Self> {
+        account.is_limited().then(|| Self {
+            limiter: Arc::clone(limiter),
+            account: Some(account.name.clone()),
+        })
+    }
+
+    /// Returns the hook for a login. At the limit, it ends the oldest sessions instead of failing.
+    pub(crate) fn for_login(limiter: &Arc<Limiter>) -> Self {
+        Self {
+            limiter: Arc::clone(limiter),
+            account: None,
+        }
+    }
+
+    const fn is_login(&self) -> bool {
+        self.account.is_none()
+    }
+
+    async fn commit_within_quota(&self, objects: &Objects, account: &str, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let Some(mut growths) = measure(objects, &ops).await? else {
+                // Report the caller's own conflict. If there is none, the local replica was behind and has caught up.
+                objects.dry_run().commit(ops.clone()).await?;
+                continue;
+            };
+            let is_session = |growth: &Growth| [SESSIONS, GRANTS].contains(&growth.quota) && growth.added.objects > 0;
+            growths.retain(|growth| !self.is_login() || is_session(growth));
+            if growths.is_empty() {
+                return objects.commit(ops).await;
+            }
+            // All requests lock in this order.
+            let guards = guard_names(account, &growths);
+            let mut locks = Vec::new();
+            for name in &guards {
+                let writer = Arc::clone(&self.limiter.usage(&format!("guard/{name}")).writer);
+                locks.push(writer.lock_owned().await);
+            }
+            // Catch up, so that deletions and raised limits count as soon as they are acknowledged.
+            objects.revision().await?;
+            let mut all = ops.clone();
+            for name in &guards {
+                all.push(self.guard_op(objects, name).await?);
+            }
+            self.check_projects(objects, &growths).await?;
+            all.extend(self.charge_identity(objects, account, &growths).await?);
+            match objects.commit(all).await {
+                Err(ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => {}
+                result => return result,
+            }
+        }
+        let message = "too many concurrent requests use the same quota; try again";
+        let status = Status::new(Reason::TooManyRequests, message).retry_after(1);
+        Err(ObjectError::Rejected(Box::new(status)))
+    }
+
+    async fn guard_op(&self, objects: &Objects, name: &str) -> Result<Op, ObjectError> {
+        let key = ObjectKey::new(&QUOTA_GUARDS, "", name);
+        let revision = objects.get_local(&key).await?.map(|stored| stored.revision);
+        let value = json!({ "spec": { "expires": self.limiter.clock.wall().plus(GUARD_TTL) } });
+        Ok(upsert(key, value.to_string().into(), revision))
+    }
+
+    /// Checks the quotas of the projects that the objects belong to.
+    async fn check_projects(&self, objects: &Objects, growths: &[Growth]) -> Result<(), ObjectError> {
+        for growth in growths {
+            let ObjectKey { kind, namespace, .. } = &growth.key;
+            let Some(project) = project_of_namespace(namespace) else {
+                continue;
+            };
+            let limits = hanse_resources::limits::load(objects, &PROJECTS, project).await?;
+            let quota = Quota::of_project(kind);
+            if quota.is_unlimited(&limits) {
+                continue;
+            }
+            let same_quota = |other: &&Growth| other.key.kind == *kind && other.key.namespace == *namespace;
+            let added: Usage = growths.iter().filter(same_quota).map(|other| other.added).sum();
+            let used = namespace_usage(objects, &growth.key).await?;
+            if let Err(exceeded) = quota.check(&limits, used, added) {
+                return Err(self.rejection(&growth.key, &format!("project {project:?}"), exceeded));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the identity's quotas, and returns the operations that record the new usage.
+    async fn charge_identity(
+        &self,
+        objects: &Objects,
+        account: &str,
+        growths: &[Growth],
+    ) -> Result<Vec<Op>, ObjectError> {
+        let limits = load_limits(objects, account).await?;
+        let mut by_quota: BTreeMap<&str, Vec<&Growth>> = BTreeMap::new();
+        for growth in growths {
+            self.check_size(account, &limits, growth)?;
+            by_quota.entry(growth.quota.count.name).or_default().push(growth);
+        }
+        let mut ops = Vec::new();
+        for group in by_quota.into_values() {
+            let Some(&first) = group.first().filter(|first| !first.quota.is_unlimited(&limits)) else {
+                continue;
+            };
+            let added: Usage = group.iter().map(|growth| growth.added).sum();
+            let mut charges = Charges::load(objects, account, first.quota).await?;
+            if charges.check(&limits, added).is_err() {
+                charges.refresh(objects).await?;
+            }
+            if self.is_login() {
+                ops.extend(charges.evict(objects, &first.key.kind, &limits, added).await?);
+            } else if let Err(exceeded) = charges.check(&limits, added) {
+                return Err(self.rejection(&first.key, &describe(account), exceeded));
+            }
+            ops.extend(charges.record(&group));
+        }
+        Ok(ops)
+    }
+
+    fn check_size(&self, account: &str, limits: &LimitValues, growth: &Growth) -> Result<(), ObjectError> {
+        let max = limits.get(&MAX_OBJECT_SIZE);
+        if growth.size <= max || self.is_login() || !growth.quota.limits_object_size() {
+            return Ok(());
+        }
+        let exceeded = Exceeded {
+            limit: MAX_OBJECT_SIZE,
+            max,
+            used: growth.size - growth.added.bytes,
+            requested: growth.added.bytes,
+        };
+        Err(self.rejection(&growth.key, &describe(account), exceeded))
+    }
+
+    /// Returns the 403 error for a quota of `subject`, in the style of a Kubernetes ResourceQuota.
+    fn rejection(&self, key: &ObjectKey, subject: &str, exceeded: Exceeded) -> ObjectError {
+        let Exceeded {
+            limit,
+            max,
+            used,
+            requested,
+        } = exceeded;
+        self.limiter.count_rejection(limit.name);
+        let remedy = match limit == MAX_OBJECT_SIZE {
+            true => "make the object smaller",
+            false => "delete or shrink objects that are no longer needed",
+        };
+        let reason = format!(
+            "exceeded quota: {} of {subject}, requested: {requested}, used: {used}, limited: {max}; {remedy}, or ask \
+             an administrator to raise the limit",
+            limit.annotation()
+        );
+        let status = Status::forbidden(key.kind.group, key.kind.plural, &key.name, &reason);
+        ObjectError::Rejected(Box::new(status))
+    }
+}
+
+/// Returns what `ops` add to the store, or `None` if one of their preconditions fails on the local replica.
+async fn measure(objects: &Objects, ops: &[Op]) -> Result<Option<Vec<Growth>>, ObjectError> {
+    let mut growths = Vec::new();
+    for op in ops {
+        let (key, value, expected) = match op {
+            Op::Create { key, value } => (key, value, None),
+            Op::Update { key, value, expected } => (key, value, Some(*expected)),
+            _ => continue,
+        };
+        let old = objects.get_local(key).await?;
+        if old.as_ref().map(|old| old.revision) != expected {
+            return Ok(None);
+        }
+        let added = Usage {
+            objects: old.is_none().into(),
+            bytes: value.len().saturating_sub(old.map_or(0, |old| old.value.len())) as u64,
+        };
+        if added != Usage::default()
+            && let Some(quota) = Quota::of_identity(&key.kind, value)
+        {
+            growths.push(Growth {
+                key: key.clone(),
+                uid: stored_uid(value).unwrap_or_default(),
+                quota,
+                size: value.len() as u64,
+                added,
+            });
+        }
+    }
+    Ok(Some(growths))
+}
+
+fn guard_names(account: &str, growths: &[Growth]) -> BTreeSet<String> {
+    let projects = growths.iter().filter_map(|g| project_of_namespace(&g.key.namespace));
+    let mut names: BTreeSet<String> = projects.map(|project| format!("project.{project}")).collect();
+    names.insert(format!("identity.{}", hashed_name(account)));
+    names
+}
+
+/// Measures all objects that have the kind and namespace of `key`.
+async fn namespace_usage(objects: &Objects, key: &ObjectKey) -> Result<Usage, ObjectError> {
+    let pages = objects.pager(&key.kind, Some(&key.namespace));
+    let (mut pages, mut usage) = (pages.local().page_size(PAGE_SIZE), Usage::default());
+    while let Some(list) = pages.next().await? {
+        usage.objects += list.items.len() as u64;
+        usage.bytes += list.items.iter().map(|stored| stored.value.len() as u64).sum::<u64>();
+    }
+    Ok(usage)
+}
