@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use hanse_audit::policy::AuditPolicy;
 use hanse_audit::settings::AuditRetention;
 use hanse_audit::sinks::AuditSinks;
+use hanse_auth::freshness::DEFAULT_MAX_STALENESS;
 use hanse_auth::throttle::LoginLimits;
 use hanse_oidc::config::Oidc;
 use hanse_resources::cluster_status::ClusterStatus;
@@ -90,6 +91,8 @@ pub struct Limits {
     pub proxy_head: Duration,
     /// Grace period for long-running requests after draining begins.
     pub drain: Duration,
+    /// Time for which the server keeps authenticating requests without contact with a quorum.
+    pub staleness: Duration,
     /// Retention of the audit log.
     pub audit: AuditRetention,
     /// Rate limits for logins.
@@ -108,6 +111,7 @@ impl Default for Limits {
             request: Duration::from_secs(60),
             proxy_head: Duration::from_secs(65),
             drain: Duration::from_secs(2),
+            staleness: DEFAULT_MAX_STALENESS,
             audit: AuditRetention::default(),
             logins: LoginLimits::default(),
         }

@@ -20,6 +20,7 @@ use hanse_auth::authn::activity::ActivityTracker;
 use hanse_auth::authn::id_token::IdTokenVerifier;
 use hanse_auth::authn::service_account::ServiceAccountVerifier;
 use hanse_auth::authz::Authorizer;
+use hanse_auth::freshness::Freshness;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::passwords::Passwords;
 use hanse_auth::permission_changes::watch_permissions;
@@ -137,12 +138,15 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
     let subject_index = SubjectIndex::new(&deps.metrics);
     let index_task = subject_index.clone().run(objects.clone(), clock.clone(), stop.clone());
     supervisor.spawn(TaskKind::Controller, "subject index", index_task);
+    let freshness = Freshness::new(clock.clone(), deps.limits.staleness, &deps.metrics);
+    let freshness_task = freshness.clone().run(objects.clone(), stop.clone());
+    supervisor.spawn(TaskKind::Controller, "replica freshness", freshness_task);
     let activity = ActivityTracker::new(objects.clone());
     let activity_task = activity.clone().run(clock.clone(), stop);
     supervisor.spawn(TaskKind::Controller, "access key activity", activity_task);
 
     let id_tokens = deps.oidc.clone().map(|oidc| oidc as Arc<dyn IdTokenVerifier>);
-    let authenticator = Authenticator::new(&backend, rbac.clone(), activity.clone(), id_tokens);
+    let authenticator = Authenticator::new(&backend, rbac.clone(), activity.clone(), freshness, id_tokens);
     let authorizer = Authorizer::new(&backend, authenticator.clone(), rbac, subject_index.clone(), changes);
     Context {
         caches: Arc::new(Caches::new(backend.registry)),

@@ -34,7 +34,7 @@ use hanse_oidc::route::LoginRoute;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
-use http::header::{CONNECTION, HeaderValue};
+use http::header::{CONNECTION, HeaderValue, WARNING};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Version};
 use http_body_util::BodyExt as _;
@@ -226,7 +226,21 @@ pub(crate) async fn authenticate(
         account,
         in_flight,
     });
-    Ok(next.run(request).await)
+    let mut response = next.run(request).await;
+    warn_if_stale(&state, &mut response);
+    Ok(response)
+}
+
+/// States the age of the replica in a `Warning` header, if this server has lost contact with the quorum.
+fn warn_if_stale(state: &GatewayState, response: &mut Response) {
+    let Some(age) = state.context.authenticator.freshness().stale_age() else {
+        return;
+    };
+    let seconds = age.as_secs();
+    let text = format!("299 - \"this server has no contact with a quorum; its data is {seconds} s old\"");
+    if let Ok(value) = HeaderValue::from_str(&text) {
+        response.headers_mut().append(WARNING, value);
+    }
 }
 
 /// Fails with 429 if the account causes audit events too fast, or only the reserve for administrators is left.
@@ -372,6 +386,7 @@ async fn serve_login(
         oidc,
         backend: &backend,
         passwords: &state.context.passwords,
+        authenticator: &state.context.authenticator,
         rbac: state.context.authorizer.rbac(),
         source,
     };

@@ -84,12 +84,12 @@ impl Gateway {
 }
 
 impl Subscription {
-    /// Returns the next line, or `None` when the server drains, the tenant cluster has moved or a delivery cannot be
-    /// audited. The agent then subscribes again, on any server.
+    /// Returns the next line, or `None` when the server drains or is cut off, the tenant cluster has moved or a
+    /// delivery cannot be audited. The agent then subscribes again, on any server.
     async fn next(&mut self, first: bool) -> Option<Bytes> {
         let mut refresh = first;
         loop {
-            if !(self.is_hosted)() {
+            if !(self.is_hosted)() || self.state.context.authenticator.freshness().is_expired() {
                 return None;
             }
             if refresh {
@@ -133,6 +133,7 @@ impl Subscription {
             tokio::select! {
                 () = self.changes.changed() => {}
                 () = self.state.drain() => return None,
+                () = self.state.context.authenticator.freshness().expired() => return None,
             }
             self.state.deps.clock.sleep(DEBOUNCE).await;
             refresh = true;

@@ -9,7 +9,7 @@ use hanse_api::kinds::{
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::resources::project::AllowedCluster;
 use hanse_api::resources::{
-    AccessKeySpec, ClusterSpec, ClusterStatus, EnrolmentTokenSpec, ProjectSpec, ProjectStatus, RegionSpec,
+    AccessKeySpec, ClusterSpec, ClusterStatus, EnrolmentTokenSpec, KeyBinding, ProjectSpec, ProjectStatus, RegionSpec,
     RegionStatus, ServerSpec, ServerStatus, UserSpec,
 };
 use hanse_controller::{ObjectRef, StepError, encode};
@@ -170,21 +170,26 @@ impl Bootstrapper<'_> {
         if marker.map_err(store_error)?.is_some() {
             return Ok(());
         }
-        self.ensure::<UserSpec, ()>(USERS, &admin.user, |user, new| {
-            if new {
-                user.spec = UserSpec {
-                    username: admin.user.clone(),
-                    groups: vec![GROUP_ADMINS.to_owned()],
-                    ..UserSpec::default()
-                };
-            }
-        })
-        .await?;
+        let user = self
+            .ensure_object::<UserSpec, ()>(USERS, &admin.user, |user, new| {
+                if new {
+                    user.spec = UserSpec {
+                        username: admin.user.clone(),
+                        groups: vec![GROUP_ADMINS.to_owned()],
+                        ..UserSpec::default()
+                    };
+                }
+            })
+            .await?;
         self.ensure::<AccessKeySpec, ()>(ACCESS_KEYS, &admin.key_id, |key, new| {
             if new {
                 "first administrator".clone_into(&mut key.spec.display_name);
             }
             key.spec.user.clone_from(&admin.user);
+            key.spec.binding = Some(KeyBinding {
+                owner_uid: user.metadata.uid.clone(),
+                ..KeyBinding::default()
+            });
             key.spec.secret_sha256.clone_from(&admin.secret_sha256);
         })
         .await?;
@@ -230,38 +235,54 @@ impl Bootstrapper<'_> {
         Stat: Default + PartialEq,
         Object<Spec, Stat>: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync,
     {
+        self.ensure_object(kind, name, mutate).await.map(drop)
+    }
+
+    /// Like `ensure`, and returns the object.
+    async fn ensure_object<Spec, Stat>(
+        &self,
+        kind: KindName,
+        name: &str,
+        mutate: impl Fn(&mut Object<Spec, Stat>, bool) + Send + Sync,
+    ) -> Result<Object<Spec, Stat>, BootstrapError>
+    where
+        Spec: Default + PartialEq,
+        Stat: Default + PartialEq,
+        Object<Spec, Stat>: Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync,
+    {
         let what = || format!("{} {name}", kind.kind);
         let key = ObjectRef::cluster_scoped(name).key(kind);
         for _ in 0..MAX_ATTEMPTS {
             let store_error = |source: ObjectError| BootstrapError::Management { what: what(), source };
             let json_error = |source: serde_json::Error| BootstrapError::Json { what: what(), source };
-            let op = match self.objects.get(&key).await.map_err(store_error)? {
+            let (op, object) = match self.objects.get(&key).await.map_err(store_error)? {
                 Some(stored) => {
                     let old: Object<Spec, Stat> = serde_json::from_slice(&stored.value).map_err(json_error)?;
                     let mut new = old.clone();
                     mutate(&mut new, false);
                     if new == old {
-                        return Ok(());
+                        return Ok(new);
                     }
                     new.metadata.generation += 1;
                     let value = encode(&new).map_err(|e| to_json_error(e, what()))?;
-                    Op::Update {
-                        key: key.clone(),
-                        value,
-                        expected: stored.revision,
-                    }
+                    let (key, expected) = (key.clone(), stored.revision);
+                    (Op::Update { key, value, expected }, new)
                 }
                 None => {
                     let mut new = self.new_object(kind, name);
                     mutate(&mut new, true);
-                    Op::Create {
-                        key: key.clone(),
-                        value: encode(&new).map_err(|e| to_json_error(e, what()))?,
-                    }
+                    let value = encode(&new).map_err(|e| to_json_error(e, what()))?;
+                    (
+                        Op::Create {
+                            key: key.clone(),
+                            value,
+                        },
+                        new,
+                    )
                 }
             };
             match self.objects.commit(vec![op]).await {
-                Ok(_) => return Ok(()),
+                Ok(_) => return Ok(object),
                 // Another server wrote the object first. Retry.
                 Err(ObjectError::PreconditionFailed { .. }) => {}
                 Err(error) => return Err(store_error(error)),

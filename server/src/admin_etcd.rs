@@ -69,9 +69,23 @@ impl ClientAuthorizer for TenantCertAuthorizer {
         };
         let found = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
         let store: TenantStore = serde_json::from_slice(&found.value).map_err(|error| error.to_string())?;
+        if predates(certificate, store.metadata.creation_timestamp)? {
+            return Err(format!(
+                "the certificate is older than tenant cluster {project}/{tenant}; issue a new one"
+            ));
+        }
         tracing::info!(project, tenant, "an administrator connected to a tenant's store");
         Ok(Access::tenant(store.spec.tenant))
     }
+}
+
+/// Returns true if a certificate was issued before a tenant's store was `created`, and so for an earlier tenant cluster
+/// with that name. Certificates are issued offline, where the UID is unknown.
+fn predates(certificate: &CertificateDer<'_>, created: Option<Timestamp>) -> Result<bool, String> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).map_err(|error| error.to_string())?;
+    // The start of the validity period is backdated, so the time of issue is derived from its end.
+    let issued = parsed.validity().not_after.timestamp() - i64::from(CERT_VALIDITY_DAYS) * 24 * 3600;
+    Ok(created.is_some_and(|created| issued < created.as_millis() / 1000))
 }
 
 /// Credentials for the administrators' etcd endpoint, valid for one tenant cluster.
@@ -128,5 +142,26 @@ fn advertised_address(config: &ServerConfig, listen: SocketAddr) -> String {
     match raft.and_then(|raft| raft.rsplit_once(':')) {
         Some((host, _)) if listen.ip().is_unspecified() => format!("{host}:{}", listen.port()),
         _ => listen.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_runtime::pki::load_certs;
+    use hanse_tunnel::testing::TestPki;
+
+    #[test]
+    fn certificate_is_rejected_for_a_tenant_that_was_created_later() {
+        let at = |seconds: i64| Timestamp::from_millis((1_700_000_000 + seconds) * 1000);
+        let spec = LeafSpec {
+            client: true,
+            days: CERT_VALIDITY_DAYS,
+            ..LeafSpec::default()
+        };
+        let pair = TestPki::new(at(0)).unwrap().authority().issue(&spec, at(10)).unwrap();
+        let certificate = &load_certs(&pair.cert).unwrap()[0];
+        assert_eq!(predates(certificate, Some(at(10))), Ok(false));
+        assert_eq!(predates(certificate, Some(at(11))), Ok(true));
     }
 }

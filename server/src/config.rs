@@ -91,6 +91,14 @@ pub struct GatewaySection {
     /// Load balancers and reverse proxies that may state a client's address.
     #[serde(default, skip_serializing_if = "TrustedProxies::is_empty")]
     pub trusted_proxies: TrustedProxies,
+    /// Seconds for which this server keeps serving from its replica after it has lost contact with a quorum. A revoked
+    /// credential works here for that long at most.
+    #[serde(default = "default_max_staleness_seconds")]
+    pub max_staleness_seconds: u64,
+}
+
+pub(crate) const fn default_max_staleness_seconds() -> u64 {
+    hanse_gateway::DEFAULT_MAX_STALENESS.as_secs()
 }
 
 pub(crate) const fn default_failed_logins() -> u32 {
@@ -255,6 +263,12 @@ impl Validate for ServerConfig {
             valid_ttl,
             "gateway.session_ttl_seconds",
             "must be from 60 to 31536000 (a year)",
+        );
+        let valid_staleness = (5..=86_400).contains(&self.gateway.max_staleness_seconds);
+        errors.require(
+            valid_staleness,
+            "gateway.max_staleness_seconds",
+            "must be from 5 to 86400 (a day)",
         );
         for (key, rate) in [
             ("failed_logins_per_minute", self.gateway.failed_logins_per_minute),

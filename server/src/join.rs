@@ -186,6 +186,7 @@ pub fn build_config(
             failed_logins_per_minute: crate::config::default_failed_logins(),
             login_requests_per_minute: crate::config::default_login_requests(),
             trusted_proxies: hanse_gateway::TrustedProxies::default(),
+            max_staleness_seconds: crate::config::default_max_staleness_seconds(),
         },
         raft: RaftSection {
             listen: bind(&own.raft)?,

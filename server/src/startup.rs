@@ -343,6 +343,7 @@ const fn rate(per_minute: u32) -> Rate {
 
 fn limits(config: &ServerConfig) -> Limits {
     Limits {
+        staleness: Duration::from_secs(config.gateway.max_staleness_seconds),
         audit: config.audit.retention(),
         logins: LoginLimits {
             by_address: rate(config.gateway.failed_logins_per_minute),

@@ -75,7 +75,7 @@ pub struct Decision {
 /// access key is checked first and can only restrict.
 pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, roles: &Roles) -> Decision {
     let verb = action.verb;
-    if !principal.scope.allows(verb, target) {
+    if !principal.scope.allows_for(principal, verb, target) {
         let reason = format!(
             "the access key of user {:?} is not scoped to this request",
             principal.user

@@ -5,6 +5,7 @@ mod membership;
 mod object;
 mod policy;
 mod principal;
+pub mod references;
 mod rules;
 mod scope;
 mod subject;
@@ -21,5 +22,5 @@ pub use principal::{
     GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, Principal,
 };
 pub use rules::rules;
-pub use scope::{SCOPE_ROLES, Scope, ScopeCluster, ScopeProject, ScopeRole, ScopeVirtualCluster};
+pub use scope::{SCOPE_ROLES, Scope, ScopeCluster, ScopeObject, ScopeProject, ScopeRole, ScopeVirtualCluster};
 pub use subject::Subject;

@@ -39,6 +39,14 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// Returns the kind and name of the team or, if there is none, of the user.
+    pub fn kind_and_name(&self) -> (&'static KindName, &str) {
+        match self.team.as_str() {
+            "" => (&crate::kinds::USERS, &self.user),
+            team => (&crate::kinds::TEAMS, team),
+        }
+    }
+
     /// Returns true if the principal is this user or a member of this team.
     pub fn is(&self, principal: &Principal) -> bool {
         (!self.user.is_empty() && self.user == principal.user)

@@ -1,8 +1,9 @@
 //! Access key scopes. A scope never grants a permission: it is checked first and can only deny.
 
 use super::decision::{SELF_RESOURCES, Target, is_discovery};
-use crate::kinds::LOFT_GROUP;
-use crate::name::project_of_namespace;
+use super::principal::Principal;
+use crate::kinds::{CLUSTERS, KindName, LOFT_GROUP, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use crate::name::{project_namespace, project_of_namespace};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,60 @@ pub struct Scope {
     /// Connected clusters that the key may access.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clusters: Vec<ScopeCluster>,
+    /// If true, the key is valid only for the Kubernetes APIs of the clusters in the scope, and for no part of the
+    /// management API.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub proxy_only: bool,
+}
+
+/// A project, tenant cluster or connected cluster that a scope names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScopeObject {
+    /// Kind of the object.
+    pub kind: &'static KindName,
+    /// Namespace. Empty for a cluster-scoped kind.
+    pub namespace: String,
+    /// Name of the object.
+    pub name: String,
+}
+
+impl ScopeObject {
+    /// Returns the object that a pattern names, or `None` for `*`.
+    fn named(kind: &'static KindName, namespace: String, pattern: &str) -> Option<Self> {
+        (pattern != "*").then(|| Self {
+            kind,
+            namespace,
+            name: pattern.to_owned(),
+        })
+    }
+
+    /// Returns `RESOURCE/NAME` or `RESOURCE/NAMESPACE/NAME`.
+    pub fn path(&self) -> String {
+        match self.namespace.as_str() {
+            "" => format!("{}/{}", self.kind.plural, self.name),
+            namespace => format!("{}/{namespace}/{}", self.kind.plural, self.name),
+        }
+    }
+}
+
+impl ScopeProject {
+    fn object(&self) -> Option<ScopeObject> {
+        ScopeObject::named(&PROJECTS, String::new(), &self.project)
+    }
+}
+
+impl ScopeVirtualCluster {
+    fn object(&self) -> Option<ScopeObject> {
+        let project = ScopeObject::named(&PROJECTS, String::new(), &self.project)?;
+        let namespace = project_namespace(&self.project);
+        ScopeObject::named(&VIRTUAL_CLUSTER_INSTANCES, namespace, &self.virtual_cluster).or(Some(project))
+    }
+}
+
+impl ScopeCluster {
+    fn object(&self) -> Option<ScopeObject> {
+        ScopeObject::named(&CLUSTERS, String::new(), &self.cluster)
+    }
 }
 
 /// A predefined scope for automated clients.
@@ -71,6 +126,47 @@ impl Scope {
         *self == Self::default()
     }
 
+    /// Returns the objects that the entries name. A wildcard names none.
+    pub fn objects(&self) -> Vec<ScopeObject> {
+        let projects = self.projects.iter().filter_map(ScopeProject::object);
+        let tenants = self.virtual_clusters.iter().filter_map(ScopeVirtualCluster::object);
+        let clusters = self.clusters.iter().filter_map(ScopeCluster::object);
+        projects.chain(tenants).chain(clusters).collect()
+    }
+
+    /// Returns the scope without the entries whose object is gone, or `None` if that removes the last entry. An empty
+    /// scope would allow everything.
+    pub fn retain(&self, exists: impl Fn(&ScopeObject) -> bool) -> Option<Self> {
+        let keeps = |object: Option<ScopeObject>| object.is_none_or(|object| exists(&object));
+        let mut scope = self.clone();
+        scope.projects.retain(|entry| keeps(entry.object()));
+        scope.virtual_clusters.retain(|entry| keeps(entry.object()));
+        scope.clusters.retain(|entry| keeps(entry.object()));
+        (scope.has_entries() || !self.has_entries()).then_some(scope)
+    }
+
+    /// Returns true if the scope lists a project, a tenant cluster or a connected cluster.
+    pub fn has_entries(&self) -> bool {
+        !(self.projects.is_empty() && self.virtual_clusters.is_empty() && self.clusters.is_empty())
+    }
+
+    /// Returns true if a key with this scope may create a token with the scope `token`. A scoped key may create only
+    /// tokens for the Kubernetes APIs of its own clusters.
+    pub fn may_derive(&self, token: &Self) -> bool {
+        if token.is_everything() || self.is_everything() {
+            return !token.is_everything();
+        }
+        let has_tenant = |v: &ScopeVirtualCluster| self.includes_tenant_cluster(&v.project, &v.virtual_cluster);
+        token.proxy_only
+            && token.projects.iter().all(|p| self.includes_project(&p.project))
+            && token.virtual_clusters.iter().all(has_tenant)
+            && token.clusters.iter().all(|c| self.includes_cluster(&c.cluster))
+    }
+
+    fn includes_cluster(&self, name: &str) -> bool {
+        self.clusters.iter().any(|c| matches_name(&c.cluster, name))
+    }
+
     fn includes_project(&self, project: &str) -> bool {
         self.projects.iter().any(|p| matches_name(&p.project, project))
     }
@@ -81,6 +177,26 @@ impl Scope {
         self.includes_project(project) || self.virtual_clusters.iter().any(matches)
     }
 
+    /// Like [`Scope::allows`], for a key of `principal`. A key that is scoped to projects may also read its own user or
+    /// team, which the `vcluster` CLI does at login.
+    pub(super) fn allows_for(&self, principal: &Principal, verb: &str, target: &Target<'_>) -> bool {
+        let is_own_object = match *target {
+            Target::Resource {
+                group: LOFT_GROUP,
+                resource,
+                subresource: None,
+                namespace: None,
+                name: Some(name),
+            } => match resource {
+                "users" => name == principal.user,
+                "teams" => principal.teams().any(|team| team == name),
+                _ => false,
+            },
+            _ => false,
+        };
+        self.allows(verb, target) || (is_own_object && verb == "get" && !self.projects.is_empty() && !self.proxy_only)
+    }
+
     /// Returns true if the scope permits `verb` on `target`. The request still needs a role that allows it.
     ///
     /// A scoped key can never create or revoke keys, because a new key would not inherit the scope.
@@ -89,9 +205,10 @@ impl Scope {
             return true;
         }
         match *target {
+            Target::Path(_) | Target::Resource { .. } if self.proxy_only => false,
             Target::Path(path) => is_discovery(path),
             Target::Tenant { project, name } => self.includes_tenant_cluster(project, name),
-            Target::Cluster { name } => self.clusters.iter().any(|c| matches_name(&c.cluster, name)),
+            Target::Cluster { name } => self.includes_cluster(name),
             Target::Resource {
                 group,
                 resource,
@@ -110,7 +227,12 @@ impl Scope {
         name: Option<&str>,
     ) -> bool {
         if SELF_RESOURCES.contains(&(group, resource)) {
-            return !matches!(resource, "ownedaccesskeys" | "scopedtokens");
+            return match resource {
+                "ownedaccesskeys" => false,
+                // The review lists the owner's permissions regardless of the scope.
+                "selfsubjectrulesreviews" => !self.projects.is_empty(),
+                _ => true,
+            };
         }
         if let Some(namespace) = namespace {
             let Some(project) = project_of_namespace(namespace) else {
@@ -122,13 +244,14 @@ impl Scope {
                 || (is_tenant_get && name.is_some_and(|n| self.includes_tenant_cluster(project, n)));
         }
         match (group, resource, name) {
-            (LOFT_GROUP, "users" | "teams", Some(_)) => verb == "get",
             (LOFT_GROUP, "projects", Some(name)) => {
                 let includes_tenant = self.virtual_clusters.iter().any(|v| matches_name(&v.project, name));
-                self.includes_project(name) || (verb == "get" && includes_tenant)
+                // `vcluster connect` reads the project and its clusters.
+                let is_for_connect = verb == "get" && matches!(subresource, None | Some("clusters"));
+                self.includes_project(name) || (is_for_connect && includes_tenant)
             }
             (LOFT_GROUP, "clusters", Some(name)) => {
-                verb == "get" && subresource.is_none() && self.clusters.iter().any(|c| matches_name(&c.cluster, name))
+                verb == "get" && subresource.is_none() && self.includes_cluster(name)
             }
             _ => false,
         }
@@ -184,7 +307,8 @@ mod tests {
             ("get", resource("projects", None, Some("y")), false),
             ("create", resource("selves", None, None), true),
             ("create", resource("ownedaccesskeys", None, None), false),
-            ("create", hanse_resource("scopedtokens"), false),
+            ("create", hanse_resource("scopedtokens"), true),
+            ("get", resource("users", None, Some("ann")), false),
             ("list", resource("users", None, None), false),
             ("get", Target::Path("/version"), true),
             ("get", Target::Path("/metrics"), false),
@@ -203,5 +327,42 @@ mod tests {
         let role = parse_scope(serde_json::json!({ "roles": [{ "role": "vcluster" }] }));
         assert!(role.allows("create", &resource("selves", None, None)));
         assert!(!role.allows("get", &tenant("x", "a")));
+    }
+
+    #[test]
+    fn scope_without_any_remaining_object_is_void_and_not_unrestricted() {
+        let scope = parse_scope(serde_json::json!({
+            "projects": [{ "project": "x" }],
+            "virtualClusters": [{ "project": "y", "virtualCluster": "a" }, { "project": "z", "virtualCluster": "*" }],
+        }));
+        let paths: Vec<String> = scope.objects().iter().map(ScopeObject::path).collect();
+        assert_eq!(paths, ["projects/x", "virtualclusterinstances/p-y/a", "projects/z"]);
+        let rest = scope.retain(|object| object.name == "a").unwrap();
+        assert!(rest.allows("get", &tenant("y", "a")));
+        assert!(!rest.allows("get", &tenant("x", "a")) && !rest.allows("get", &tenant("z", "a")));
+        assert_eq!(scope.retain(|_| false), None);
+        assert_eq!(Scope::default().retain(|_| false), Some(Scope::default()));
+    }
+
+    #[test]
+    fn token_of_a_scoped_key_stays_within_its_clusters() {
+        let tenant = |name: &str, proxy_only: bool| {
+            let tenants = serde_json::json!([{ "project": "x", "virtualCluster": name }]);
+            parse_scope(serde_json::json!({ "virtualClusters": tenants, "proxyOnly": proxy_only }))
+        };
+        let key = tenant("a", false);
+        assert!(key.may_derive(&tenant("a", true)));
+        let project = parse_scope(serde_json::json!({ "projects": [{ "project": "x" }], "proxyOnly": true }));
+        let cluster = parse_scope(serde_json::json!({ "clusters": [{ "cluster": "eu" }], "proxyOnly": true }));
+        for wider in [
+            tenant("b", true),
+            tenant("*", true),
+            tenant("a", false),
+            project,
+            cluster,
+        ] {
+            assert!(!key.may_derive(&wider), "{wider:?}");
+        }
+        assert!(!Scope::default().may_derive(&Scope::default()));
     }
 }

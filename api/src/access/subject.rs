@@ -47,6 +47,13 @@ impl Subject {
         sorted(members.chain(owner_subjects(&owner)).chain(listed).collect())
     }
 
+    /// Returns the subjects in an object's access list and access rules, without its owner.
+    pub fn shared_with(access: &ObjectAccess) -> Vec<Self> {
+        let mut shares = access.clone();
+        shares.owner = Owner::default();
+        Self::in_object(&shares)
+    }
+
     /// Returns the subjects in an object's owner, access list and access rules. They include every subject that the
     /// object grants a permission to.
     pub fn in_object(access: &ObjectAccess) -> Vec<Self> {

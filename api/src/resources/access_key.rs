@@ -1,10 +1,11 @@
 //! Stored form of access keys.
 
-use crate::access::Scope;
+use crate::access::{Owner, Scope};
 use crate::meta::{Object, add_preserved_fields, is_zero};
 use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// An access key. The object's name is the key's public ID. The secret itself is never stored.
@@ -59,6 +60,68 @@ pub struct AccessKeySpec {
     /// Identity provider session that the key was created from. The key is revoked when that session ends.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub session: String,
+    /// True if the key's owner disabled it, and may therefore enable it again. Set by the server.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disabled_by_owner: bool,
+    /// The objects that the key depends on. Set by the server, and absent on keys from earlier versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub binding: Option<KeyBinding>,
+}
+
+/// The objects that an access key depends on. They are identified by UID, so a later object with the same name does not
+/// take their place.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KeyBinding {
+    /// UID of the user or team that the key authenticates as.
+    pub owner_uid: String,
+    /// UIDs of the objects that the scope names, by `RESOURCE/NAME` or `RESOURCE/NAMESPACE/NAME`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub scope_uids: BTreeMap<String, String>,
+    /// True if the key is the direct result of a login by password or at an identity provider.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub login: bool,
+    /// The key with which this key was created. This key is valid only while its parent is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<KeyReference>,
+    /// The user or team that created the key for another owner. The key is valid only while its creator could create it
+    /// again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub creator: Option<KeyCreator>,
+}
+
+/// A reference to an access key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct KeyReference {
+    /// Name of the key.
+    pub name: String,
+    /// UID of the key.
+    pub uid: String,
+}
+
+/// The user or team that created an access key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct KeyCreator {
+    /// Name of the user.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub user: String,
+    /// Name of the team, if the creator used a team's key.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub team: String,
+    /// UID of the user or team.
+    pub uid: String,
+}
+
+impl KeyCreator {
+    /// Returns the user or team, without its UID.
+    pub fn subject(&self) -> Owner {
+        Owner {
+            user: self.user.clone(),
+            team: self.team.clone(),
+        }
+    }
 }
 
 /// A secret that was replaced by rotation.
@@ -81,6 +144,9 @@ pub struct AccessKeyStatus {
     /// Time until which the previous secret remains valid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub previous_expires: Option<Timestamp>,
+    /// Reason why the key is rejected. Absent for a valid key.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub invalid_reason: String,
 }
 
 /// Last-use time of an access key.
@@ -92,6 +158,14 @@ pub struct KeyActivitySpec {
 }
 
 impl AccessKeySpec {
+    /// Returns the user or team that the key authenticates as.
+    pub fn owner(&self) -> Owner {
+        Owner {
+            user: self.user.clone(),
+            team: self.team.clone(),
+        }
+    }
+
     /// Returns the inactivity period after which the key expires, if it has one.
     pub fn idle_timeout(&self) -> Option<Duration> {
         let seconds = u64::try_from(self.ttl_after_last_activity).ok()?;

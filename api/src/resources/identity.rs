@@ -23,9 +23,21 @@ pub struct IdentitySpec {
     pub subject: String,
     /// Name of the user.
     pub user: String,
-    /// UID of the user. If set, the identity does not match a later user with the same name.
+    /// UID of the user. If it is empty, the identity matches only a user who existed when the identity was written.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user_uid: String,
+}
+
+impl IdentitySpec {
+    /// Returns true if the identity, last written at store revision `written`, links to the user who has this UID and
+    /// was created at revision `user_created`.
+    pub fn links_to(&self, written: i64, user_uid: &str, user_created: i64) -> bool {
+        if self.user_uid.is_empty() {
+            user_created <= written
+        } else {
+            self.user_uid == user_uid
+        }
+    }
 }
 
 /// Validates an identity and returns all errors.

@@ -14,7 +14,10 @@ pub mod server;
 pub mod user;
 pub mod virtual_cluster_instance;
 
-pub use access_key::{AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, PreviousSecret};
+pub use access_key::{
+    AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, KeyBinding, KeyCreator, KeyReference,
+    PreviousSecret,
+};
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
 pub use hanse_meta::{GroupProgress, StoreLimits};

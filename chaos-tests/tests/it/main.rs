@@ -29,6 +29,7 @@ mod server_membership;
 mod server_partition;
 mod server_readiness;
 mod server_rejoin;
+mod staleness;
 mod store_limits;
 mod store_rejoin;
 mod store_socket;

@@ -223,6 +223,9 @@ pub trait Kind: Send + Sync + 'static {
     /// Applies defaults to an update.
     fn prepare_update(&self, _old: &Value, _new: &mut Value) {}
 
+    /// Sets the server-owned fields of an update that depend on who makes it.
+    fn record_caller(&self, _old: &Value, _new: &mut Value, _caller: &Principal) {}
+
     /// Returns all validation errors of an object.
     fn validate(&self, object: &Value) -> Vec<Cause>;
 

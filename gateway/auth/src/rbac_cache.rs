@@ -115,6 +115,25 @@ impl RbacSnapshot {
         })
     }
 
+    /// Returns the management roles of a principal: `own_roles`, and those of the principal's teams.
+    pub(crate) fn management_roles(&self, own_roles: &[RoleName], principal: &Principal) -> Vec<Role> {
+        // Pairs of a role and the team that grants it. The user's own roles come first.
+        let mut names: Vec<(&str, &str)> = own_roles.iter().map(|role| (role.name.as_str(), "")).collect();
+        for team in principal.teams() {
+            let roles = self.team(team).map(|t| t.cluster_roles.as_slice()).unwrap_or_default();
+            names.extend(roles.iter().map(|role| (role.name.as_str(), team)));
+        }
+        names.sort_unstable();
+        names.dedup_by(|later, first| later.0 == first.0);
+        let role = |(name, team): (&str, &str)| {
+            self.role(name).map(|role| Role {
+                team: team.to_owned(),
+                ..role
+            })
+        };
+        names.into_iter().filter_map(role).collect()
+    }
+
     /// Returns the name of a ClusterAccess that admits `principal` to a connected cluster, if there is one.
     pub(crate) fn cluster_access(&self, principal: &Principal, cluster: &str) -> Option<&str> {
         let mut all = self.cluster_accesses.iter();

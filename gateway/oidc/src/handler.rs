@@ -2,6 +2,7 @@
 
 use crate::config::Oidc;
 use hanse_apiserver::backend::Backend;
+use hanse_auth::authn::Authenticator;
 use hanse_auth::passwords::Passwords;
 use hanse_auth::rbac_cache::RbacCache;
 use std::net::IpAddr;
@@ -17,6 +18,8 @@ pub struct LoginHandler<'a> {
     pub backend: &'a Backend,
     /// Verifies and sets passwords.
     pub passwords: &'a Passwords,
+    /// Validates reset codes.
+    pub authenticator: &'a Authenticator,
     /// Cache of teams, for the claims in ID tokens.
     pub rbac: &'a RbacCache,
     /// IP address of the client.

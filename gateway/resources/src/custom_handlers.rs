@@ -20,6 +20,8 @@ use hanse_apiserver::negotiation::decode;
 use hanse_apiserver::registry::SpecialResource;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_apiserver::{body, response};
+use hanse_auth::authn::Identity;
+use hanse_auth::authn::derive::Purpose;
 use hanse_oidc::login::test_login::{is_provider_test, test_provider};
 use http::{HeaderMap, Method, StatusCode, Uri};
 use serde_json::{Value, json};
@@ -84,7 +86,7 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         return Err(unknown_path());
     }
     if is_tenant_request {
-        return tenant_credentials(context, request, uri).await;
+        return tenant_credentials(context, request, identity, uri).await;
     }
     context
         .authorizer
@@ -95,6 +97,10 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         return Err(method_not_allowed());
     }
     let body = body::read(request.headers, request.body, request.body_limit).await?;
+    if info.verb == "create" {
+        // A client can delay its body until its key is revoked, or until its user's name belongs to another user.
+        context.authenticator.revalidate(identity).await?;
+    }
     let special_request = SpecialRequest {
         info,
         body: &body,
@@ -127,16 +133,16 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
             _,
             _,
         ) => access_review::serve(context, request).await,
-        ("scopedtokens", _, _) => scoped_token::create(&context.backend, request.identity, &request.json()?),
+        ("scopedtokens", _, _) => scoped_token::create(context, request.identity, &request.json()?).await,
         ("configs" | "features" | "licenses" | "announcements", _, _) => installation::serve(context, request).await,
         ("accesskeys" | "ownedaccesskeys", "rotate", "create") => {
             let key_ref = (KeyResource::from_plural(&info.resource), info.name.as_str());
-            rotate::rotate(context, principal, key_ref, &request.json()?).await
+            rotate::rotate(context, request.identity, key_ref, &request.json()?).await
         }
         ("accesskeys" | "ownedaccesskeys" | "resetaccesskeys", "", "create") if info.name.is_empty() => {
             create::create_key(
                 context,
-                principal,
+                (request.identity, Purpose::Standalone),
                 KeyResource::from_plural(&info.resource),
                 &request.json()?,
             )
@@ -197,6 +203,7 @@ async fn get_subresource(
 async fn tenant_credentials(
     context: &Context,
     request: ApiRequest<'_>,
+    identity: &Identity,
     uri: &Uri,
 ) -> Result<body::Response, Box<Status>> {
     let info = request.info;
@@ -211,7 +218,7 @@ async fn tenant_credentials(
     tenant.authorize(context, request.principal).await?;
     match (is_key, request.method) {
         (true, &Method::GET) => {
-            let created = credentials::instance_key(context, request.principal, tenant).await?;
+            let created = credentials::instance_key(context, identity, tenant).await?;
             Ok(response::json(StatusCode::OK, &created))
         }
         (false, &Method::POST) => {
@@ -223,7 +230,7 @@ async fn tenant_credentials(
             };
             request_schemas::check(info, &body_json)?;
             let address = credentials::request_base_url(request.headers, uri)?;
-            let created = credentials::kubeconfig(context, request.principal, tenant, &address, &body_json).await?;
+            let created = credentials::kubeconfig(context, identity, tenant, &address, &body_json).await?;
             Ok(response::json(StatusCode::CREATED, &created))
         }
         _ => Err(method_not_allowed()),

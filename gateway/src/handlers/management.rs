@@ -72,6 +72,7 @@ async fn serve_api(
     }
     let query = Query::parse(head.uri.query().unwrap_or_default()).map_err(bad_request)?;
     let info = request_info::parse(path, &head.method, &query).map_err(|error| bad_request(error.0))?;
+    let query = read_from_replica(&state, &info, &query, head.uri.query()).unwrap_or(query);
     let terminator = watch_terminator(&state, &info, &identity, &principal, &account)?;
     let cost = flow_control::cost(&info, query.first("limit"));
     let _seat = state
@@ -114,6 +115,18 @@ async fn serve_api(
         state.audit_request_start(&audit).await?;
     }
     Ok(state.gzip.compress(&head.headers, response))
+}
+
+/// Returns the query with `resourceVersion=0`, if the request is a linearizable read and this server has lost contact
+/// with the quorum. The response then states the age of the replica.
+fn read_from_replica(state: &GatewayState, info: &RequestInfo, query: &Query, text: Option<&str>) -> Option<Query> {
+    state.context.authenticator.freshness().stale_age()?;
+    let is_read = info.is_resource && matches!(info.verb.as_str(), "get" | "list" | "watch");
+    let positions = ["resourceVersion", "resourceVersionMatch", "continue"];
+    if !is_read || positions.iter().any(|name| query.non_empty(name).is_some()) {
+        return None;
+    }
+    Query::parse(&format!("resourceVersion=0&{}", text.unwrap_or_default())).ok()
 }
 
 fn timed_out(limit: Duration) -> Box<Status> {

@@ -79,6 +79,13 @@ pub(super) fn health(probe: Probe, state: &GatewayState, draining: bool, query: 
                 failure: fail_if(store.revision() <= 0, "this server has not applied any log entry yet"),
             },
             Check {
+                name: "store-fresh",
+                failure: fail_if(
+                    state.context.authenticator.freshness().is_expired(),
+                    "no quorum has recently confirmed this server's replica",
+                ),
+            },
+            Check {
                 name: "agents",
                 failure: fail_if(
                     state.deps.cluster_status.is_awaiting_agents(),

@@ -28,6 +28,8 @@ pub(crate) async fn intercept(
 ) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
     let caller = match head.extensions.get::<Observed>().map(|observed| &observed.route) {
+        // The tenant cluster may have moved or been deleted. Authentication responds with 503.
+        _ if state.context.authenticator.freshness().is_expired() => None,
         Some(Route::Tenant { project, name, .. }) => state.service_accounts.verify(&head.headers, project, name).await,
         _ => None,
     };

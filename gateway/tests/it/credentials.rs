@@ -18,6 +18,7 @@ const DEMO_INSTANCE: &str =
     "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/demo";
 
 async fn make_bob_the_owner(fixture: &Fixture) {
+    fixture.add_viewer("bob").await;
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "bob" } });
     fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
 }

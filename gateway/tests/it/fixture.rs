@@ -320,6 +320,13 @@ impl Fixture {
             .await;
     }
 
+    /// Makes `user` the only member of the project `default`, which an owner of its objects must be.
+    pub async fn add_viewer(&self, user: &str) {
+        let member = json!({ "kind": "User", "name": user, "clusterRole": "loft-management-project-viewer" });
+        let spec = json!({ "members": [member], "allowedClusters": [{ "name": "*" }] });
+        self.put(&PROJECTS, "", "default", spec).await;
+    }
+
     pub async fn key(&self, id: &str, user: &str) {
         self.put(
             &ACCESS_KEYS,

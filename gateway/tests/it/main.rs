@@ -24,6 +24,7 @@ mod builtin_kinds;
 mod client_addresses;
 mod compression;
 mod controllers;
+mod credential_binding;
 mod credentials;
 mod differences;
 mod e2e_soak;

@@ -144,7 +144,7 @@ async fn disabled_users_and_name_collisions_are_rejected() {
             .unwrap()
             .items
             .len()
-            == 3
+            == 2
     );
 }
 

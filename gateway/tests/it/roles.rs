@@ -108,6 +108,7 @@ async fn access_rules_determine_roles_inside_a_tenant() {
         create_user(&fixture, "eve").await,
         create_user(&fixture, "ann").await,
     );
+    fixture.add_viewer("bob").await;
     let spec = json!({
         "clusterRef": { "cluster": "eu" }, "owner": { "user": "bob" },
         "extraAccessRules": [
@@ -190,9 +191,7 @@ async fn teams_have_permissions_and_keys() {
         .ok();
     until("bob is out", async || bob.get(VCIS).await.code == 403).await;
     bob.get(&format!("{API}/ownedaccesskeys/robot")).await.fails(404);
-    robot.get(VCIS).await.ok();
-    admin.delete(&format!("{API}/teams/ops")).await.ok();
-    until("the team is gone", async || robot.get(VCIS).await.code == 401).await;
+    robot.get(VCIS).await.fails(401);
 }
 
 async fn create_role(fixture: &Fixture, name: &str, rules: Value, labels: Value) {

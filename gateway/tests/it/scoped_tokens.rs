@@ -66,7 +66,9 @@ async fn token_requires_a_scope_and_cannot_exceed_its_owner() {
     let as_bob = admin.request("POST", TOKENS, &[("impersonate-user", "bob")], for_demo().to_string());
     admin.send(as_bob).await.fails(403);
     // A token grants nothing that its owner does not have.
-    let created = fixture.bob().post(TOKENS, &for_demo()).await.ok();
+    fixture.bob().post(TOKENS, &for_demo()).await.fails(422);
+    let all = json!({ "spec": { "scope": { "projects": [{ "project": "*" }] } } });
+    let created = fixture.bob().post(TOKENS, &all).await.ok();
     let token = created["status"]["token"].as_str().unwrap().to_owned();
     let bearer = fixture.client(Some(token));
     bearer.get(&format!("{DEMO}/api/v1/pods")).await.fails(403);

@@ -24,6 +24,7 @@ async fn tenant_admin_can_impersonate_only_inside_the_cluster() {
     let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
     fixture.user("ann", &[]).await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["eve", "ann"] })).await;
+    fixture.add_viewer("bob").await;
     let spec = json!({
         "clusterRef": { "cluster": "eu" }, "owner": { "user": "bob" },
         "extraAccessRules": [{ "users": ["eve"], "clusterRole": "edit" }],

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use hanse_api::access::Owner;
 use hanse_api::kinds::{
     ACCESS_KEYS, CHARGES, ENROLMENT_TOKENS, EVENTS, JOIN_TOKENS, KEY_ACTIVITIES, KindName, LOGIN_GRANTS,
     LOGIN_SESSIONS, OIDC_GRANTS, QUOTA_GUARDS, SPENT_LOGINS,
@@ -136,7 +137,8 @@ fn is_expired(kind: &KindName, value: &[u8], retention: Duration, now: Timestamp
     expiry.is_some_and(|end| end.plus(retention) < now)
 }
 
-/// Returns true if an object expired more than `retention` ago, or is the activity or charge of a deleted object.
+/// Returns true if an object expired more than `retention` ago, is the activity or charge of a deleted object, or is a
+/// key that can never be valid again.
 async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredObject) -> Result<bool, ObjectError> {
     let DeleteExpired { kind, retention, now } = *step;
     if kind == CHARGES {
@@ -156,7 +158,46 @@ async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredO
     {
         return Ok(true);
     }
+    if kind == ACCESS_KEYS && is_orphaned(objects, stored).await? {
+        return Ok(true);
+    }
     Ok(is_expired(&kind, &stored.value, retention, now))
+}
+
+/// Returns true if the owner, creator or parent of an access key was deleted.
+async fn is_orphaned(objects: &Objects, stored: &StoredObject) -> Result<bool, ObjectError> {
+    let spec = serde_json::from_slice::<AccessKey>(&stored.value)
+        .map(|key| key.spec)
+        .unwrap_or_default();
+    let Some(binding) = &spec.binding else {
+        return Ok(false);
+    };
+    let key_of = |subject: Owner| {
+        let (kind, name) = subject.kind_and_name();
+        ObjectKey::new(kind, "", name)
+    };
+    let mut required = vec![(key_of(spec.owner()), &binding.owner_uid)];
+    required.extend(
+        binding
+            .creator
+            .iter()
+            .map(|creator| (key_of(creator.subject()), &creator.uid)),
+    );
+    required.extend(
+        binding
+            .parent
+            .iter()
+            .map(|parent| (ObjectKey::new(&ACCESS_KEYS, "", &parent.name), &parent.uid)),
+    );
+    for (key, uid) in required {
+        let is_replaced = |found: StoredObject| {
+            serde_json::from_slice::<ExpiryFields>(&found.value).is_ok_and(|object| object.metadata.uid != *uid)
+        };
+        if objects.get_local(&key).await?.is_none_or(is_replaced) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the time at which an access key expires from inactivity, if it has an idle timeout.

@@ -331,6 +331,7 @@ fn merge_and_validate(call: &ResourceRequest<'_>, current: &Value, mut new: Valu
         object::merge_status(&old, &new)
     } else {
         call.kind.prepare_update(&old, &mut new);
+        call.kind.record_caller(&old, &mut new, call.principal);
         object::merge_update(&old, new)
     };
     let mut errors = object::validate_metadata(&merged);

@@ -2,7 +2,7 @@
 
 use super::{LOGIN_KEY_TYPE, access_key};
 use hanse_api::kinds::ACCESS_KEYS;
-use hanse_api::resources::{AccessKey, AccessKeySpec};
+use hanse_api::resources::{AccessKey, AccessKeySpec, KeyBinding};
 use hanse_api::status::Status;
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
 use hanse_runtime::pki::sha256_hex;
@@ -14,15 +14,15 @@ pub fn new_id(backend: &Backend) -> String {
     backend.rng.uuid().replace('-', "").chars().take(12).collect()
 }
 
-/// Returns the operation that creates a login key for a user, and the key itself. The key ends with `session`, the
-/// user's session at the identity provider.
+/// Returns the operation that creates a login key for the user with this name and UID, and the key itself. The key ends
+/// with `session`, the user's session at the identity provider.
 ///
 /// # Errors
 ///
 /// Returns 500 if the key cannot be serialized.
 pub fn login_key(
     backend: &Backend,
-    (user, session): (&str, &str),
+    (user, uid, session): (&str, &str, &str),
     display_name: &str,
     ttl: Duration,
 ) -> Result<(Op, String), Box<Status>> {
@@ -38,6 +38,11 @@ pub fn login_key(
             secret_sha256: sha256_hex(secret.as_bytes()),
             session: session.to_owned(),
             expires: Some(backend.clock.wall().plus(ttl)),
+            binding: Some(KeyBinding {
+                owner_uid: uid.to_owned(),
+                login: true,
+                ..KeyBinding::default()
+            }),
             ..AccessKeySpec::default()
         },
         status: (),

@@ -6,6 +6,8 @@
 
 pub mod activity;
 mod bearer;
+pub mod binding;
+pub mod derive;
 pub mod id_token;
 pub mod impersonation_headers;
 pub mod keys;
@@ -17,9 +19,12 @@ pub use bearer::{ACCESS_KEY_PREFIX, ENROLMENT_TOKEN_PREFIX, SCOPED_TOKEN_PREFIX,
 pub(crate) use bearer::{PresentedKey, parse_access_key};
 pub use scoped::ScopedToken;
 
+use crate::freshness::Freshness;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::sealed::open;
 use activity::ActivityTracker;
+use binding::Bound;
+use derive::Lineage;
 use hanse_api::Timestamp;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, KindName, USERS};
@@ -74,9 +79,11 @@ pub struct Identity {
     pub kind: String,
     /// The presented credential.
     credential: Credential,
+    /// The keys that the credential derives from.
+    lineage: Lineage,
     /// When the key or token expires.
     pub expires: Option<Timestamp>,
-    /// True if the key has an idle timeout. A long-running request then counts as continued use.
+    /// True if the key or a parent has an idle timeout. A long-running request then counts as continued use.
     pub has_idle_timeout: bool,
     /// Impersonation that this request asks for, if any.
     pub impersonation: Option<ImpersonationRequest>,
@@ -92,6 +99,7 @@ pub struct Authenticator {
     leader_lookups: Arc<Semaphore>,
     rbac: RbacCache,
     activity: ActivityTracker,
+    freshness: Freshness,
     id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     /// Cache of identities, by key ID and secret hash.
     cache: LookupCache<Identity>,
@@ -103,6 +111,7 @@ impl Authenticator {
         backend: &Backend,
         rbac: RbacCache,
         activity: ActivityTracker,
+        freshness: Freshness,
         id_tokens: Option<Arc<dyn IdTokenVerifier>>,
     ) -> Self {
         Self {
@@ -111,10 +120,16 @@ impl Authenticator {
             sealer: backend.sealer.clone(),
             rbac,
             activity,
+            freshness,
             id_tokens,
             leader_lookups: Arc::new(Semaphore::new(MAX_LEADER_LOOKUPS)),
             cache: LookupCache::default(),
         }
+    }
+
+    /// Returns the tracker of the local replica's age.
+    pub const fn freshness(&self) -> &Freshness {
+        &self.freshness
     }
 
     /// Returns the key under which a failed attempt is throttled: `Some(Some(id))` for an access key, `Some(None)` for
@@ -132,8 +147,12 @@ impl Authenticator {
     ///
     /// # Errors
     ///
-    /// Returns 401 for missing or invalid credentials, or an error if the store or the identity provider fails.
+    /// Returns 401 for missing or invalid credentials, 503 if the replica is too old to verify them, or an error if the
+    /// store or the identity provider fails.
     pub async fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
+        if headers.contains_key(http::header::AUTHORIZATION) {
+            self.freshness.check().await?;
+        }
         if let Some(presented) = bearer::presented_key(headers) {
             return self.authenticate_key(&presented).await;
         }
@@ -149,7 +168,26 @@ impl Authenticator {
         let owner = self
             .authenticate_key_hash(&token.key, token.secret_sha256.clone())
             .await?;
-        token.narrow(owner)
+        self.narrow(&token, owner).await
+    }
+
+    /// Applies a token's scope to `owner`, the identity of its parent key.
+    async fn narrow(&self, token: &ScopedToken, mut owner: Identity) -> Result<Identity, Box<Status>> {
+        let bound = Bound::ToUids(&token.scope_uids);
+        let mut scope = self.current_scope(&token.scope, bound).await?;
+        // The token may come from a server that has applied more. The lookup makes this one catch up.
+        if scope.is_none()
+            && self
+                .get_from_leader(&ObjectKey::new(&ACCESS_KEYS, "", &token.key))
+                .await?
+                .is_some()
+        {
+            scope = self.current_scope(&token.scope, bound).await?;
+        }
+        let scope = scope.filter(|(scope, _)| owner.principal.scope.may_derive(scope));
+        (owner.principal.scope, _) = scope.ok_or_else(|| unauthorized("the objects in the token's scope are gone"))?;
+        owner.credential = Credential::Scoped(Box::new(token.clone()));
+        Ok(owner)
     }
 
     /// Authenticates an access key that is passed as data, separately from the caller's own credentials.
@@ -195,8 +233,12 @@ impl Authenticator {
         self.activity.record_use(&identity.key, self.clock.wall());
     }
 
-    /// Revalidates an identity. Fails if its key or user is no longer valid.
-    pub(crate) async fn revalidate(&self, identity: &Identity) -> Result<Identity, Box<Status>> {
+    /// Revalidates an identity.
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 if its key or user is no longer valid, or an error from the store.
+    pub async fn revalidate(&self, identity: &Identity) -> Result<Identity, Box<Status>> {
         let (hash, token) = match &identity.credential {
             Credential::AccessKey(hash) => (hash, None),
             Credential::Scoped(token) => (&token.secret_sha256, Some(token)),
@@ -208,7 +250,7 @@ impl Authenticator {
         let key = key.ok_or_else(|| unauthorized("the access key was deleted"))?;
         let owner = self.identity_from_key(&key, hash.clone()).await?;
         match token {
-            Some(token) => token.narrow(owner),
+            Some(token) => self.narrow(token, owner).await,
             None => Ok(owner),
         }
     }
@@ -239,8 +281,9 @@ impl Authenticator {
             return Err(unauthorized("the token has expired"));
         }
         let name = identity_name(&external_user.issuer, &external_user.subject);
-        let link: Option<hanse_api::resources::Identity> = self.get_object(&IDENTITIES, &name).await?;
-        let link = link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
+        let stored_link = self.get_stored(&IDENTITIES, &name).await?;
+        let stored_link = stored_link.ok_or_else(|| unauthorized("no user is linked to this provider account"))?;
+        let link: hanse_api::resources::Identity = decode(&IDENTITIES, &stored_link)?;
         let all_sessions_ended = ended_at(&self.objects, &name)
             .await?
             .is_some_and(|at| external_user.issued <= at);
@@ -249,8 +292,8 @@ impl Authenticator {
         if all_sessions_ended || session_ended {
             return Err(unauthorized("the provider has logged the user out"));
         }
-        let mut user = self.enabled_user(&link.spec.user).await?;
-        if !link.spec.user_uid.is_empty() && link.spec.user_uid != user.metadata.uid {
+        let (mut user, created) = self.enabled_user(&link.spec.user).await?;
+        if !link.spec.links_to(stored_link.revision, &user.metadata.uid, created) {
             return Err(unauthorized("the account is linked to an earlier user with this name"));
         }
         user.spec.sso_groups = external_user.sso_groups(&user.spec.sso_groups);
@@ -259,6 +302,7 @@ impl Authenticator {
             key: String::new(),
             kind: String::new(),
             credential: Credential::IdToken(Box::new(external_user.clone())),
+            lineage: Lineage::default(),
             expires,
             has_idle_timeout: false,
             impersonation: None,
@@ -272,35 +316,27 @@ impl Authenticator {
         let Some(secret_expiry) = secret_validity(&secret_hash, &key.spec, now) else {
             return Err(unauthorized("wrong or rotated secret"));
         };
-        let expires = [secret_expiry, key.spec.expires].into_iter().flatten().min();
-        let revoked = key.spec.disabled || key.metadata.deletion_timestamp.is_some();
-        if revoked || expires.is_some_and(|end| end <= now) || !REQUEST_KEY_TYPES.contains(&key.spec.kind.as_str()) {
-            return Err(unauthorized("the access key is disabled, expired or of the wrong type"));
+        if !REQUEST_KEY_TYPES.contains(&key.spec.kind.as_str()) {
+            return Err(unauthorized("the access key is of the wrong type"));
         }
-        let idle_expiry = self.activity.idle_expiry(&key).await.map_err(|e| registry_error(&e))?;
-        if idle_expiry.is_some_and(|end| end <= now) {
-            return Err(unauthorized("the access key expired after inactivity"));
-        }
-        if key.spec.kind == LOGIN_KEY_TYPE
-            && sessions::is_signed_out(&self.objects, &key.spec.user, &stored.name, stored.created)
-                .await
-                .map_err(|e| registry_error(&e))?
-        {
-            return Err(unauthorized("the user signed out of all sessions"));
-        }
-        let mut principal = if key.spec.team.is_empty() {
-            self.user_principal(key.spec.user).await?
-        } else {
-            self.team_principal(&key.spec.team).await?
-        };
-        principal.scope = key.spec.scope;
+        let valid = self.validate_key(stored).await.map_err(|error| match error.reason {
+            Reason::Unauthorized => unauthorized(&error.message),
+            _ => error,
+        })?;
+        let is_login = key.spec.binding.is_some_and(|binding| binding.login);
         Ok(Identity {
-            principal,
+            principal: valid.principal,
             key: stored.name.clone(),
             kind: key.spec.kind,
             credential: Credential::AccessKey(secret_hash),
-            expires,
-            has_idle_timeout: idle_expiry.is_some(),
+            lineage: Lineage {
+                owner_uid: valid.owner_uid,
+                chain: valid.chain,
+                logged_in: key.metadata.creation_timestamp.filter(|_| is_login),
+                is_previous_secret: secret_expiry.is_some(),
+            },
+            expires: [secret_expiry, valid.expires].into_iter().flatten().min(),
+            has_idle_timeout: valid.has_idle_timeout,
             impersonation: None,
         })
     }
@@ -318,7 +354,7 @@ impl Authenticator {
     }
 
     async fn user_principal(&self, name: String) -> Result<Principal, Box<Status>> {
-        let user = self.enabled_user(&name).await?;
+        let (user, _) = self.enabled_user(&name).await?;
         Ok(self.rbac.snapshot().await?.user_principal(user))
     }
 
@@ -338,20 +374,19 @@ impl Authenticator {
         self.user_principal(name.to_owned()).await.map(Some).map_err(disabled)
     }
 
-    /// Returns a user that exists and is enabled.
-    async fn enabled_user(&self, name: &str) -> Result<User, Box<Status>> {
+    /// Returns a user that exists and is enabled, and the store revision of its creation.
+    async fn enabled_user(&self, name: &str) -> Result<(User, i64), Box<Status>> {
         // Never accept Kubernetes' own `system:` identities, even if such a user was stored.
         if hanse_api::name::check_subdomain(name).is_err() {
             return Err(unauthorized("invalid user name"));
         }
-        let user: User = self
-            .get_object(&USERS, name)
-            .await?
-            .ok_or_else(|| unauthorized("unknown user"))?;
+        let stored = self.get_stored(&USERS, name).await?;
+        let stored = stored.ok_or_else(|| unauthorized("unknown user"))?;
+        let user: User = decode(&USERS, &stored)?;
         if user.spec.disabled || user.metadata.deletion_timestamp.is_some() {
             return Err(unauthorized("the user is disabled"));
         }
-        Ok(user)
+        Ok((user, stored.created))
     }
 
     /// Returns the principal of a team's key. It is the team itself, not one of its members.
@@ -359,11 +394,6 @@ impl Authenticator {
         let rbac = self.rbac.snapshot().await?;
         rbac.team(name).ok_or_else(|| unauthorized("unknown team"))?;
         Ok(rbac.team_principal(name))
-    }
-
-    async fn get_object<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> Result<Option<T>, Box<Status>> {
-        let stored = self.get_stored(kind, name).await?;
-        stored.map(|stored| decode(kind, &stored)).transpose()
     }
 
     async fn get_stored(&self, kind: &KindName, name: &str) -> Result<Option<StoredObject>, Box<Status>> {

@@ -1,14 +1,14 @@
-//! Scoped tokens: tokens derived from an access key, with a narrower scope and a lifetime of at most one hour.
+//! Scoped tokens: tokens derived from an access key, with a narrower scope and a limited lifetime.
 //!
 //! They are sealed and never stored. Authenticating one validates its parent key, so the token ends with that key and
 //! with its owner's permissions.
 
-use super::{Credential, Identity, unauthorized};
+use super::{Credential, Identity};
 use crate::sealed::Sealed;
 use hanse_api::Timestamp;
 use hanse_api::access::Scope;
-use hanse_api::status::Status;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Payload of a scoped token.
@@ -19,7 +19,10 @@ pub struct ScopedToken {
     /// Hash of the secret that created the token, so that rotating the key invalidates its tokens.
     pub(super) secret_sha256: String,
     /// Scope of the token. It is never unrestricted.
-    scope: Scope,
+    pub(super) scope: Scope,
+    /// UIDs of the objects that the scope names.
+    #[serde(default)]
+    pub(super) scope_uids: BTreeMap<String, String>,
     /// Expiry time. Requests that started earlier continue while the key and its permissions are valid.
     expires: Timestamp,
 }
@@ -34,28 +37,26 @@ impl Sealed for ScopedToken {
 }
 
 impl ScopedToken {
-    /// Derives a token from the caller's access key. Returns `None` unless the caller used an unscoped access key and
-    /// `scope` is restricted.
-    pub fn derive(caller: &Identity, scope: Scope, expires: Timestamp) -> Option<Self> {
+    /// Maximum lifetime of a token that is valid only for the Kubernetes APIs of clusters. Kubeconfigs contain these.
+    pub const MAX_PROXY_ONLY_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
+
+    /// Derives a token from the caller's access key. It expires at `expires`, or with the key if that is earlier.
+    /// Returns `None` unless the caller used an access key whose scope allows a token for `scope`.
+    pub fn derive(
+        caller: &Identity,
+        scope: Scope,
+        scope_uids: BTreeMap<String, String>,
+        expires: Timestamp,
+    ) -> Option<Self> {
         let Credential::AccessKey(hash) = &caller.credential else {
             return None;
         };
-        let can_derive = caller.principal.scope.is_everything() && !scope.is_everything();
-        can_derive.then(|| Self {
+        caller.principal.scope.may_derive(&scope).then(|| Self {
             key: caller.key.clone(),
             secret_sha256: hash.clone(),
             scope,
-            expires,
+            scope_uids,
+            expires: caller.expires.map_or(expires, |end| end.min(expires)),
         })
-    }
-
-    /// Applies the token's scope to `owner`, the identity of its parent key.
-    pub(super) fn narrow(&self, mut owner: Identity) -> Result<Identity, Box<Status>> {
-        if self.scope.is_everything() || !owner.principal.scope.is_everything() {
-            return Err(unauthorized("a scoped token cannot derive from a scoped key"));
-        }
-        owner.principal.scope = self.scope.clone();
-        owner.credential = Credential::Scoped(Box::new(self.clone()));
-        Ok(owner)
     }
 }

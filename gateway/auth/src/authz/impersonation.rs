@@ -28,8 +28,13 @@ impl Authorizer {
         caller: &Identity,
         target: Option<&Target<'_>>,
     ) -> Result<Principal, Box<Status>> {
+        let is_cluster = matches!(target, Some(Target::Tenant { .. } | Target::Cluster { .. }));
         match &caller.impersonation {
             None => Ok(caller.principal.clone()),
+            // Self reviews would reveal other users and their permissions.
+            Some(_) if !is_cluster && !caller.principal.scope.is_everything() => Err(forbidden(
+                "a scoped access key can impersonate only inside its clusters".to_owned(),
+            )),
             // Boxed, so that the state of the rare impersonation does not enlarge every request's future.
             Some(ImpersonationRequest(requested)) => {
                 Box::pin(impersonate(self, &caller.principal, requested, target)).await

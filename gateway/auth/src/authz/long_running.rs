@@ -141,8 +141,8 @@ impl Authorizer {
         })
     }
 
-    /// Completes when `grant` is no longer valid.
-    pub async fn revoked(&self, grant: Grant) -> EndReason {
+    /// Completes when `grant` is no longer valid, or when the replica has become too old to tell.
+    pub async fn revoked(&self, mut grant: Grant) -> EndReason {
         let mut changes = self.permission_changes();
         let roles = self.filter_roles(&grant).await;
         loop {
@@ -157,12 +157,11 @@ impl Authorizer {
             tokio::select! {
                 () = changes.changed() => {}
                 () = expiry => {}
-                () = activity_tick => {
-                    self.authenticator.record_activity(&grant.identity);
-                    continue;
-                }
+                // The request keeps its own key in use, but not a parent key, which may expire.
+                () = activity_tick => self.authenticator.record_activity(&grant.identity),
+                () = self.authenticator.freshness().expired() => return EndReason::Terminated,
             }
-            if let Some(reason) = self.reauthorize(&grant, &roles).await {
+            if let Some(reason) = self.reauthorize(&mut grant, &roles).await {
                 return reason;
             }
         }
@@ -178,12 +177,15 @@ impl Authorizer {
     }
 
     /// Authorizes the request again. Returns the reason if it must end.
-    async fn reauthorize(&self, grant: &Grant, roles: &[Role]) -> Option<EndReason> {
+    async fn reauthorize(&self, grant: &mut Grant, roles: &[Role]) -> Option<EndReason> {
         let mut current = match self.authenticator.revalidate(&grant.identity).await {
             Ok(current) => current,
             // A store error does not revoke anything.
             Err(error) => return (error.reason == Reason::Unauthorized).then_some(EndReason::Terminated),
         };
+        // A rotation gives the secret an expiry, and may give the key another parent.
+        grant.identity.expires = current.expires;
+        grant.identity.has_idle_timeout = current.has_idle_timeout;
         current.impersonation.clone_from(&grant.identity.impersonation);
         let target = grant.target.as_target();
         let principal = match self.effective_principal(&current, Some(&target)).await {

@@ -69,7 +69,7 @@ fn query_indexes(
 
 /// Returns the treatment of a denied request for objects of `kind`.
 async fn fallback(authorizer: &Authorizer, principal: &Principal, kind: &dyn Kind, info: &RequestInfo) -> Fallback {
-    if !info.subresource.is_empty() || kind.project("p-x", "x").is_none() {
+    if principal.scope.proxy_only || !info.subresource.is_empty() || kind.project("p-x", "x").is_none() {
         return Fallback::Forbidden;
     }
     let is_collection = info.name.is_empty() && matches!(info.verb.as_str(), "list" | "watch");

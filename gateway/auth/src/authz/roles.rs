@@ -1,13 +1,16 @@
 //! Loads the roles and access rules that [`hanse_api::access::decide`] needs for a decision.
 
 use super::Authorizer;
-use hanse_api::access::{GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Principal, Role, Roles, Target};
+use hanse_api::access::{
+    GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Role, Roles, Subject, Target,
+};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, TEAMS, USERS,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::resources::{Project, ProjectSpec, User};
+use hanse_api::status::Reason;
 use hanse_state::objects::ObjectKey;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -39,17 +42,48 @@ impl<'a> RoleCache<'a> {
         if self.principal.is_in(GROUP_ADMINS) {
             return Roles::default();
         }
-        let project = match project.filter(|p| check_label(p).is_ok()) {
+        let membership = match project.filter(|p| check_label(p).is_ok()) {
             Some(project) => self.membership(project).await,
             None => Membership::default(),
         };
+        let object = spec.map(ObjectAccess::from_spec).unwrap_or_default();
         Roles {
             management: self.management().await,
-            project,
-            object: spec.map(ObjectAccess::from_spec).unwrap_or_default(),
+            project: membership,
+            object: self.effective_grants(project, object).await,
             cluster: None,
             cluster_roles: BTreeSet::new(),
         }
+    }
+
+    /// Returns the grants of an object in `project` that apply to the principal.
+    ///
+    /// An object grants something to a non-member only while its owner belongs to the project. A removed member thus
+    /// keeps neither ownership nor anything that they shared with themselves or with other non-members.
+    pub async fn effective_grants(&mut self, project: Option<&str>, object: ObjectAccess) -> ObjectAccess {
+        let Some(project) = project.filter(|p| check_label(p).is_ok()) else {
+            return object;
+        };
+        if Subject::first_match(&object, self.principal).is_none() || self.membership(project).await.is_member() {
+            return object;
+        }
+        let Owner { user, team } = object.owner.clone();
+        let owners = [
+            Owner {
+                user,
+                ..Owner::default()
+            },
+            Owner {
+                team,
+                ..Owner::default()
+            },
+        ];
+        for owner in owners.iter().filter(|owner| **owner != Owner::default()) {
+            if !belongs_to_project(self.authorizer, owner, project).await {
+                return ObjectAccess::default();
+            }
+        }
+        object
     }
 
     /// Returns the global roles of the user and of the user's teams.
@@ -98,26 +132,35 @@ impl Authorizer {
 
 async fn management_roles(authorizer: &Authorizer, principal: &Principal) -> Vec<Role> {
     let rbac = authorizer.rbac.snapshot().await.unwrap_or_default();
-    // Pairs of a role and the team that grants it. The user's own roles come first.
-    let mut names: Vec<(String, &str)> = Vec::new();
-    if !principal.user.starts_with(GROUP_TEAM_PREFIX)
-        && let Some(user) = get_local::<User>(authorizer, &ObjectKey::new(&USERS, "", &principal.user)).await
-    {
-        names.extend(user.spec.cluster_roles.into_iter().map(|r| (r.name, "")));
-    }
-    for team in principal.teams() {
-        let roles = rbac.team(team).map(|t| t.cluster_roles.as_slice()).unwrap_or_default();
-        names.extend(roles.iter().map(|r| (r.name.clone(), team)));
-    }
-    names.sort();
-    names.dedup_by(|later, first| later.0 == first.0);
-    let role = |(name, team): &(String, &str)| {
-        rbac.role(name).map(|role| Role {
-            team: (*team).to_owned(),
-            ..role
-        })
+    let user = match principal.user.starts_with(GROUP_TEAM_PREFIX) {
+        true => None,
+        false => get_local::<User>(authorizer, &ObjectKey::new(&USERS, "", &principal.user)).await,
     };
-    names.iter().filter_map(role).collect()
+    rbac.management_roles(&user.map(|user| user.spec.cluster_roles).unwrap_or_default(), principal)
+}
+
+/// Returns false if a user or team has no place in `project`, as a member or through a management role. One that does
+/// not exist was not removed from the project, and counts as belonging to it.
+async fn belongs_to_project(authorizer: &Authorizer, subject: &Owner, project: &str) -> bool {
+    let principal = match authorizer.rbac.principal_of(subject).await {
+        Ok(principal) => principal,
+        Err(error) => return error.reason == Reason::NotFound,
+    };
+    let mut roles = RoleCache::new(authorizer, &principal);
+    if principal.is_in(GROUP_ADMINS) || roles.membership(project).await.is_member() {
+        return true;
+    }
+    let (management, namespace) = (roles.management().await, project_namespace(project));
+    [VIRTUAL_CLUSTER_INSTANCES, PROJECT_SECRETS].iter().any(|kind| {
+        let target = Target::Resource {
+            group: kind.group,
+            resource: kind.plural,
+            subresource: None,
+            namespace: Some(&namespace),
+            name: None,
+        };
+        management.iter().any(|role| role.allows("create", &target))
+    })
 }
 
 /// Reads from the local replica, so that authorization keeps working without a quorum. An unreadable object grants no
@@ -225,11 +268,10 @@ pub(crate) async fn roles_for(authorizer: &Authorizer, principal: &Principal, ta
 }
 
 async fn load_roles(authorizer: &Authorizer, principal: &Principal, target: &Target<'_>) -> Roles {
-    let mut roles = RoleCache::new(authorizer, principal)
-        .for_object(project_of(target), None)
-        .await;
+    let mut cache = RoleCache::new(authorizer, principal);
+    let mut roles = cache.for_object(project_of(target), None).await;
     if let Some(object) = load_object_access(authorizer, target).await {
-        roles.object = object;
+        roles.object = cache.effective_grants(project_of(target), object).await;
     }
     if let Some((access, cluster_roles)) = cluster_access(authorizer, principal, target).await {
         roles.cluster = Some(access);

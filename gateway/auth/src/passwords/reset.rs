@@ -1,7 +1,7 @@
 //! Sets passwords, either with a one-time reset code from an administrator or through the user's profile.
 
 use super::{Passwords, has_password, password_key, set_password_op, validate_password, verify_password};
-use crate::authn::{RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
+use crate::authn::{Authenticator, RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
 use hanse_api::kinds::{ACCESS_KEYS, USERS};
 use hanse_api::resources::{AccessKey, User};
 use hanse_api::status::{Cause, Reason, Status};
@@ -60,6 +60,7 @@ async fn commit(backend: &Backend, ops: Vec<Op>) -> Result<(), Box<Status>> {
 pub async fn reset_with_code(
     backend: &Backend,
     passwords: &Passwords,
+    authenticator: &Authenticator,
     code: &str,
     password: Zeroizing<String>,
 ) -> Result<String, Box<Status>> {
@@ -76,9 +77,16 @@ pub async fn reset_with_code(
     let found: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|_| invalid_code())?;
     let (spec, now) = (found.spec, backend.clock.wall());
     let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), &spec, now).is_some();
-    if !is_valid || spec.kind != RESET_KEY_TYPE || spec.disabled || spec.expires.is_none_or(|end| end <= now) {
+    if !is_valid || spec.kind != RESET_KEY_TYPE || spec.expires.is_none() {
         return Err(invalid_code());
     }
+    let valid = authenticator
+        .validate_key(&stored)
+        .await
+        .map_err(|error| match error.reason {
+            Reason::Unauthorized => invalid_code(),
+            _ => error,
+        })?;
     // Setting a password invalidates all codes that were issued before.
     let existing = backend
         .objects
@@ -88,7 +96,9 @@ pub async fn reset_with_code(
     if existing.is_some_and(|password| password.revision > stored.created) {
         return Err(invalid_code());
     }
-    let (stored_user, user) = get_enabled_user(backend, &spec.user).await?.ok_or_else(invalid_code)?;
+    let owner = get_enabled_user(backend, &spec.user).await?;
+    let owner = owner.filter(|(_, user)| user.metadata.uid == valid.owner_uid);
+    let (stored_user, user) = owner.ok_or_else(invalid_code)?;
     if let Some(reason) = validate_password(&spec.user, &password) {
         return Err(invalid_password(&spec.user, "password", &reason));
     }
@@ -118,6 +128,9 @@ pub struct PasswordSetter<'a> {
     pub key: &'a str,
     /// True if the caller sets their own password.
     pub is_self: bool,
+    /// True if the caller's credential may set a password without knowing the current one. A password outlives the
+    /// credential that set it.
+    pub may_skip_current: bool,
 }
 
 /// Sets the password of `name` and signs the user out of all other sessions.
@@ -155,6 +168,11 @@ pub async fn change_password(
                 ));
             }
         }
+    } else if !setter.may_skip_current {
+        return Err(forbidden(
+            "setting a password without the current one needs a recent login, or an administrator's key that does not \
+             expire; log in again, or ask an administrator for a reset code",
+        ));
     }
     ops.push(set_password_op(backend, passwords, &user, password).await?);
     let exempt_key = if setter.is_self { setter.key } else { "" };

@@ -227,7 +227,11 @@ impl LoginHandler<'_> {
             if attempt.action != PostLoginAction::VclusterCli {
                 return Ok(Vec::new());
             }
-            let owner = (logged_in.user.as_str(), logged_in.session.as_str());
+            let owner = (
+                logged_in.user.as_str(),
+                logged_in.uid.as_str(),
+                logged_in.session.as_str(),
+            );
             let (op, new_key) = login_key(self.backend, owner, &description, self.oidc.session_ttl)?;
             *key.lock() = Some(new_key);
             Ok(vec![op])

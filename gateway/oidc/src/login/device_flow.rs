@@ -134,7 +134,11 @@ impl LoginHandler<'_> {
         extra_ops: &[Op],
         token: &OneTimeToken<'_>,
     ) -> Result<Response, LoginError> {
-        let owner = (logged_in.user.as_str(), logged_in.session.as_str());
+        let owner = (
+            logged_in.user.as_str(),
+            logged_in.uid.as_str(),
+            logged_in.session.as_str(),
+        );
         let (create_key, key) = login_key(self.backend, owner, "Login by hanse", self.oidc.session_ttl)?;
         for _ in 0..MAX_ATTEMPTS {
             let mut ops = require_valid_user(self.backend, logged_in).await?;

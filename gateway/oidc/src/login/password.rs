@@ -119,7 +119,7 @@ impl LoginHandler<'_> {
         if is_json(headers) || action == PostLoginAction::VclusterCli {
             let (create_key, new_key) = login_key(
                 self.backend,
-                (&logged_in.user, ""),
+                (&logged_in.user, &logged_in.uid, ""),
                 "Login by password",
                 self.oidc.session_ttl,
             )?;
@@ -159,8 +159,8 @@ impl LoginHandler<'_> {
         if !is_json(headers) && *submitted.password.0 != *submitted.confirm.0 {
             return Err(rejected("the passwords do not match; go back and enter them again"));
         }
-        let user =
-            reset::reset_with_code(self.backend, self.passwords, &submitted.code.0, submitted.password.0).await?;
+        let (code, password) = (&submitted.code.0, submitted.password.0);
+        let user = reset::reset_with_code(self.backend, self.passwords, self.authenticator, code, password).await?;
         if is_json(headers) {
             return Ok(response::json(StatusCode::OK, &json!({ "user": user })));
         }

@@ -6,6 +6,7 @@ use super::sessions::{self, PendingLogin, require_active_session};
 use super::settings::OidcIssuer;
 use crate::error::LoginError;
 use hanse_api::Timestamp;
+use hanse_api::access::Owner;
 use hanse_api::kinds::{IDENTITIES, KindName, OIDC_GRANTS, SPENT_LOGINS, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, SpentLogin, SpentLoginSpec, User, UserSpec};
 use hanse_api::status::Status;
@@ -13,6 +14,7 @@ use hanse_apiserver::backend::{Backend, new_meta, stored_json};
 use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_auth::authn::id_token::{ExternalUser, ProviderError, identity_name};
+use hanse_auth::references;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Page, StoredObject};
 use serde::Deserialize;
 use serde_json::Value;
@@ -55,6 +57,14 @@ pub(crate) async fn complete_login(
     let token = OneTimeToken { id: login.id, expires };
     for _ in 0..MAX_ATTEMPTS {
         let (mut logged_in, mut ops) = resolve_user(backend, settings, external_user).await?;
+        if matches!(ops.first(), Some(Op::Create { key, .. }) if key.kind == USERS) {
+            // People can often choose their name at the provider, so the name must not bring any permissions.
+            let user = Owner {
+                user: logged_in.user.clone(),
+                ..Owner::default()
+            };
+            references::remove_all(&backend.objects, &user, 0).await?;
+        }
         logged_in.session.clone_from(&external_user.session);
         if logged_in.session.is_empty() {
             // The provider sends no session ID, so each login is its own session.
@@ -184,7 +194,7 @@ async fn resolve_user(
         let identity: Identity = hanse_api::json::from_slice(&link.value)
             .map_err(|_| rejected("your stored identity is corrupt; contact an administrator"))?;
         if let Some(user) = get_stored(backend, &USERS, &identity.spec.user).await?
-            && let Some(logged_in) = linked_user(&identity.spec, &user)?
+            && let Some(logged_in) = linked_user(&identity.spec, link.revision, &user)?
         {
             return Ok((logged_in, vec![update_user_op(external_user, &user)?]));
         }
@@ -199,12 +209,16 @@ async fn resolve_user(
     provision_user(backend, settings, external_user, &name, link.as_ref()).await
 }
 
-/// Returns the user that an identity links to, or `None` if it links to an earlier user with the same name. Fails if
-/// the user is disabled.
-fn linked_user(identity: &IdentitySpec, stored: &StoredObject) -> Result<Option<AuthenticatedUser>, LoginError> {
+/// Returns the user that an identity of revision `written` links to, or `None` if it links to an earlier user with the
+/// same name. Fails if the user is disabled.
+fn linked_user(
+    identity: &IdentitySpec,
+    written: i64,
+    stored: &StoredObject,
+) -> Result<Option<AuthenticatedUser>, LoginError> {
     let user: User = hanse_api::json::from_slice(&stored.value)
         .map_err(|_| rejected("your stored user is corrupt; contact an administrator"))?;
-    if !identity.user_uid.is_empty() && identity.user_uid != user.metadata.uid {
+    if !identity.links_to(written, &user.metadata.uid, stored.created) {
         return Ok(None);
     }
     if user.spec.disabled || user.metadata.deletion_timestamp.is_some() {

@@ -3,26 +3,29 @@
 //! Keys are created in [`crate::kinds::access_key::create`], the only place that handles their secrets. Here they are
 //! read, disabled, renamed and deleted. Hashes are never returned.
 
+pub(crate) mod binding;
 pub(crate) mod create;
 pub(crate) mod rotate;
 
-use crate::admission::KindHooks;
+use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
 use create::SECRET_FIELDS;
 use hanse_api::access::{ObjectAccess, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, STORAGE_ACCESS_KEYS};
 use hanse_api::resources::{AccessKey, AccessKeySpec, AccessKeyStatus};
-use hanse_api::status::Cause;
+use hanse_api::status::{Cause, Status};
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
 use hanse_apiserver::object;
+use hanse_auth::authz::is_admin;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
 
 /// Immutable fields. Changing one would allow taking over the key.
-const IMMUTABLE_FIELDS: [&str; 10] = [
+const IMMUTABLE_FIELDS: [&str; 11] = [
+    "binding",
     "user",
     "team",
     "type",
@@ -34,6 +37,9 @@ const IMMUTABLE_FIELDS: [&str; 10] = [
     SECRET_FIELDS[0],
     SECRET_FIELDS[1],
 ];
+
+/// Server-owned field that allows the owner to enable a disabled key.
+const DISABLED_BY_OWNER: &str = "disabledByOwner";
 
 /// The two views of access keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -174,6 +180,20 @@ impl Kind for AccessKeys {
         }
     }
 
+    /// Records whether the owner alone disabled the key. Any update by an administrator that leaves it disabled counts
+    /// as the administrator's decision.
+    fn record_caller(&self, old: &Value, new: &mut Value, caller: &Principal) {
+        let is_owner = *self == Self::Own && !is_admin(caller);
+        let was_open_to_owner = old["spec"]["disabled"] != true || old["spec"][DISABLED_BY_OWNER] == true;
+        let is_disabled = new["spec"]["disabled"] == true;
+        let spec = object::member_mut(new, "spec");
+        if is_disabled && is_owner && was_open_to_owner {
+            spec.insert(DISABLED_BY_OWNER.into(), true.into());
+        } else {
+            spec.remove(DISABLED_BY_OWNER);
+        }
+    }
+
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |_: &AccessKey| Vec::new())
     }
@@ -194,6 +214,26 @@ impl Kind for AccessKeys {
 
 #[async_trait]
 impl KindHooks for AccessKeys {
+    /// Only an administrator of keys may enable a key that its owner did not disable.
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        let spec = |key: &Value| hanse_api::json::decode::<AccessKeySpec>(&key["spec"]).ok();
+        let was_locked = old.is_some_and(|old| spec(old).is_none_or(|old| old.disabled && !old.disabled_by_owner));
+        if *self == Self::All || !was_locked || spec(new).is_some_and(|new| new.disabled) {
+            return Ok(());
+        }
+        let (names, name) = (self.names(), object::name(new));
+        let allowed = authz_context
+            .require("update", &STORAGE_ACCESS_KEYS, None, ("", Some(name)))
+            .await;
+        let reason = "an administrator disabled it, and only an administrator may enable it";
+        allowed.map_err(|_| Box::new(Status::forbidden(names.group, names.plural, name, reason)))
+    }
+
     async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
         for object in objects {
             let previous_expiry = &object["spec"][SECRET_FIELDS[1]]["expires"];
@@ -204,6 +244,9 @@ impl KindHooks for AccessKeys {
             // Omit the last activity if it is unavailable, rather than fail the read.
             if let Ok(Some(last)) = context.activity.last_use(object::name(object)).await {
                 status["lastActivity"] = last.to_string().into();
+            }
+            if let Some(reason) = context.authenticator.invalid_reason(object::name(object)).await {
+                status["invalidReason"] = reason.into();
             }
             object["status"] = status;
         }

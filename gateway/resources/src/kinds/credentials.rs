@@ -13,6 +13,8 @@ use hanse_api::status::{Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors::{registry_error, unknown_path};
 use hanse_apiserver::object;
+use hanse_auth::authn::Identity;
+use hanse_auth::authn::derive::Purpose;
 use hanse_state::objects::ObjectKey;
 use http::Uri;
 use http::header::{HOST, HeaderMap};
@@ -73,20 +75,25 @@ impl<'a> TenantRef<'a> {
         Ok(())
     }
 
-    /// Creates an access key for the caller, scoped to this tenant cluster.
+    /// Creates an access key for the caller, scoped to this tenant cluster. Without roles, it is not valid for the
+    /// management API.
     async fn create_key(
         &self,
         context: &Context,
-        principal: &Principal,
+        caller: &Identity,
         (purpose, ttl, roles): (&str, i64, &[&str]),
     ) -> Result<Value, Box<Status>> {
         let roles: Vec<Value> = roles.iter().map(|role| json!({ "role": role })).collect();
         let request = json!({ "spec": {
             "displayName": format!("{purpose} of {}/{}", self.project, self.name),
             "ttl": ttl,
-            "scope": { "roles": roles, "virtualClusters": [{ "project": self.project, "virtualCluster": self.name }] },
+            "scope": {
+                "proxyOnly": roles.is_empty(),
+                "roles": roles,
+                "virtualClusters": [{ "project": self.project, "virtualCluster": self.name }],
+            },
         }});
-        let mut created = create::create_key(context, principal, KeyResource::Owned, &request).await?;
+        let mut created = create::create_key(context, (caller, Purpose::Session), KeyResource::Owned, &request).await?;
         Ok(created["spec"]["key"].take())
     }
 }
@@ -161,14 +168,14 @@ fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) ->
 /// Returns a kubeconfig that authenticates as the caller, for this tenant cluster only.
 pub(crate) async fn kubeconfig(
     context: &Context,
-    principal: &Principal,
+    caller: &Identity,
     tenant: TenantRef<'_>,
     address: &str,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
     tenant.ensure_exists(&context.backend).await?;
     let (ttl, server) = parse_kubeconfig_spec(&tenant, address, &request["spec"])?;
-    let key = tenant.create_key(context, principal, ("kubeconfig", ttl, &[])).await?;
+    let key = tenant.create_key(context, caller, ("kubeconfig", ttl, &[])).await?;
     let name = format!("hanse_{}_{}", tenant.project, tenant.name);
     let config = json!({
         "apiVersion": "v1",
@@ -194,12 +201,12 @@ pub(crate) async fn kubeconfig(
 /// Returns an access key for a tenant cluster's own components.
 pub(crate) async fn instance_key(
     context: &Context,
-    principal: &Principal,
+    caller: &Identity,
     tenant: TenantRef<'_>,
 ) -> Result<Value, Box<Status>> {
     tenant.ensure_exists(&context.backend).await?;
     let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
-    let key = tenant.create_key(context, principal, params).await?;
+    let key = tenant.create_key(context, caller, params).await?;
     Ok(json!({
         "kind": "VirtualClusterAccessKey",
         "apiVersion": "management.loft.sh/v1",

@@ -1,10 +1,10 @@
 //! Defaulting and admission of an object's owner and access list.
 
 use crate::admission::AuthzContext;
-use hanse_api::access::{GROUP_TEAM_PREFIX, ObjectAccess, Principal, changes_grants};
+use hanse_api::access::{GROUP_TEAM_PREFIX, ObjectAccess, Principal, Subject, changes_grants};
 use hanse_api::kinds::{KindName, TEAMS, USERS};
 use hanse_api::name::project_of_namespace;
-use hanse_api::status::Status;
+use hanse_api::status::{Reason, Status};
 use hanse_apiserver::object::{self, member_mut, meta_str};
 use serde_json::{Map, Value, json};
 
@@ -40,6 +40,9 @@ pub(super) async fn admit_grants(
     new: &Value,
 ) -> Result<(), Box<Status>> {
     let (namespace, subresource) = (meta_str(new, "namespace"), Some("access"));
+    if project_of_namespace(namespace).is_some() {
+        admit_lasting_access(authz_context, kind, old, new).await?;
+    }
     match old {
         None if ObjectAccess::from_spec(&new["spec"])
             .owner
@@ -59,6 +62,37 @@ pub(super) async fn admit_grants(
         Some(_) => return Ok(()),
     }
     admit_owner(authz_context, project_of_namespace(namespace), old, new).await
+}
+
+/// Prevents members from arranging access that would outlast their membership.
+///
+/// What a user shares ends when that user leaves the project, but only for objects that the user owns. A member may
+/// therefore neither hand over a shared object, nor share an object of another owner with themselves.
+async fn admit_lasting_access(
+    authz_context: AuthzContext<'_>,
+    kind: &KindName,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Box<Status>> {
+    let access = |object: &Value| ObjectAccess::from_spec(&object["spec"]);
+    let (before, after, caller) = (old.map(access), access(new), &authz_context.principal.user);
+    let names_caller = |access: &ObjectAccess| Subject::shared_with(access).contains(&Subject::User(caller.clone()));
+    let changes_owner = before.as_ref().is_some_and(|before| before.owner != after.owner);
+    let problem = if after.owner.user == *caller {
+        return Ok(());
+    } else if changes_owner && !Subject::shared_with(&after).is_empty() {
+        "change the owner of a shared object; remove its access list and rules first"
+    } else if names_caller(&after) && !before.as_ref().is_some_and(names_caller) {
+        "add themselves to the access list or rules of an object that has another owner"
+    } else {
+        return Ok(());
+    };
+    let namespace = meta_str(new, "namespace");
+    let allowed = authz_context
+        .require("create", kind, Some("access"), (namespace, None))
+        .await;
+    let message = format!("only a project's administrators may {problem}");
+    allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
 }
 
 /// Requires the `makeowner` verb on a user or team to make it an owner. The caller, the caller's teams and the members

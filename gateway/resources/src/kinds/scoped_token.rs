@@ -1,12 +1,13 @@
 //! Scoped tokens, which carry a subset of the caller's permissions. They are created on request and never stored.
 
+use super::access_key::binding::scope_uids;
 use super::access_key::create::{invalid, scope_error};
+use crate::context::Context;
 use hanse_api::access::Scope;
 use hanse_api::kinds::SCOPED_TOKENS;
 use hanse_api::status::{Reason, Status};
-use hanse_apiserver::backend::Backend;
 use hanse_auth::authn::{Identity, SCOPED_TOKEN_PREFIX, ScopedToken};
-use hanse_auth::sealed::{Sealed as _, seal};
+use hanse_auth::sealed::{MAX_SEALED_LEN, Sealed as _, seal};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -27,7 +28,12 @@ fn parse_spec(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
         let message = "Required value: a token must have a scope; use an access key for unrestricted access";
         return Err(field_error("spec.scope", message.into()));
     }
-    let max = ScopedToken::TTL.as_secs();
+    let max = if scope.proxy_only {
+        ScopedToken::MAX_PROXY_ONLY_TTL
+    } else {
+        ScopedToken::TTL
+    }
+    .as_secs();
     let seconds = &spec["expirationSeconds"];
     match (seconds, seconds.as_u64()) {
         (Value::Null, _) => Ok((scope, ScopedToken::TTL)),
@@ -39,20 +45,31 @@ fn parse_spec(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
     }
 }
 
-/// Creates a token for a caller who authenticated with an unscoped access key.
-pub(crate) fn create(backend: &Backend, caller: &Identity, request: &Value) -> Result<Value, Box<Status>> {
+/// Creates a token for a caller who authenticated with an access key. It expires with that key at the latest.
+pub(crate) async fn create(context: &Context, caller: &Identity, request: &Value) -> Result<Value, Box<Status>> {
+    let backend = &context.backend;
     let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
     if caller.impersonation.is_some() {
         return Err(forbidden("tokens cannot be created while impersonating"));
     }
     let (scope, ttl) = parse_spec(&request["spec"])?;
-    let expires = backend.clock.wall().plus(ttl);
-    let token = ScopedToken::derive(caller, scope.clone(), expires)
-        .ok_or_else(|| forbidden("tokens can be created only with an unscoped access key"))?;
+    let not_allowed =
+        || forbidden("a token needs an unscoped access key, or spec.scope.proxyOnly and a key with that scope");
+    if !caller.principal.scope.may_derive(&scope) {
+        return Err(not_allowed());
+    }
+    let uids = scope_uids(context, &caller.principal, SCOPED_TOKENS.kind, &scope).await?;
+    let now = backend.clock.wall();
+    let token = ScopedToken::derive(caller, scope.clone(), uids, now.plus(ttl)).ok_or_else(not_allowed)?;
+    let (expires, ttl) = (token.expires(), token.expires().since(now));
     let sealed = seal(&backend.sealer, backend.rng.as_ref(), &token).ok_or_else(|| {
         tracing::error!("a token could not be sealed");
         Box::new(Status::new(Reason::InternalError, "the token could not be sealed"))
     })?;
+    if sealed.len() > MAX_SEALED_LEN {
+        let message = "Too many: the scope does not fit in a token; name fewer objects, or use an access key";
+        return Err(field_error("spec.scope", message.into()));
+    }
     Ok(json!({
         "kind": SCOPED_TOKENS.kind, "apiVersion": SCOPED_TOKENS.api_version(), "metadata": {},
         "spec": { "scope": scope, "expirationSeconds": ttl.as_secs() },

@@ -1,9 +1,11 @@
 //! Teams.
 
 use super::grants::admit_subject_grants;
-use super::user::admit_role_bindings;
+use super::user::{admit_role_bindings, remove_references};
 use crate::admission::{AuthzContext, KindHooks, TypedChange, added};
+use crate::context::Context;
 use async_trait::async_trait;
+use hanse_api::access::Owner;
 use hanse_api::kinds::{KindName, TEAMS};
 use hanse_api::resources::{Team, TeamSpec, user};
 use hanse_api::status::{Cause, Status};
@@ -111,5 +113,13 @@ impl KindHooks for Teams {
         }
         admit_subject_grants(authz_context, &TEAMS, old, new).await?;
         admit_role_bindings(authz_context, &before.cluster_roles, &after.cluster_roles).await
+    }
+
+    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+        let team = Owner {
+            team: object::name(object).to_owned(),
+            ..Owner::default()
+        };
+        remove_references(context, &team, object).await.map(|()| false)
     }
 }

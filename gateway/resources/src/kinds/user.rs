@@ -9,6 +9,7 @@ use super::grants::admit_subject_grants;
 use crate::admission::{AuthzContext, KindHooks, TypedChange, added};
 use crate::context::Context;
 use async_trait::async_trait;
+use hanse_api::access::Owner;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, USERS};
 use hanse_api::resources::user::{self, MANAGEMENT_ADMIN};
 use hanse_api::resources::{RoleName, User, UserSpec, UserStatus};
@@ -17,6 +18,7 @@ use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column};
 use hanse_apiserver::object;
+use hanse_auth::references;
 use serde_json::{Value, json};
 
 pub(super) struct Users;
@@ -141,6 +143,14 @@ impl KindHooks for Users {
         admit_role_bindings(authz_context, &before.cluster_roles, &after.cluster_roles).await
     }
 
+    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+        let user = Owner {
+            user: object::name(object).to_owned(),
+            ..Owner::default()
+        };
+        remove_references(context, &user, object).await.map(|()| false)
+    }
+
     async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
         let Ok(rbac) = context.authorizer.rbac().snapshot().await else {
             return;
@@ -152,6 +162,16 @@ impl KindHooks for Users {
             object["status"] = json!({ "teams": teams });
         }
     }
+}
+
+/// Removes the credentials of a user or team that is about to be deleted, and all references to it. The name stays
+/// taken until that is done, so a new user or team with the name cannot inherit anything.
+pub(super) async fn remove_references(context: &Context, subject: &Owner, object: &Value) -> Result<(), Box<Status>> {
+    let revision = object::meta_str(object, "resourceVersion").parse().map_err(|_| {
+        let message = "the stored object has no resourceVersion";
+        Box::new(Status::new(Reason::InternalError, message))
+    })?;
+    references::remove_all(&context.backend.objects, subject, revision).await
 }
 
 /// Requires the `bind` permission for each role added to `clusterRoles`.

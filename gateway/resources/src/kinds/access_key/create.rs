@@ -1,6 +1,7 @@
 //! Creation of secrets that are shown only once: access keys, agent enrolment tokens and server join tokens. Only their
 //! hashes are stored.
 
+use super::binding;
 use crate::admission::AuthzContext;
 use crate::context::Context;
 use hanse_api::Timestamp;
@@ -12,15 +13,18 @@ use hanse_api::kinds::{
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::check_label;
 use hanse_api::resources::{
-    AccessKey, AccessKeySpec, Cluster, EnrolmentToken, EnrolmentTokenSpec, JoinToken, JoinTokenSpec, Team, User,
+    AccessKey, AccessKeySpec, Cluster, EnrolmentToken, EnrolmentTokenSpec, JoinToken, JoinTokenSpec, KeyBinding, Team,
+    User,
 };
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed, new_meta, stored_json};
 use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_auth::authn::activity::MIN_IDLE_TIMEOUT;
+use hanse_auth::authn::derive::Purpose;
 use hanse_auth::authn::keys::new_id;
-use hanse_auth::authn::{RESET_KEY_TYPE, access_key, enrolment_token};
+use hanse_auth::authn::{Identity, RESET_KEY_TYPE, access_key, enrolment_token};
+use hanse_auth::authz::is_admin;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
@@ -137,6 +141,7 @@ fn build_key(
             display_name: text("displayName"),
             description: text("description"),
             disabled: spec["disabled"] == true,
+            disabled_by_owner: spec["disabled"] == true && resource == KeyResource::Owned && !is_admin(principal),
             user: owner.user,
             team: owner.team,
             kind,
@@ -266,7 +271,7 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
     let Some(parts) = scope.as_object() else {
         return (!scope.is_null()).then(|| "Invalid value: must be an object".to_owned());
     };
-    let supported = ["roles", "projects", "virtualClusters", "clusters"];
+    let supported = ["roles", "projects", "virtualClusters", "clusters", "proxyOnly"];
     let is_used = |v: &Value| !(v.is_null() || *v == false || v.as_array().is_some_and(Vec::is_empty));
     if let Some((part, _)) = parts
         .iter()
@@ -283,6 +288,9 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
     };
     if !parts.is_empty() && parts.values().any(is_used) && parsed.is_everything() {
         return Some("Invalid value: the scope does not restrict anything".into());
+    }
+    if parsed.proxy_only && !parsed.has_entries() {
+        return Some("Invalid value: proxyOnly needs projects, virtualClusters or clusters".into());
     }
     let role = parsed.roles.iter().find(|r| !SCOPE_ROLES.contains(&r.role.as_str()))?;
     Some(format!(
@@ -312,23 +320,50 @@ pub(crate) async fn authorize_as_owner(
     authz_context.require("impersonate", kind, None, ("", Some(name))).await
 }
 
+/// Binds a new key to its owner, its scope and the caller, and limits its lifetime to what the caller may grant.
+async fn bind_key(
+    context: &Context,
+    (caller, purpose): (&Identity, Purpose),
+    resource: KeyResource,
+    key: &mut AccessKeySpec,
+) -> Result<(), Box<Status>> {
+    let (backend, now) = (&context.backend, context.backend.clock.wall());
+    let derived = caller.derive_key(purpose, key.expires, now)?;
+    if resource == KeyResource::Reset && !caller.is_recent_login(now) && !caller.is_permanent() {
+        let message = "a password outlives the caller's key, so a reset code needs a recent login or a key that does \
+                       not expire; log in again";
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
+    }
+    let creator = binding::creator(caller, &key.owner());
+    let owner_uid = match (&creator, key.team.as_str()) {
+        (None, _) => caller.owner_uid().to_owned(),
+        (Some(_), "") => get_typed::<User>(backend, &USERS, &key.user).await?.metadata.uid,
+        (Some(_), team) => get_typed::<Team>(backend, &TEAMS, team).await?.metadata.uid,
+    };
+    key.expires = derived.expires;
+    key.binding = Some(KeyBinding {
+        owner_uid,
+        scope_uids: binding::scope_uids(context, &caller.principal, resource.names().kind, &key.scope).await?,
+        login: false,
+        parent: derived.parent,
+        creator,
+    });
+    Ok(())
+}
+
 /// Creates an access key. The response is the only place where its secret ever appears.
 pub(crate) async fn create_key(
     context: &Context,
-    principal: &Principal,
+    (caller, purpose): (&Identity, Purpose),
     resource: KeyResource,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
+    let principal = &caller.principal;
     let mut key = build_key(&context.backend, principal, resource, request)?;
-    let AccessKeySpec { user, team, .. } = &key.spec;
-    if team.is_empty() {
-        get_typed::<User>(&context.backend, &USERS, user).await?;
-    } else {
-        get_typed::<Team>(&context.backend, &TEAMS, team).await?;
-    }
     if resource != KeyResource::Owned {
         authorize_as_owner(AuthzContext::new(context, principal), &key.spec).await?;
     }
+    bind_key(context, (caller, purpose), resource, &mut key.spec).await?;
     let (name, secret) = (key.metadata.name.clone(), context.backend.rng.token());
     key.spec.secret_sha256 = sha256_hex(secret.as_bytes());
     let op = Op::Create {

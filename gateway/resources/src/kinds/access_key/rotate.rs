@@ -1,18 +1,19 @@
 //! Access key rotation. The old secret stays valid for a grace period, so that clients can switch to the new one.
 
+use super::binding;
 use super::create::{KeyResource, SECRET_FIELDS, authorize_as_owner, invalid, redacted};
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::ACCESS_KEYS;
-use hanse_api::resources::{AccessKey, PreviousSecret};
+use hanse_api::resources::{AccessKey, KeyBinding, KeyReference, PreviousSecret};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::stored_json;
 use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
-use hanse_auth::authn::{RESET_KEY_TYPE, access_key};
+use hanse_auth::authn::derive::Purpose;
+use hanse_auth::authn::{Identity, RESET_KEY_TYPE, access_key};
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -43,11 +44,61 @@ fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) ->
     }
 }
 
+/// Checks that a key may be rotated, and updates its binding.
+///
+/// The caller learns the new secret. Unless the caller holds the key already, the key is therefore bound as if the
+/// caller had created it.
+async fn rebind(
+    context: &Context,
+    caller: &Identity,
+    stored: &StoredObject,
+    key: &mut AccessKey,
+) -> Result<(), Box<Status>> {
+    let name = &stored.name;
+    let conflict = |reason: &str| {
+        let message = format!("access key {name:?} cannot be rotated, because {reason}; create a new one");
+        Box::new(Status::new(Reason::Conflict, message))
+    };
+    if key.spec.kind == RESET_KEY_TYPE {
+        return Err(conflict("it is single-use"));
+    }
+    let valid = context
+        .authenticator
+        .validate_key(stored)
+        .await
+        .map_err(|error| match error.reason {
+            Reason::Unauthorized => conflict(&error.message),
+            _ => error,
+        })?;
+    let reference = KeyReference {
+        name: name.clone(),
+        uid: key.metadata.uid.clone(),
+    };
+    if caller.holds(&reference) {
+        return Ok(());
+    }
+    let derived = caller.derive_key(Purpose::Standalone, key.spec.expires, context.backend.clock.wall())?;
+    if caller.derives_from(&reference) || derived.expires != key.spec.expires {
+        let message = format!(
+            "access key {name:?} outlives your credential; rotate it with its current secret, or after logging in"
+        );
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
+    }
+    key.spec.binding = Some(KeyBinding {
+        owner_uid: valid.owner_uid,
+        scope_uids: valid.scope_uids,
+        login: false,
+        parent: derived.parent,
+        creator: binding::creator(caller, &key.spec.owner()),
+    });
+    Ok(())
+}
+
 /// Gives the key `name` a new secret and returns it. The old secret stays valid for the grace period; any earlier one
 /// is invalidated immediately.
 pub(crate) async fn rotate(
     context: &Context,
-    principal: &Principal,
+    caller: &Identity,
     (resource, name): (KeyResource, &str),
     request: &Value,
 ) -> Result<Value, Box<Status>> {
@@ -63,10 +114,7 @@ pub(crate) async fn rotate(
             format!("the access key {name:?} cannot be read"),
         ))
     })?;
-    let owner = Owner {
-        user: key.spec.user.clone(),
-        team: key.spec.team.clone(),
-    };
+    let (owner, principal) = (key.spec.owner(), &caller.principal);
     match resource {
         // Do not reveal that another user's key exists.
         KeyResource::Owned if !owner.is(principal) => return Err(missing()),
@@ -76,10 +124,7 @@ pub(crate) async fn rotate(
         }
     }
     let now = context.backend.clock.wall();
-    if key.spec.disabled || key.spec.kind == RESET_KEY_TYPE || key.spec.expires.is_some_and(|end| end <= now) {
-        let message = format!("access key {name:?} is disabled, expired or single-use; create a new one");
-        return Err(Box::new(Status::new(Reason::Conflict, message)));
-    }
+    rebind(context, caller, &stored, &mut key).await?;
     let secret = context.backend.rng.token();
     let old = std::mem::replace(&mut key.spec.secret_sha256, sha256_hex(secret.as_bytes()));
     key.spec.previous_secret = (!grace_period.is_zero()).then(|| PreviousSecret {

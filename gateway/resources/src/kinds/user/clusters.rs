@@ -8,7 +8,7 @@ use hanse_api::kinds::{CLUSTERS, STORAGE_GROUP, USERS};
 use hanse_api::status::Status;
 use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::undecodable::parse_or_placeholder;
-use hanse_auth::authz::roles::{KINDS_WITH_ACCESS_RULES, object_access};
+use hanse_auth::authz::roles::{KINDS_WITH_ACCESS_RULES, RoleCache, object_access};
 use serde_json::{Value, json};
 
 /// Returns the principal of the user or team that the request is about.
@@ -73,13 +73,14 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
 /// Returns the objects whose owner or access list names the subject, with the verbs that this grants.
 pub(crate) async fn object_permissions(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
     let principal = subject(context, request).await?;
-    let mut items = Vec::new();
+    let (mut items, mut roles) = (Vec::new(), RoleCache::new(&context.authorizer, &principal));
     for kind in KINDS_WITH_ACCESS_RULES {
         let mut pages = context.backend.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
                 let spec = &parse_or_placeholder(kind, stored)["spec"];
-                let access = object_access(kind, spec);
+                let project = hanse_api::name::project_of_namespace(&stored.namespace);
+                let access = roles.effective_grants(project, object_access(kind, spec)).await;
                 let verbs = access.verbs(&principal);
                 if !verbs.is_empty() {
                     // vCluster Platform returns only the name. `kind` and `apiVersion` are extensions.

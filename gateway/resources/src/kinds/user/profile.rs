@@ -96,23 +96,7 @@ pub(crate) async fn update_profile(
     let secret = |field: &str| Zeroizing::new(body[field].as_str().unwrap_or_default().to_owned());
     let password = secret("password");
     if !password.is_empty() {
-        let is_self = request.principal.user == name;
-        if !is_self {
-            authz_context.require("impersonate", &USERS, None, user_name).await?;
-        }
-        let setter = PasswordSetter {
-            source: request.source,
-            key: &request.identity.key,
-            is_self,
-        };
-        change_password(
-            &context.backend,
-            &context.passwords,
-            setter,
-            name,
-            (secret("currentPassword"), password),
-        )
-        .await?;
+        set_password(context, request, name, (secret("currentPassword"), password)).await?;
     }
     if !changes.is_empty() {
         let key = ObjectKey::new(&USERS, "", name);
@@ -143,6 +127,32 @@ pub(crate) async fn update_profile(
         commit(&context.backend, op, name).await?;
     }
     profile(&context.backend, name).await
+}
+
+/// Sets a user's password. `passwords` are the current and the new one.
+async fn set_password(
+    context: &Context,
+    request: &SpecialRequest<'_>,
+    name: &str,
+    passwords: (Zeroizing<String>, Zeroizing<String>),
+) -> Result<(), Box<Status>> {
+    let (caller, is_self) = (request.identity, request.principal.user == name);
+    let authz_context = AuthzContext::new(context, request.principal);
+    let may_impersonate = match authz_context
+        .require("impersonate", &USERS, None, ("", Some(name)))
+        .await
+    {
+        Err(denied) if !is_self => return Err(denied),
+        result => result.is_ok(),
+    };
+    let is_recent_login = caller.is_recent_login(context.backend.clock.wall());
+    let setter = PasswordSetter {
+        source: request.source,
+        key: &caller.key,
+        is_self,
+        may_skip_current: is_recent_login || (may_impersonate && caller.is_permanent()),
+    };
+    change_password(&context.backend, &context.passwords, setter, name, passwords).await
 }
 
 async fn commit(backend: &Backend, op: Op, name: &str) -> Result<(), Box<Status>> {

@@ -1,0 +1,177 @@
+//! References to users and teams by name, and their removal.
+//!
+//! The functions edit the stored JSON, so that they keep every field that they do not know.
+
+use super::subject::Subject;
+use crate::kinds::{
+    ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS,
+    PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+};
+use serde_json::Value;
+
+/// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
+/// others are being removed.
+pub const REFERRING_KINDS: [KindName; 14] = [
+    PASSWORDS,
+    IDENTITIES,
+    ACCESS_KEYS,
+    OIDC_GRANTS,
+    SIGN_OUTS,
+    TEAMS,
+    PROJECTS,
+    CLUSTER_ACCESSES,
+    CLUSTERS,
+    VIRTUAL_CLUSTER_INSTANCES,
+    PROJECT_SECRETS,
+    SHARED_SECRETS,
+    CLUSTER_ROLE_TEMPLATES,
+    USERS,
+];
+
+/// Lists in a `spec` whose entries have `users` and `teams`.
+const RULE_LISTS: [&str; 3] = ["/access", "/extraAccessRules", "/template/access/rules"];
+/// The part of a ClusterAccess that names users and teams.
+const LOCAL_ACCESS: &str = "/localClusterAccessTemplate/spec";
+
+/// What happens to an object when a user or team is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cleanup {
+    /// The object does not refer to the subject.
+    Keep,
+    /// The references were removed from the object, which must be stored.
+    Update,
+    /// The object is a credential of the subject, and must be deleted.
+    Delete,
+}
+
+/// Removes the references to `subject` from an object of `kind`.
+pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject) -> Cleanup {
+    let (member_kind, one, many, name) = match subject {
+        Subject::User(name) => ("User", "user", "users", name.as_str()),
+        Subject::Team(name) => ("Team", "team", "teams", name.as_str()),
+    };
+    let delete_if = |is_owned| if is_owned { Cleanup::Delete } else { Cleanup::Keep };
+    if [PASSWORDS, SIGN_OUTS].contains(kind) {
+        return delete_if(one == "user" && object["metadata"]["name"] == name);
+    }
+    if [IDENTITIES, ACCESS_KEYS, OIDC_GRANTS].contains(kind) {
+        return delete_if(object["spec"][one] == name);
+    }
+    let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
+        return Cleanup::Keep;
+    };
+    let mut changed = remove_owner(spec, one, name);
+    for list in RULE_LISTS {
+        changed |= remove_from_rules(spec.pointer_mut(list), many, name);
+    }
+    if *kind == TEAMS {
+        changed |= remove_items(spec.get_mut(many), |item| item == name);
+    }
+    if *kind == PROJECTS {
+        let is_subject = |member: &Value| member["kind"] == member_kind && member["name"] == name;
+        changed |= remove_items(spec.get_mut("members"), is_subject);
+    }
+    if let Some(local) = spec.pointer_mut(LOCAL_ACCESS) {
+        changed |= remove_items(local.get_mut("users"), |entry| entry[one] == name);
+        changed |= remove_items(local.get_mut(many), |item| item == name);
+    }
+    if changed { Cleanup::Update } else { Cleanup::Keep }
+}
+
+/// Removes the matching items of a list. Returns true if there were any.
+fn remove_items(list: Option<&mut Value>, matches: impl Fn(&Value) -> bool) -> bool {
+    list.and_then(Value::as_array_mut).is_some_and(|items| {
+        let count = items.len();
+        items.retain(|item| !matches(item));
+        items.len() < count
+    })
+}
+
+fn remove_owner(spec: &mut Value, field: &str, name: &str) -> bool {
+    if spec["owner"][field] != name {
+        return false;
+    }
+    let is_last = spec["owner"].as_object_mut().is_some_and(|owner| {
+        owner.remove(field);
+        owner.is_empty()
+    });
+    if let Some(spec) = spec.as_object_mut().filter(|_| is_last) {
+        spec.remove("owner");
+    }
+    true
+}
+
+/// Removes `name` from the list `field` of each rule, and then each rule that names no other user or team.
+fn remove_from_rules(rules: Option<&mut Value>, field: &str, name: &str) -> bool {
+    let mut changed = false;
+    if let Some(rules) = rules.and_then(Value::as_array_mut) {
+        rules.retain_mut(|rule| {
+            let was_named = remove_items(rule.get_mut(field), |item| item == name);
+            changed |= was_named;
+            let names_any = |list: &str| rule[list].as_array().is_some_and(|names| !names.is_empty());
+            !was_named || names_any("users") || names_any("teams")
+        });
+    }
+    changed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_subjects_references_are_removed() {
+        let (user, team) = (Subject::User("x".into()), Subject::Team("x".into()));
+        let member = |kind: &str| json!({ "kind": kind, "name": "x" });
+        let local = |spec: Value| json!({ "localClusterAccessTemplate": { "spec": spec } });
+        let both = json!({ "users": [{ "user": "x" }, { "team": "x" }], "teams": ["x"] });
+        for (kind, subject, before, after) in [
+            (TEAMS, &user, json!({ "users": ["x", "y"] }), json!({ "users": ["y"] })),
+            (
+                PROJECTS,
+                &team,
+                json!({ "members": [member("User"), member("Team")], "owner": { "team": "x" } }),
+                json!({ "members": [member("User")] }),
+            ),
+            (
+                VIRTUAL_CLUSTER_INSTANCES,
+                &user,
+                json!({
+                    "owner": { "user": "x", "team": "x" },
+                    "access": [{ "users": ["x"], "verbs": ["*"] }, { "users": ["x"], "teams": ["x"] }],
+                    "extraAccessRules": [{ "users": ["*", "x"] }],
+                    "template": { "access": { "rules": [{ "users": ["x"] }] } },
+                }),
+                json!({
+                    "owner": { "team": "x" },
+                    "access": [{ "users": [], "teams": ["x"] }],
+                    "extraAccessRules": [{ "users": ["*"] }],
+                    "template": { "access": { "rules": [] } },
+                }),
+            ),
+            (
+                CLUSTER_ACCESSES,
+                &user,
+                local(both.clone()),
+                local(json!({ "users": [{ "team": "x" }], "teams": ["x"] })),
+            ),
+            (
+                CLUSTER_ACCESSES,
+                &team,
+                local(both),
+                local(json!({ "users": [{ "user": "x" }], "teams": [] })),
+            ),
+        ] {
+            let mut object = json!({ "spec": before });
+            assert_eq!(remove_references(&kind, &mut object, subject), Cleanup::Update);
+            assert_eq!(object["spec"], after);
+            assert_eq!(remove_references(&kind, &mut object, subject), Cleanup::Keep);
+        }
+        let mut credential = json!({ "metadata": { "name": "x" }, "spec": { "user": "x" } });
+        for kind in [ACCESS_KEYS, PASSWORDS] {
+            assert_eq!(remove_references(&kind, &mut credential, &user), Cleanup::Delete);
+            assert_eq!(remove_references(&kind, &mut credential, &team), Cleanup::Keep);
+        }
+    }
+}

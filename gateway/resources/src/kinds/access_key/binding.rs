@@ -1,0 +1,66 @@
+//! Binds a new or rotated credential to the objects that it depends on. `hanse_auth::authn::binding` checks the binding
+//! on each use.
+
+use super::create::invalid;
+use crate::admission::AuthzContext;
+use crate::context::Context;
+use hanse_api::access::{GROUP_TEAM_PREFIX, Owner, Principal, Scope};
+use hanse_api::resources::KeyCreator;
+use hanse_api::status::Status;
+use hanse_apiserver::errors::registry_error;
+use hanse_auth::authn::Identity;
+use hanse_auth::authn::binding::{MAX_SCOPE_OBJECTS, stored_uid};
+use hanse_state::objects::{ObjectError, ObjectKey};
+use std::collections::BTreeMap;
+
+/// Returns the caller as the creator of a key for `owner`, or `None` if the caller is that owner.
+pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<KeyCreator> {
+    let name = &caller.principal.user;
+    let (user, team) = match name.strip_prefix(GROUP_TEAM_PREFIX) {
+        Some(team) => (String::new(), team.to_owned()),
+        None => (name.clone(), String::new()),
+    };
+    let uid = caller.owner_uid().to_owned();
+    Some(KeyCreator { user, team, uid }).filter(|creator| creator.subject() != *owner)
+}
+
+/// Returns the UIDs of the objects that a scope names. `kind` identifies the request in errors.
+///
+/// An object that the caller may neither get nor use is reported as missing, so that the error reveals no names.
+pub(crate) async fn scope_uids(
+    context: &Context,
+    principal: &Principal,
+    kind: &str,
+    scope: &Scope,
+) -> Result<BTreeMap<String, String>, Box<Status>> {
+    // The caller's own scope is compared with the requested one separately.
+    let unscoped = Principal {
+        scope: Scope::default(),
+        ..principal.clone()
+    };
+    let (objects, authz_context) = (scope.objects(), AuthzContext::new(context, &unscoped));
+    if objects.len() > MAX_SCOPE_OBJECTS {
+        let message = format!("Too many: must name at most {MAX_SCOPE_OBJECTS} objects");
+        return Err(invalid(kind, "", "spec.scope", message));
+    }
+    let mut uids = BTreeMap::new();
+    for object in objects {
+        let key = ObjectKey::new(object.kind, &object.namespace, &object.name);
+        let stored = match context.backend.objects.get(&key).await {
+            Err(ObjectError::InvalidKey(_)) => None,
+            stored => stored.map_err(|e| registry_error(&e))?,
+        };
+        let name = (object.namespace.as_str(), Some(object.name.as_str()));
+        let is_visible = authz_context.require("get", object.kind, None, name).await.is_ok()
+            || authz_context.require("use", object.kind, None, name).await.is_ok();
+        let Some(uid) = stored.as_ref().and_then(stored_uid).filter(|_| is_visible) else {
+            let message = format!(
+                "Invalid value: {:?} does not exist, or you have no access to it",
+                object.path()
+            );
+            return Err(invalid(kind, "", "spec.scope", message));
+        };
+        uids.insert(object.path(), uid);
+    }
+    Ok(uids)
+}
