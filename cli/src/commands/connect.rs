@@ -1,5 +1,6 @@
 //! `hanse connect` and `hanse disconnect`: manage contexts in the user's kubeconfig.
 
+use super::token::issue_token;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
@@ -14,6 +15,10 @@ use clap::Args;
 use hanse_api::kinds::{CLUSTERS, SERVERS};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::time::Duration;
+
+/// Lifetime of the token in a cluster's context, which is the server's maximum. The token also ends with the login.
+const CONTEXT_TOKEN_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Options of `connect`.
 #[derive(Clone, Debug, Args)]
@@ -32,8 +37,7 @@ pub(crate) struct ConnectArgs {
     /// Do not switch the current context
     #[arg(long)]
     pub(crate) no_switch: bool,
-    /// Keep your access key out of the kubeconfig: all contexts of this installation run `hanse token` to get a
-    /// one-hour token
+    /// Keep all credentials out of the kubeconfig: the context runs `hanse token` to get a one-hour token
     #[arg(long)]
     pub(crate) no_key: bool,
     /// Print a kubeconfig instead of modifying the kubeconfig file
@@ -64,7 +68,11 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
         // Fail here if the cluster has no API. kubectl would only report that a resource was not found.
         let _version: Value = management.fetch(&format!("{}/version", target.path())).await?;
     }
-    let credentials = credentials(&login, !args.no_key)?;
+    let credentials = if args.no_key {
+        exec_plugin(&login)?
+    } else {
+        json!({ "token": issue_token(app, target, CONTEXT_TOKEN_TTL).await?.0 })
+    };
     let access = connection_info(app, &login, credentials, &management).await?;
     if args.print {
         let config = json!({});
@@ -97,11 +105,8 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     Ok(())
 }
 
-/// Builds the kubeconfig user entry: the access key, or an exec credential plugin that runs this binary.
-fn credentials(login: &Login, embed_key: bool) -> Result<Value> {
-    if embed_key {
-        return Ok(json!({ "token": login.access_key }));
-    }
+/// Builds a kubeconfig user entry with an exec credential plugin that runs this binary.
+fn exec_plugin(login: &Login) -> Result<Value> {
     let program = std::env::current_exe().map_err(|e| Error::failed(format!("cannot locate the hanse binary: {e}")))?;
     // Record the variable that locates the logins file, because it may not be set when kubectl runs.
     let file = std::env::var(CONFIG_ENV_VAR)

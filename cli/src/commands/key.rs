@@ -15,6 +15,9 @@ use hanse_api::kinds::{KindName, OWNED_ACCESS_KEYS as OWNED, STORAGE_ACCESS_KEYS
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
+/// Part of the error with which `ownedaccesskeys` rejects a key for another owner.
+const NOT_OWN_KEY: &str = "only for yourself or your own teams";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
     /// Create an access key and print it (it cannot be shown again)
@@ -48,7 +51,7 @@ pub(crate) enum KeyCommand {
         /// Name of the access key
         name: String,
     },
-    /// Revoke an access key and close everything that was opened with it
+    /// Revoke an access key and the keys created with it, and close everything that was opened with them
     Revoke {
         /// Name of the access key
         name: String,
@@ -69,7 +72,7 @@ pub(crate) struct KeyCreateArgs {
     /// Team that the key authenticates as
     #[arg(long, value_name = "NAME")]
     pub(crate) team: Option<String>,
-    /// Lifetime of the key, such as 12h or 30d [default: until revoked]
+    /// Lifetime of the key, such as 12h or 30d [default: as long as your own key; unlimited after a recent login]
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub(crate) ttl: Option<Duration>,
     /// Expire the key after this period without use, such as 30d (minimum 10m)
@@ -140,13 +143,15 @@ fn body(args: &KeyCreateArgs) -> Value {
 /// Creates a key. Only the key goes to standard output, so that it can be redirected to a file.
 async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
     let management = app.management()?;
-    // Creating a key for another user goes through the administrative API.
-    let kind = if args.user.is_some() {
-        &STORAGE_ACCESS_KEYS
-    } else {
-        &OWNED
-    };
-    let created: Value = match management.create(kind, None, &body(args)).await {
+    let mut result = management.create(&OWNED, None, &body(args)).await;
+    // A key for another user, or for a team that the caller is not in, needs the administrative API.
+    if result
+        .as_ref()
+        .is_err_and(|error| error.to_string().contains(NOT_OWN_KEY))
+    {
+        result = management.create(&STORAGE_ACCESS_KEYS, None, &body(args)).await;
+    }
+    let created: Value = match result {
         Err(error) if error.kind() == ErrorClass::NotFound => {
             return Err(match (&args.user, &args.team) {
                 (Some(user), _) => objects::not_found_error(&management, &USERS, "user", user).await,
@@ -165,7 +170,23 @@ async fn create(app: &App, args: &KeyCreateArgs) -> Result<()> {
         objects::name(&created),
         objects::name(&created)
     ));
+    note_limits(app, &created);
     app.output.line(key)
+}
+
+/// Tells the user what ends a new or rotated key. The server may have shortened its lifetime.
+fn note_limits(app: &App, key: &Value) {
+    let (expires, parent) = (
+        objects::text(key, "/spec/expires"),
+        objects::text(key, "/spec/binding/parent/name"),
+    );
+    if !expires.is_empty() {
+        app.output.note(&format!("it expires at {expires}"));
+    }
+    if !parent.is_empty() {
+        app.output
+            .note(&format!("it is valid only while the access key {parent} is"));
+    }
 }
 
 async fn list(app: &App, all: bool, format: Format) -> Result<()> {
@@ -199,6 +220,7 @@ fn table(keys: &[Value], now: Timestamp) -> Table {
         let state = match expires {
             _ if key["spec"]["disabled"] == true => "Disabled",
             Some(expiry) if expiry <= now => "Expired",
+            _ if key["status"]["invalidReason"].is_string() => "Invalid",
             Some(_) | None => "Active",
         };
         let remaining = expires
@@ -283,6 +305,7 @@ async fn rotate(app: &App, name: &str, grace_period: Duration, format: Format) -
     app.output.note(&format!(
         "rotated access key {name}. The new secret is shown only once, and {until}"
     ));
+    note_limits(app, &created);
     app.output.line(objects::text(&created, "/spec/key"))
 }
 

@@ -39,7 +39,7 @@ pub(crate) enum TeamCommand {
         /// Name of the user
         user: String,
     },
-    /// Delete a team. Its access keys stop working but are not deleted
+    /// Delete a team, its access keys and its memberships
     Delete {
         /// Name of the team
         name: String,

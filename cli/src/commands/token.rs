@@ -11,9 +11,13 @@ use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::{CLUSTERS, SCOPED_TOKENS};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// Environment variable in which kubectl passes the target cluster (`provideClusterInfo`).
 const EXEC_INFO_ENV_VAR: &str = "KUBERNETES_EXEC_INFO";
+
+/// Lifetime of the tokens that this command prints.
+const TOKEN_TTL: Duration = Duration::from_secs(3600);
 
 /// Options of `token`.
 #[derive(Clone, Debug, Args)]
@@ -33,7 +37,7 @@ pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
     let target = ContextTarget::from_args(&args.project.project, args.name.as_deref(), args.cluster.as_deref());
     if let Some(target) = target {
         require_target(app, &target).await?;
-        let (token, _) = issue_token(app, &target).await?;
+        let (token, _) = issue_token(app, &target, TOKEN_TTL).await?;
         return app.output.line(&token);
     }
     let exec_info = std::env::var(EXEC_INFO_ENV_VAR).map_err(|_| {
@@ -45,7 +49,7 @@ pub(crate) async fn token(app: &App, args: &TokenArgs) -> Result<()> {
             "{EXEC_INFO_ENV_VAR} does not refer to a cluster of a Hanse installation"
         ))
     })?;
-    let (token, expires) = issue_token(app, &target).await?;
+    let (token, expires) = issue_token(app, &target, TOKEN_TTL).await?;
     let credential = json!({
         "apiVersion": "client.authentication.k8s.io/v1", "kind": "ExecCredential",
         "status": { "token": token, "expirationTimestamp": expires },
@@ -63,21 +67,22 @@ async fn require_target(app: &App, target: &ContextTarget) -> Result<()> {
     }
 }
 
-/// Returns a token and its expiry time.
+/// Returns a token for the Kubernetes API of one cluster, and its expiry time. It ends with the login's access key, or
+/// after `ttl`.
 ///
 /// No scoped token covers the whole management API, so the access key itself is returned for it. That still keeps the
 /// key out of the kubeconfig.
-async fn issue_token(app: &App, target: &ContextTarget) -> Result<(String, Value)> {
+pub(super) async fn issue_token(app: &App, target: &ContextTarget, ttl: Duration) -> Result<(String, Value)> {
     let login = app.login()?;
     let scope = match target {
         ContextTarget::Tenant { project, name } => {
-            json!({ "virtualClusters": [{ "project": project, "virtualCluster": name }] })
+            json!({ "virtualClusters": [{ "project": project, "virtualCluster": name }], "proxyOnly": true })
         }
-        ContextTarget::Cluster { name } => json!({ "clusters": [{ "cluster": name }] }),
+        ContextTarget::Cluster { name } => json!({ "clusters": [{ "cluster": name }], "proxyOnly": true }),
         ContextTarget::Management => return Ok((login.access_key, Value::Null)),
     };
     let management = ManagementClient::new(app.http(&login)?);
-    let body = json!({ "spec": { "scope": scope } });
+    let body = json!({ "spec": { "scope": scope, "expirationSeconds": ttl.as_secs() } });
     let created: Value = management.create(&SCOPED_TOKENS, None, &body).await?;
     let token = created["status"]["token"].as_str();
     let token = token.ok_or_else(|| Error::failed("the server's response has no token"))?;

@@ -1,5 +1,5 @@
-//! Kubeconfig entries that `connect` writes: one context through the load balancer, one per region, and one shared user
-//! per server.
+//! Kubeconfig entries that `connect` writes: one context through the load balancer, one per region, and one user for
+//! all of them.
 
 use super::edit::{self, Changes, Section};
 use base64::Engine as _;
@@ -22,7 +22,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) ca: Option<String>,
     /// Skips verification of the server's certificate.
     pub(crate) insecure: bool,
-    /// Contents of the user entry: an access key or an exec credential plugin.
+    /// Contents of the user entry: a token, an access key or an exec credential plugin.
     pub(crate) credentials: Value,
     /// Name and gateway URL of each region.
     pub(crate) regions: Vec<(String, String)>,
@@ -98,7 +98,7 @@ impl ContextTarget {
     }
 }
 
-/// Returns the name of the user entry for `server`. There is one entry per server, so logging out leaves no key behind.
+/// Returns the name of the user entry for the management API of `server`. Its clusters' entries extend that name.
 pub(crate) fn user_name(server: &str) -> String {
     format!("{PREFIX}{}", server.trim_start_matches("https://"))
 }
@@ -106,7 +106,12 @@ pub(crate) fn user_name(server: &str) -> String {
 /// Returns the changes that add contexts for `target` to the existing `config`.
 pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextTarget, switch: bool) -> Changes {
     let mut changes = Changes::default();
-    let user = user_name(&access.server);
+    let management_user = user_name(&access.server);
+    let user = match target {
+        ContextTarget::Tenant { project, name } => format!("{management_user}/{project}/{name}"),
+        ContextTarget::Cluster { name } => format!("{management_user}/{name}"),
+        ContextTarget::Management => management_user.clone(),
+    };
     changes
         .set
         .push((Section::Users, user.clone(), access.credentials.clone()));
@@ -124,6 +129,20 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     add(target.context(), &access.server);
     for (region, server) in &access.regions {
         add(target.region_context(region), server);
+    }
+    // Earlier versions gave every context the entry with the full access key. Remove it with its last use.
+    let is_replaced = |context: &str| {
+        changes
+            .set
+            .iter()
+            .any(|(s, name, _)| *s == Section::Contexts && name == context)
+    };
+    let (replaced, kept): (Vec<String>, Vec<String>) = edit::names(config, Section::Contexts)
+        .into_iter()
+        .filter(|context| user_of(config, context) == Some(&management_user))
+        .partition(|context| is_replaced(context));
+    if user != management_user && !replaced.is_empty() && kept.is_empty() {
+        changes.remove.push((Section::Users, management_user));
     }
     changes.current = switch.then(|| target.context());
     changes
@@ -172,11 +191,14 @@ pub(crate) fn disconnect_target(config: &Value) -> Option<String> {
     )
 }
 
-/// Returns true if `context` refers to the user entry `user`.
+fn user_of<'a>(config: &'a Value, context: &str) -> Option<&'a str> {
+    edit::entry(config, Section::Contexts, context)?.get("user")?.as_str()
+}
+
+/// Returns true if `context` refers to the user entry `user` from [`user_name`], or to that of one of its clusters.
 pub(crate) fn uses_user(config: &Value, context: &str, user: &str) -> bool {
-    edit::entry(config, Section::Contexts, context)
-        .and_then(|c| c.get("user"))
-        .is_some_and(|u| u == user)
+    let rest = user_of(config, context).and_then(|name| name.strip_prefix(user));
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Returns the changes that remove Hanse's contexts for which `should_remove` is true, and the users and clusters that
@@ -268,7 +290,18 @@ mod tests {
             region["server"],
             "https://127.0.1.1:8443/kubernetes/project/default/virtualcluster/demo"
         );
-        assert_eq!(edit::names(&config, Section::Users), ["hanse_127.0.0.1:8443"]);
+        assert_eq!(
+            edit::names(&config, Section::Users),
+            ["hanse_127.0.0.1:8443/default/demo"]
+        );
+    }
+
+    #[test]
+    fn reconnecting_removes_the_shared_access_key_of_earlier_versions() {
+        let old = "users:\n- name: hanse_127.0.0.1:8443\n  user: {token: full-key}\n\
+                   contexts:\n- name: hanse_a_default\n  context: {user: 'hanse_127.0.0.1:8443'}\n";
+        assert!(connected(old, &tenant("b")).contains("full-key"));
+        assert!(!connected(old, &tenant("a")).contains("full-key"));
     }
 
     #[test]

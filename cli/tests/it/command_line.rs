@@ -23,10 +23,17 @@ fn server() -> Server {
             ("POST", p) if p.ends_with("/virtualclusterinstances") && body.contains("\"demo\"") => {
                 (409, status_body(409, "AlreadyExists", "virtualclusterinstances demo already exists"))
             }
+            ("POST", "management.loft.sh/v1/ownedaccesskeys") if body.contains("other-team") => {
+                (422, status_body(422, "Invalid", "you can create keys only for yourself or your own teams"))
+            }
             ("POST", "management.loft.sh/v1/ownedaccesskeys") => {
                 let spec = body.split_once("\"spec\":").map_or("{}", |(_, rest)| rest.trim_end_matches('}'));
                 (201, format!(r#"{{"metadata":{{"name":"k1"}},"spec":{},"key":"hak1.k1.secret"}}}}"#, spec.trim_end_matches(',')))
             }
+            ("POST", "hanse.dev/v1/scopedtokens") if body.contains(r#""proxyOnly":true"#) => {
+                (201, r#"{"status":{"token":"hst1.for-one-tenant"}}"#.into())
+            }
+            ("POST", "storage.loft.sh/v1/accesskeys") => (201, r#"{"spec":{"key":"hak1.team.secret"}}"#.into()),
             ("GET", "management.loft.sh/v1/ownedaccesskeys") => (
                 200,
                 r#"{"items":[{"metadata":{"name":"k1"},"spec":{"user":"ann","disabled":true}}]}"#.into(),
@@ -380,6 +387,29 @@ fn connect_and_disconnect_change_only_their_own_entries() {
         after.contains("- context:\n    cluster: a\n    user: a\n  name: kind-a\n"),
         "{after}"
     );
+}
+
+#[test]
+fn tenant_context_has_its_own_token_and_never_the_access_key() {
+    let (user, server) = (User::new(), server());
+    user.log_in(&server);
+    assert_eq!(user.run(&["connect", "demo"]).code, 0);
+    for config in [user.read(".kube/config"), user.run(&["connect", "demo", "--print"]).out] {
+        assert!(
+            config.contains("hst1.for-one-tenant") && !config.contains(GOOD_KEY),
+            "{config}"
+        );
+    }
+    assert_eq!(user.run(&["connect", "--management"]).code, 0);
+    assert!(user.read(".kube/config").contains("hst1.for-one-tenant"));
+}
+
+#[test]
+fn administrator_creates_a_key_for_another_team() {
+    let (user, server) = (User::new(), server());
+    user.log_in(&server);
+    let run = user.run(&["key", "create", "--team", "other-team"]);
+    assert_eq!((run.code, run.out.trim()), (0, "hak1.team.secret"), "{run:?}");
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub(crate) enum UserCommand {
         /// Name of the user
         name: String,
     },
-    /// Delete a user. Access keys and memberships remain, and apply to a new user with the same name
+    /// Delete a user, their credentials and their memberships. What they owned remains, without an owner
     Delete {
         /// Name of the user
         name: String,
