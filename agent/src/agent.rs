@@ -231,9 +231,11 @@ impl Agent {
             dialer: dialer.clone(),
         };
         let stopped = stop();
-        deps.supervisor.spawn(TaskKind::BestEffort, "revocation", async move {
+        // Both replace the certificate file, so they share one task and never write at the same time.
+        deps.supervisor.spawn(TaskKind::BestEffort, "credentials", async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
+                () = identity::follow_renewals(&renewal.config, &renewal.dialer) => {}
                 () = renewal.run() => {}
             }
             Ok(())
@@ -295,6 +297,7 @@ impl Agent {
             uplink: uplink.clone(),
             targets: targets.clone(),
             status_cache: StatusCache::default(),
+            certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
             role_definitions: watch::Sender::default(),
             cluster_roles: watch::Sender::default(),
             clock: deps.clock.clone(),

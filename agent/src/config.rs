@@ -6,6 +6,7 @@ use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::config::{ConfigErrors, Validate};
+use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -50,6 +51,9 @@ pub struct AgentConfig {
     /// Access to the connected cluster's own Kubernetes API, if it has one.
     #[serde(default)]
     pub kubernetes: Option<KubernetesConfig>,
+    /// Lifetime in seconds of the certificates that the agent issues for tenant control planes.
+    #[serde(default = "default_certificate_lifetime")]
+    pub tenant_certificate_lifetime_seconds: u64,
     /// Log output format.
     #[serde(default)]
     pub log_format: Format,
@@ -187,6 +191,10 @@ pub struct UidRange {
     pub last: u32,
 }
 
+const fn default_certificate_lifetime() -> u64 {
+    DEFAULT_LIFETIME_SECONDS
+}
+
 const fn default_listen_address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::LOCALHOST)
 }
@@ -228,6 +236,8 @@ impl Validate for AgentConfig {
             "listen_address",
             "must be a specific address, not a wildcard",
         );
+        let in_range = LIFETIME_SECONDS.contains(&self.tenant_certificate_lifetime_seconds);
+        errors.require(in_range, "tenant_certificate_lifetime_seconds", LIFETIME_ERROR);
         let PortRange { first, last } = self.ports;
         errors.require(first > 1023, "ports.first", "must be above 1023");
         errors.require(

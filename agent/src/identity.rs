@@ -2,7 +2,7 @@
 //!
 //! The key is written to disk before the first enrolment request. If the response is lost, the agent retries with the
 //! same key and token, and the server recognizes them. A revoked agent re-enrols with a new key ([`re_enrol`]), which
-//! replaces the old key once it has a certificate.
+//! replaces the old key once it has a certificate. Servers renew the certificate without being asked, for the same key.
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
@@ -10,9 +10,10 @@ use crate::files;
 use crate::paths::Layout;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki;
+use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::enrol::{EnrolmentToken, enrol};
 use hanse_tunnel::settings::Settings;
-use hanse_tunnel::{Credentials, EnrolledAgent, Identity, ServerAddress, TunnelError};
+use hanse_tunnel::{Credentials, Dialer, EnrolledAgent, Identity, ServerAddress, TunnelError};
 use std::fs;
 use std::path::Path;
 
@@ -109,6 +110,32 @@ pub async fn re_enrol(
     files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
     files::rename(&layout.next_key(), &layout.key())?;
     Ok(credentials)
+}
+
+/// Uses and stores each renewed certificate that a server sends, for as long as the dialer exists.
+pub(crate) async fn follow_renewals(config: &AgentConfig, dialer: &Dialer) {
+    let mut certificates = dialer.certificates();
+    loop {
+        let cert = certificates.borrow_and_update().clone();
+        if !cert.is_empty() {
+            match install_renewed(config, dialer, &cert) {
+                Ok(()) => tracing::info!("renewed the agent's certificate"),
+                Err(error) => tracing::error!(error = error_chain(&error), "cannot install the renewed certificate"),
+            }
+        }
+        if certificates.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn install_renewed(config: &AgentConfig, dialer: &Dialer, cert: &[u8]) -> Result<(), AgentError> {
+    let layout = Layout::new(&config.data_dir);
+    let (key, ca) = (read(&layout.key())?, read(&config.ca_file)?);
+    let credentials = Credentials::from_pem(&String::from_utf8_lossy(cert), &key, &ca).map_err(AgentError::Tunnel)?;
+    // This fails for another name or key, so only a usable certificate is stored.
+    dialer.renew(&credentials).map_err(AgentError::Tunnel)?;
+    files::write_atomic(&layout.cert(), cert)
 }
 
 fn read_token(config: &AgentConfig, layout: &Layout) -> Result<EnrolmentToken, AgentError> {

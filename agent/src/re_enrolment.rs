@@ -31,7 +31,7 @@ pub(crate) struct ReEnrolment {
 
 impl ReEnrolment {
     /// Runs for as long as the dialer exists.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(&self) {
         let mut revoked = self.dialer.revoked();
         // IDs of tokens that have already been used or rejected.
         let mut tried_tokens = BTreeSet::new();
@@ -104,7 +104,7 @@ fn revocation_message(config: &AgentConfig) -> String {
         ),
     };
     format!(
-        "the servers refuse this agent: it was revoked, or another agent of cluster {cluster} has enrolled since. To bring it back, \
-         put the output of {instruction}"
+        "the servers refuse this agent: it was revoked, or another agent of cluster {cluster} has enrolled since, or \
+         it is not registered, or its certificate expired too long ago. To bring it back, put the output of {instruction}"
     )
 }

@@ -1,8 +1,7 @@
 //! The agent's server list. It starts with the configured servers and is then replaced by the lists that servers send.
 //!
 //! The latest list is persisted, so the agent can reconnect even if all configured servers are gone. A listed server
-//! must still present a certificate for its name from the installation's CA, so a list cannot direct the agent to an
-//! untrusted host.
+//! must present a certificate for its name from the installation's CA, and the key that the list gives for that name.
 
 use crate::config::AgentConfig;
 use crate::error::AgentError;
@@ -63,7 +62,11 @@ impl KnownServers {
     /// Returns the servers to connect to, with those in the agent's region first.
     pub fn current(&self) -> Servers {
         let state = self.state.lock();
-        select_servers(&state.current, &self.region, &state.persisted.members.revoked_keys)
+        let members = &state.persisted.members;
+        Servers {
+            keys: members.keys.clone(),
+            ..select_servers(&state.current, &self.region, &members.revoked_keys)
+        }
     }
 
     /// Applies a server list received from `server`.
@@ -134,6 +137,7 @@ fn select_servers(endpoints: &[ServerEndpoint], region: &str, revoked_keys: &[St
             })
             .collect(),
         revoked_keys: revoked_keys.iter().cloned().collect(),
+        ..Servers::default()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The server list that agents and load balancers receive. Servers push it on every change, and the clients persist it.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Maximum number of servers that a client uses.
 pub const MAX_SERVERS: usize = 32;
@@ -36,6 +37,9 @@ pub struct ServerList {
     /// if its certificate is valid.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub revoked_keys: Vec<String>,
+    /// SHA-256 hash of each server's key, by name. A server that is listed here must present that key.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub keys: BTreeMap<String, String>,
 }
 
 /// Server list that a client persists across restarts.

@@ -2,7 +2,8 @@
 
 use crate::error::ConsensusError;
 use crate::flow_control;
-use crate::types::{Member, NodeId};
+use crate::types::{Member, NodeId, PeerKeys};
+use hanse_runtime::renewal::RenewingCertificate;
 use hanse_runtime::revocation::RevocationList;
 use openraft::SnapshotPolicy;
 use std::collections::BTreeMap;
@@ -62,6 +63,10 @@ pub struct Settings {
     pub trust: Trust,
     /// Certificates revoked by the CA. `hanse server` revokes keys with [`crate::Node::revoke`] instead.
     pub revoked: Option<RevocationList>,
+    /// The keys of the members, for [`Trust::Names`]. If `None`, every server certificate from the CA is accepted.
+    pub peer_keys: Option<PeerKeys>,
+    /// The successors of [`TlsPem::cert`], for [`Trust::Names`]. If `None`, that certificate is never replaced.
+    pub renewing: Option<RenewingCertificate>,
 }
 
 impl Default for Settings {
@@ -86,6 +91,8 @@ impl Default for Settings {
             flow_control: flow_control::Limits::default(),
             trust: Trust::Names,
             revoked: None,
+            peer_keys: None,
+            renewing: None,
         }
     }
 }

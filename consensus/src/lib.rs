@@ -56,5 +56,6 @@ pub use recovery::rejoin::Rejoin;
 pub use replicated_store::ReplicatedStore;
 pub use status::MemberStatus;
 pub use types::{
-    ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MembershipChange, MembershipRejection, NodeId,
+    ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MemberKeys, MembershipChange,
+    MembershipRejection, NodeId, PeerKeys,
 };

@@ -82,6 +82,29 @@ impl LocalStatus {
             removed: self.removed().into_iter().collect(),
             feature_level: MAX_LEVEL,
             free_bytes: self.disk_monitor.reported_free(),
+            ..pb::StatusReply::default()
+        }
+    }
+
+    /// Returns only as much of the status as a removed server needs to learn of its removal.
+    pub(crate) fn reply_to_removed(&self) -> pb::StatusReply {
+        let reduce = |mut status: pb::GroupStatus| {
+            let members = status.membership.iter_mut().flat_map(|all| all.members.values_mut());
+            members.for_each(|member| *member = pb::Member::default());
+            pb::GroupStatus {
+                group: status.group,
+                role: status.role,
+                term: status.term,
+                membership: status.membership,
+                ..pb::GroupStatus::default()
+            }
+        };
+        let groups = self.replicas.values().map(|replica| reduce(group_status(replica)));
+        pb::StatusReply {
+            id: self.id,
+            groups: groups.collect(),
+            removed: self.removed().into_iter().collect(),
+            ..pb::StatusReply::default()
         }
     }
 }

@@ -7,7 +7,8 @@
 //! - [`clock`], [`rng`]: injectable time and randomness.
 //! - [`supervisor`], [`shutdown`], [`cpu_isolation`]: tasks, graceful shutdown, and threads for noisy neighbours.
 //! - [`config`], [`telemetry`], [`metrics`]: configuration files, logging and Prometheus metrics.
-//! - [`pki`], [`revocation`], [`seal`]: certificates, revocation lists and encryption of secrets.
+//! - [`pki`], [`renewal`], [`revocation`]: certificates, their renewal, and revocation lists.
+//! - [`seal`]: encryption of secrets.
 //! - [`http_client`]: the HTTPS client for the CLI and for external services.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
 //! - [`rate_limiter`]: a bandwidth limit for one stream.
@@ -25,6 +26,7 @@ pub mod metrics;
 pub mod pki;
 pub mod procfs;
 pub mod rate_limiter;
+pub mod renewal;
 pub mod revocation;
 pub mod rng;
 pub mod seal;

@@ -1,20 +1,20 @@
 //! X.509 (RFC 5280) certificate authorities, leaf certificates and signing requests. Keys are ECDSA P-256, except for
 //! derived CAs, which use Ed25519.
 
-use aws_lc_rs::digest;
 use aws_lc_rs::signature::Ed25519KeyPair;
+use aws_lc_rs::{digest, hmac};
 use data_encoding::HEXLOWER;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertificateSigningRequestParams,
     DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair as RcgenKey,
-    KeyUsagePurpose, RevokedCertParams, SanType, SerialNumber,
+    KeyUsagePurpose, RevokedCertParams, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{AttributeTypeAndValue, FromDer as _, GeneralName, X509Certificate};
 
 use hanse_meta::KeyPair;
 use hanse_meta::Timestamp;
@@ -53,7 +53,7 @@ fn pki_error<E: fmt::Display>(operation: &'static str) -> impl Fn(E) -> PkiError
 pub struct LeafSpec {
     /// Common name (CN), which Kubernetes uses as the user name.
     pub common_name: String,
-    /// Organizations (O), which Kubernetes uses as the groups.
+    /// Organizations (O), which Kubernetes uses as the groups. At most two are supported.
     pub organizations: Vec<String>,
     /// DNS names.
     pub dns: Vec<String>,
@@ -70,7 +70,11 @@ pub struct LeafSpec {
 }
 
 /// Time by which new certificates are backdated, to tolerate clock skew.
-const BACKDATE: Duration = Duration::from_secs(300);
+pub(crate) const BACKDATE: Duration = Duration::from_secs(300);
+/// OID of the organization attribute (RFC 5280, appendix A.1).
+const ORGANIZATION_OID: [u64; 4] = [2, 5, 4, 10];
+/// Length of a serial number in bytes. RFC 5280 allows up to 20.
+const SERIAL_LEN: usize = 16;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// A certificate authority.
@@ -78,6 +82,7 @@ pub struct Ca {
     issuer: Issuer<'static, RcgenKey>,
     cert_pem: String,
     key_pem: String,
+    max_leaf_lifetime: Duration,
 }
 
 impl fmt::Debug for Ca {
@@ -122,7 +127,7 @@ impl Ca {
             KeyUsagePurpose::DigitalSignature,
         ];
         params.distinguished_name.push(DnType::CommonName, common_name);
-        set_validity(&mut params, days, now)?;
+        set_validity(&mut params, DAY.saturating_mul(days), now)?;
         let cert = params.self_signed(key).map_err(pki_error(operation))?;
         Self::load(&cert.pem(), &key.serialize_pem())
     }
@@ -140,7 +145,41 @@ impl Ca {
             issuer,
             cert_pem: cert_pem.to_owned(),
             key_pem: key_pem.to_owned(),
+            max_leaf_lifetime: Duration::MAX,
         })
+    }
+
+    /// Limits the lifetime of the certificates that this CA issues, whatever their [`LeafSpec`] asks for.
+    #[must_use]
+    pub const fn with_max_leaf_lifetime(mut self, lifetime: Duration) -> Self {
+        self.max_leaf_lifetime = lifetime;
+        self
+    }
+
+    fn leaf_lifetime(&self, spec: &LeafSpec) -> Duration {
+        DAY.saturating_mul(spec.days).min(self.max_leaf_lifetime)
+    }
+
+    /// Issues a certificate (PEM) with the key, names and usage of `cert`, valid for `lifetime` from `now`. `cert` is
+    /// not verified, so the caller must know that it is authentic.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `cert` cannot be parsed, or if signing fails.
+    pub fn renew(&self, cert: &CertificateDer<'_>, lifetime: Duration, now: Timestamp) -> Result<String, PkiError> {
+        let operation = "renewing a certificate";
+        let (_, parsed) = X509Certificate::from_der(cert).map_err(pki_error(operation))?;
+        let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw).map_err(pki_error(operation))?;
+        let mut params = leaf_params(&cert_spec(cert)?, lifetime.min(self.max_leaf_lifetime), now)?;
+        // The default serial number depends only on the key, and browsers reject one that an issuer uses twice.
+        let unique = digest::digest(
+            &digest::SHA256,
+            &[cert.as_ref(), &now.as_millis().to_be_bytes()].concat(),
+        );
+        let serial: Vec<u8> = unique.as_ref().iter().copied().take(SERIAL_LEN).collect();
+        params.serial_number = Some(serial.into());
+        let renewed = params.signed_by(&key, &self.issuer).map_err(pki_error(operation))?;
+        Ok(renewed.pem())
     }
 
     /// Returns the CA certificate in PEM.
@@ -164,7 +203,7 @@ impl Ca {
     pub fn issue(&self, spec: &LeafSpec, now: Timestamp) -> Result<KeyPair, PkiError> {
         let operation = "issuing a certificate";
         let key = RcgenKey::generate().map_err(pki_error(operation))?;
-        let cert = leaf_params(spec, now)?
+        let cert = leaf_params(spec, self.leaf_lifetime(spec), now)?
             .signed_by(&key, &self.issuer)
             .map_err(pki_error(operation))?;
         Ok(KeyPair {
@@ -210,7 +249,7 @@ impl Ca {
     pub fn sign_csr(&self, csr_pem: &str, spec: &LeafSpec, now: Timestamp) -> Result<String, PkiError> {
         let operation = "signing a certificate request";
         let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(pki_error(operation))?;
-        let cert = leaf_params(spec, now)?
+        let cert = leaf_params(spec, self.leaf_lifetime(spec), now)?
             .signed_by(&csr.public_key, &self.issuer)
             .map_err(pki_error(operation))?;
         Ok(cert.pem())
@@ -269,6 +308,55 @@ pub fn cert_key_sha256(cert: &CertificateDer<'_>) -> Result<String, PkiError> {
     Ok(sha256_hex(&cert.public_key().subject_public_key.data))
 }
 
+/// Returns the time at which a certificate expires.
+///
+/// # Errors
+///
+/// Returns an error if the certificate cannot be parsed.
+pub fn cert_expiry(cert: &CertificateDer<'_>) -> Result<Timestamp, PkiError> {
+    let (_, cert) = X509Certificate::from_der(cert).map_err(pki_error("reading a certificate"))?;
+    let seconds = cert.validity().not_after.timestamp();
+    Ok(Timestamp::from_millis(seconds.saturating_mul(1000)))
+}
+
+/// Returns the subject, names and usage of a certificate. `days` is 0.
+///
+/// # Errors
+///
+/// Returns an error if the certificate cannot be parsed.
+pub fn cert_spec(cert: &CertificateDer<'_>) -> Result<LeafSpec, PkiError> {
+    let operation = "reading a certificate";
+    let (_, cert) = X509Certificate::from_der(cert).map_err(pki_error(operation))?;
+    let text = |attribute: &AttributeTypeAndValue<'_>| attribute.as_str().ok().map(str::to_owned);
+    let usage = cert.extended_key_usage().map_err(pki_error(operation))?;
+    let mut spec = LeafSpec {
+        common_name: cert.subject().iter_common_name().find_map(text).unwrap_or_default(),
+        organizations: cert.subject().iter_organization().filter_map(text).collect(),
+        client: usage.as_ref().is_some_and(|usage| usage.value.client_auth),
+        server: usage.as_ref().is_some_and(|usage| usage.value.server_auth),
+        ..LeafSpec::default()
+    };
+    let names = cert.subject_alternative_name().map_err(pki_error(operation))?;
+    for name in names.iter().flat_map(|names| &names.value.general_names) {
+        match name {
+            GeneralName::DNSName(dns) => spec.dns.push((*dns).to_owned()),
+            GeneralName::URI(uri) => spec.uris.push((*uri).to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                spec.ips
+                    .extend(v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
+            }
+            _ => {}
+        }
+    }
+    Ok(spec)
+}
+
+/// Returns the HMAC-SHA-256 (RFC 2104) of `message` in lower-case hex.
+pub fn hmac_hex(secret: &[u8], message: &[u8]) -> String {
+    HEXLOWER.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), message).as_ref())
+}
+
 /// Generates a key pair without a certificate: the private key as PKCS#8 PEM in `key`, and the public key as SPKI PEM
 /// in `cert`.
 ///
@@ -283,13 +371,21 @@ pub fn generate_key_pair() -> Result<KeyPair, PkiError> {
     })
 }
 
-fn leaf_params(spec: &LeafSpec, now: Timestamp) -> Result<CertificateParams, PkiError> {
+fn leaf_params(spec: &LeafSpec, lifetime: Duration, now: Timestamp) -> Result<CertificateParams, PkiError> {
     let operation = "setting the names of a certificate";
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, spec.common_name.as_str());
-    for organization in &spec.organizations {
-        name.push(DnType::OrganizationName, organization.as_str());
+    // rcgen keeps one value per attribute type, and has two ways to spell this type.
+    let types = [
+        DnType::OrganizationName,
+        DnType::CustomDnType(ORGANIZATION_OID.to_vec()),
+    ];
+    if spec.organizations.len() > types.len() {
+        return Err(pki_error(operation)("at most two organizations are supported"));
+    }
+    for (attribute, organization) in types.into_iter().zip(&spec.organizations) {
+        name.push(attribute, organization.as_str());
     }
     params.distinguished_name = name;
     for dns in &spec.dns {
@@ -313,14 +409,14 @@ fn leaf_params(spec: &LeafSpec, now: Timestamp) -> Result<CertificateParams, Pki
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
     }
     params.use_authority_key_identifier_extension = true;
-    set_validity(&mut params, spec.days, now)?;
+    set_validity(&mut params, lifetime, now)?;
     Ok(params)
 }
 
-fn set_validity(params: &mut CertificateParams, days: u32, now: Timestamp) -> Result<(), PkiError> {
+fn set_validity(params: &mut CertificateParams, lifetime: Duration, now: Timestamp) -> Result<(), PkiError> {
     let backdate = i64::try_from(BACKDATE.as_millis()).unwrap_or(0);
     params.not_before = to_datetime(Timestamp::from_millis(now.as_millis().saturating_sub(backdate)))?;
-    params.not_after = to_datetime(now.plus(DAY.saturating_mul(days)))?;
+    params.not_after = to_datetime(now.plus(lifetime))?;
     Ok(())
 }
 
@@ -392,6 +488,53 @@ mod tests {
         let cert = ca.sign_csr(&csr, &LeafSpec::default(), NOW).unwrap();
         let cert = &load_certs(&cert).unwrap()[0];
         assert_eq!(cert_key_sha256(cert).unwrap(), csr_key_sha256(&csr).unwrap());
+    }
+
+    #[test]
+    fn organizations_are_never_dropped() {
+        let ca = Ca::generate("test", 10, NOW).unwrap();
+        let issue = |organizations: &[&str]| {
+            let spec = LeafSpec {
+                organizations: organizations.iter().map(|name| (*name).to_owned()).collect(),
+                ..LeafSpec::default()
+            };
+            ca.issue(&spec, NOW)
+                .map(|pair| load_certs(&pair.cert).unwrap().remove(0))
+        };
+        assert_eq!(
+            cert_spec(&issue(&["a", "b"]).unwrap()).unwrap().organizations,
+            ["a", "b"]
+        );
+        assert!(issue(&["a", "b", "c"]).is_err());
+    }
+
+    #[test]
+    fn renewal_changes_only_the_validity_and_the_serial_number() {
+        let minute = Duration::from_secs(60);
+        let ca = Ca::generate("test", 10, NOW).unwrap().with_max_leaf_lifetime(minute);
+        let spec = LeafSpec {
+            common_name: "a".into(),
+            organizations: vec!["o".into()],
+            dns: vec!["a.example".into()],
+            ips: vec!["127.0.0.1".parse().unwrap(), "::1".parse().unwrap()],
+            uris: vec!["hanse://server/a".into()],
+            client: true,
+            server: false,
+            days: 1,
+        };
+        let old = load_certs(&ca.issue(&spec, NOW).unwrap().cert).unwrap().remove(0);
+        assert_eq!(cert_expiry(&old).unwrap(), NOW.plus(minute));
+        let new = load_certs(&ca.renew(&old, minute, NOW.plus(DAY)).unwrap())
+            .unwrap()
+            .remove(0);
+        assert_eq!(cert_expiry(&new).unwrap(), NOW.plus(DAY + minute));
+        assert_eq!(cert_key_sha256(&new).unwrap(), cert_key_sha256(&old).unwrap());
+        assert_eq!(
+            format!("{:?}", cert_spec(&new).unwrap()),
+            format!("{:?}", LeafSpec { days: 0, ..spec })
+        );
+        let serial = |cert: &CertificateDer<'_>| X509Certificate::from_der(cert).unwrap().1.raw_serial().to_vec();
+        assert_ne!(serial(&new), serial(&old));
     }
 
     #[test]

@@ -2,6 +2,9 @@
 //!
 //! A client certificate names one tenant cluster and grants access to its keys only. Certificates are issued on a
 //! server's host, where the CA key is available.
+//!
+//! A removed server still has the CA key. So a certificate also carries an endorsement: an HMAC with the private key of
+//! the server on whose host it was issued. Only that server accepts it.
 
 use crate::config::ServerConfig;
 use crate::error::ServerError;
@@ -15,18 +18,21 @@ use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
 use hanse_etcd::{AccessPolicy, ClientAuthorizer, EtcdListener, ListenerSettings, ListenerTls};
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::pki::{Ca, LeafSpec};
+use hanse_runtime::pki::{self, Ca, LeafSpec, PkiError};
 use hanse_runtime::supervisor::{Supervisor, error_chain};
 use hanse_state::objects::{ObjectKey, Objects};
 use hanse_state::{Access, Store};
 use hanse_tunnel::identity::Identity;
 use rustls::pki_types::CertificateDer;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
 /// Lifetime of a client certificate in days. It cannot be revoked.
 const CERT_VALIDITY_DAYS: u32 = 1;
+/// Prefix of the URI name that carries the endorsement.
+const ENDORSEMENT_PREFIX: &str = "urn:hanse:endorsement:";
 
 /// Starts serving the endpoint.
 pub(crate) fn open(
@@ -36,10 +42,11 @@ pub(crate) fn open(
     (store, objects): (Arc<dyn Store>, Objects),
     (supervisor, clock): (&Supervisor, &SharedClock),
 ) {
+    let server_key = tls.key.clone();
     let etcd_listener = EtcdListener {
         socket: listener.into(),
         tls: Some(tls),
-        access_policy: AccessPolicy::ByCertificate(Arc::new(TenantCertAuthorizer(objects))),
+        access_policy: AccessPolicy::ByCertificate(Arc::new(TenantCertAuthorizer { objects, server_key })),
         admin: None,
         settings: ListenerSettings {
             spool: Some(config.data_dir.join("snapshots")),
@@ -50,8 +57,49 @@ pub(crate) fn open(
 }
 
 /// Authorizes a client for the key space of the tenant cluster that its certificate names.
-#[derive(Debug)]
-struct TenantCertAuthorizer(Objects);
+struct TenantCertAuthorizer {
+    objects: Objects,
+    /// This server's private key, in PEM format.
+    server_key: String,
+}
+
+impl fmt::Debug for TenantCertAuthorizer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TenantCertAuthorizer(..)")
+    }
+}
+
+/// Returns the URI that endorses the name, the key and the expiry of `certificate`.
+fn endorsement(server_key: &str, identity: &Identity, certificate: &CertificateDer<'_>) -> Result<String, PkiError> {
+    let (key, expires) = (pki::cert_key_sha256(certificate)?, pki::cert_expiry(certificate)?);
+    let message = format!("hanse etcd-cert 1\0{}\0{key}\0{}", identity.uri(), expires.as_millis());
+    let mac = pki::hmac_hex(pki::load_key(server_key)?.secret_der(), message.as_bytes());
+    Ok(format!("{ENDORSEMENT_PREFIX}{mac}"))
+}
+
+fn is_endorsed(server_key: &str, identity: &Identity, certificate: &CertificateDer<'_>) -> Result<bool, PkiError> {
+    // Comparing hashes means that timing reveals nothing about the expected value.
+    let expected = pki::sha256_hex(endorsement(server_key, identity, certificate)?.as_bytes());
+    let uris = pki::cert_spec(certificate)?.uris;
+    Ok(uris.iter().any(|uri| pki::sha256_hex(uri.as_bytes()) == expected))
+}
+
+/// Issues a client certificate for `identity` that the server with `server_key` accepts.
+fn issue_endorsed(ca: &Ca, server_key: &str, identity: &Identity, now: Timestamp) -> Result<KeyPair, PkiError> {
+    let mut spec = LeafSpec {
+        common_name: "operator".to_owned(),
+        uris: vec![identity.uri()],
+        client: true,
+        days: CERT_VALIDITY_DAYS,
+        ..LeafSpec::default()
+    };
+    let (key, csr) = pki::generate_csr(&spec.common_name)?;
+    // The draft has the key and the expiry of the final certificate.
+    let draft = pki::load_certs(&ca.sign_csr(&csr, &spec, now)?)?.swap_remove(0);
+    spec.uris.push(endorsement(server_key, identity, &draft)?);
+    let cert = ca.sign_csr(&csr, &spec, now)?;
+    Ok(KeyPair { cert, key })
+}
 
 #[async_trait]
 impl ClientAuthorizer for TenantCertAuthorizer {
@@ -60,12 +108,22 @@ impl ClientAuthorizer for TenantCertAuthorizer {
         let Identity::Operator { project, tenant } = &identity else {
             return Err(format!("{identity} is not an operator certificate"));
         };
+        if !is_endorsed(&self.server_key, &identity, certificate).map_err(|error| error.to_string())? {
+            return Err(
+                "the certificate was not issued for this server: run `hanse server etcd-cert` on its host".into(),
+            );
+        }
         let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), tenant);
         // Read locally first, because an emergency endpoint must work without a quorum. A store that was just created
         // needs a linearizable read.
-        let found = match self.0.get_local(&key).await.map_err(|error| error_chain(&error))? {
+        let found = match self
+            .objects
+            .get_local(&key)
+            .await
+            .map_err(|error| error_chain(&error))?
+        {
             Some(found) => Some(found),
-            None => self.0.get(&key).await.map_err(|error| error_chain(&error))?,
+            None => self.objects.get(&key).await.map_err(|error| error_chain(&error))?,
         };
         let found = found.ok_or_else(|| format!("tenant cluster {project}/{tenant} has no store"))?;
         let store: TenantStore = serde_json::from_slice(&found.value).map_err(|error| error.to_string())?;
@@ -122,15 +180,9 @@ pub fn issue_credentials(
     let ca_pem = files::read_public("the CA certificate", &config.tls.ca)?;
     let ca_key = files::read_secret("the CA key", &config.tls.ca_key)?;
     let cause = |error| ServerError::component("issuing the certificate", error);
-    let spec = LeafSpec {
-        common_name: "operator".to_owned(),
-        uris: vec![identity.uri()],
-        client: true,
-        days: CERT_VALIDITY_DAYS,
-        ..LeafSpec::default()
-    };
+    let server_key = files::read_secret("the server's key", &config.tls.key)?;
     let pair = Ca::load(&ca_pem, &ca_key)
-        .and_then(|ca| ca.issue(&spec, now))
+        .and_then(|ca| issue_endorsed(&ca, &server_key, &identity, now))
         .map_err(cause)?;
     let url = format!("https://{}", advertised_address(config, store.listen));
     Ok(EtcdCredentials { url, ca_pem, pair })
@@ -148,8 +200,51 @@ fn advertised_address(config: &ServerConfig, listen: SocketAddr) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_runtime::clock::SystemClock;
     use hanse_runtime::pki::load_certs;
+    use hanse_runtime::rng::SystemRng;
+    use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+    use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
     use hanse_tunnel::testing::TestPki;
+    use std::time::Duration;
+
+    const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
+
+    #[tokio::test]
+    async fn certificate_from_the_ca_key_alone_is_rejected() {
+        let ca = Ca::generate("test", 10, NOW).unwrap();
+        let [server_key, removed_key] = [(); 2].map(|()| pki::generate_key_pair().unwrap().key);
+        let der = |pem: &str| pki::load_certs(pem).unwrap().remove(0);
+        let identity = Identity::parse("hanse://operator/p/t").unwrap();
+        let real = issue_endorsed(&ca, &server_key, &identity, NOW).unwrap();
+        let copied = LeafSpec {
+            days: 1,
+            ..pki::cert_spec(&der(&real.cert)).unwrap()
+        };
+        let mut renamed = copied.clone();
+        renamed.uris[0] = "hanse://operator/p/other".into();
+        let forged = [
+            issue_endorsed(&ca, &removed_key, &identity, NOW).unwrap().cert,
+            ca.issue(&copied, NOW).unwrap().cert,
+            ca.renew(&der(&real.cert), Duration::from_secs(200_000), NOW).unwrap(),
+            ca.sign_csr(&pki::csr_for_key("x", &real.key).unwrap(), &renamed, NOW)
+                .unwrap(),
+        ];
+        let deps = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: Supervisor::default(),
+        };
+        let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap());
+        let authorizer = TenantCertAuthorizer { objects, server_key };
+        for cert in forged {
+            let error = authorizer.authorize(&der(&cert)).await.unwrap_err();
+            assert!(error.contains("not issued for this server"), "{error}");
+        }
+        let error = authorizer.authorize(&der(&real.cert)).await.unwrap_err();
+        assert!(error.contains("has no store"), "{error}");
+    }
 
     #[test]
     fn certificate_is_rejected_for_a_tenant_that_was_created_later() {

@@ -10,6 +10,7 @@ use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{List, ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
 use hanse_tunnel::Hub;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -99,7 +100,7 @@ impl RegistrySync {
     }
 }
 
-async fn list_local(objects: &Objects, kind: &KindName) -> Result<List, ObjectError> {
+pub(crate) async fn list_local(objects: &Objects, kind: &KindName) -> Result<List, ObjectError> {
     let page = Page {
         local: true,
         ..Page::default()
@@ -123,10 +124,21 @@ async fn wait_for_change(watch: &mut ObjectWatch) -> bool {
     }
 }
 
-fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Option<T> {
     serde_json::from_slice(&stored.value)
         .inspect_err(|error| tracing::error!(name = stored.name, %error, "cannot decode a stored object"))
         .ok()
+}
+
+/// Returns the key hash of each server that has registered one, by name.
+pub(crate) fn server_keys(servers: &List) -> BTreeMap<String, String> {
+    let key = |stored: &StoredObject| Some((stored.name.clone(), decode::<Server>(stored)?.spec.key_sha256));
+    servers
+        .items
+        .iter()
+        .filter_map(key)
+        .filter(|(_, key)| !key.is_empty())
+        .collect()
 }
 
 /// Builds the server list for agents.
@@ -144,6 +156,7 @@ fn server_list(servers: &List, revoked: &List) -> ServerList {
         // Use the older revision. Changes between the two are covered by the next update.
         revision: servers.revision.min(revoked.revision),
         servers: servers.items.iter().filter_map(endpoint).collect(),
+        keys: server_keys(servers),
         revoked_keys: revoked
             .items
             .iter()

@@ -1,9 +1,13 @@
 //! The server configuration file, `server.toml`. Unknown keys are errors, and all validation errors are reported
 //! together.
+//!
+//! A setting is inherited by joining servers and must be the same on all, unless `shared_settings` lists it as an
+//! exception.
 
 use hanse_consensus::Member;
 use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
 use hanse_runtime::config::{ConfigErrors, Validate};
+use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +31,9 @@ pub struct ServerConfig {
     pub log_format: Format,
     /// Keys and certificates.
     pub tls: TlsConfig,
+    /// Lifetimes of the certificates of servers and agents.
+    #[serde(default)]
+    pub certificates: CertificatesSection,
     /// HTTPS gateway.
     pub gateway: GatewaySection,
     /// Raft replication between servers.
@@ -64,6 +71,26 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// Key that encrypts (seals) secrets at rest: 32 random bytes, the same on every server.
     pub seal_key: PathBuf,
+}
+
+/// Lifetimes of the certificates of servers and agents.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct CertificatesSection {
+    /// Lifetime in seconds. A certificate is renewed when half of it has passed.
+    pub lifetime_seconds: u64,
+    /// Time in seconds after its expiry for which an agent's certificate is still renewed. After that, the agent needs
+    /// a new enrolment token.
+    pub agent_grace_seconds: u64,
+}
+
+impl Default for CertificatesSection {
+    fn default() -> Self {
+        Self {
+            lifetime_seconds: DEFAULT_LIFETIME_SECONDS,
+            agent_grace_seconds: DEFAULT_LIFETIME_SECONDS,
+        }
+    }
 }
 
 /// Settings of the HTTPS gateway.
@@ -211,6 +238,9 @@ pub struct MemberConfig {
     pub raft: String,
     /// `host:port` (UDP) of its tunnel endpoint.
     pub tunnel: String,
+    /// SHA-256 of its public key, in lower-case hex. It overrides the key in the store, unless it has been revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_sha256: Option<String>,
 }
 
 /// Access key of the initial administrator. Only the hash of its secret is stored here.
@@ -277,6 +307,8 @@ impl Validate for ServerConfig {
             let in_range = (1..=60_000).contains(&rate);
             errors.require(in_range, &format!("gateway.{key}"), "must be from 1 to 60000");
         }
+        let in_range = LIFETIME_SECONDS.contains(&self.certificates.lifetime_seconds);
+        errors.require(in_range, "certificates.lifetime_seconds", LIFETIME_ERROR);
         self.validate_members(errors);
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);
@@ -284,6 +316,10 @@ impl Validate for ServerConfig {
             errors.add(format!("audit.{key}"), message);
         }
     }
+}
+
+fn is_sha256(hash: &str) -> bool {
+    hash.len() == 64 && hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
 }
 
 /// Maximum lifetime of a login's access key, in seconds.
@@ -304,6 +340,12 @@ impl ServerConfig {
                 );
             }
         }
+        let mut keys = self.members.iter().filter_map(|m| m.key_sha256.as_deref());
+        errors.require(
+            keys.all(is_sha256),
+            "member.key_sha256",
+            "must be 64 lower-case hex digits",
+        );
         let ids: BTreeSet<_> = self.members.iter().map(|m| m.id).collect();
         errors.require(
             ids.len() == self.members.len(),
@@ -349,8 +391,11 @@ impl ServerConfig {
             "admin_key_id and admin_key_sha256 must be set together",
         );
         if let Some(hash) = hash {
-            let hex = hash.len() == 64 && hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-            errors.require(hex, "bootstrap.admin_key_sha256", "must be 64 lower-case hex digits");
+            errors.require(
+                is_sha256(hash),
+                "bootstrap.admin_key_sha256",
+                "must be 64 lower-case hex digits",
+            );
         }
     }
 }

@@ -5,17 +5,14 @@
 //! learner that is promoted once it has caught up, and signs its certificate. Neither side sends a private key.
 
 use crate::VERSION;
-use crate::config::{
-    BootstrapSection, GatewaySection, InitialClusterState, MemberConfig, RaftSection, ServerConfig, TlsConfig,
-    TunnelSection,
-};
+use crate::config::{InitialClusterState, MemberConfig, ServerConfig, TlsConfig};
 use crate::error::ServerError;
+use crate::shared_settings;
 use bytes::Bytes;
 use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_label;
 use hanse_api::resources::{Server, ServerSpec};
 use hanse_consensus::{ConsensusError, Member, MembershipChange, MembershipRejection, Node};
-use hanse_gateway::AuditSettings;
 use hanse_regions::server_join::{JoinReservation, MemberIds, certificate, reserve, withdraw};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::Ca;
@@ -24,11 +21,13 @@ use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{Objects, Page};
 use hanse_tunnel::enrol::{EnrolmentToken, JoiningServer};
-use hanse_tunnel::{Credentials, EnrolledServer, Settings};
+use hanse_tunnel::{Credentials, EnrolledServer, Settings, TunnelError};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Maximum size of an encoded [`ServerDescription`].
@@ -67,17 +66,17 @@ pub struct ServerAssignment {
     pub region: String,
     /// All members, including the new one.
     pub members: Vec<MemberConfig>,
-    /// HTTPS base URL that clients use.
-    pub external_url: String,
-    /// Raft heartbeat interval in milliseconds.
-    pub heartbeat_ms: u64,
-    /// Raft election timeout in milliseconds.
-    pub election_ms: u64,
+    /// The settings that all servers share, in the structure of the configuration file.
+    pub settings: Value,
     /// The sealed [`SEAL_PROBE`]. Only the installation's seal key can open it.
     pub sealed: Vec<u8>,
-    /// IDs of the identity providers in the responding server's configuration. Every server should have the same.
-    #[serde(default)]
-    pub oidc: Vec<String>,
+}
+
+impl ServerAssignment {
+    /// Returns the files that the inherited settings refer to. The administrator must copy them to the new server.
+    pub fn files(&self) -> BTreeSet<PathBuf> {
+        shared_settings::files(&self.settings)
+    }
 }
 
 /// Result of a successful join.
@@ -123,6 +122,13 @@ pub async fn request_join(
     })
 }
 
+/// Returns true if an error of [`request_join`] may go away when the same request is repeated. The message of a
+/// rejection states its own remedy.
+pub fn is_transient(error: &ServerError) -> bool {
+    let cause = std::error::Error::source(error).and_then(|source| source.downcast_ref::<TunnelError>());
+    cause.is_some_and(TunnelError::retryable)
+}
+
 /// Verifies that the CA key and the seal key that the administrator supplied belong to the joined installation.
 ///
 /// # Errors
@@ -148,11 +154,12 @@ pub fn check_keys(joined: &JoinOutcome, ca_key_pem: &str, seal_key: &Path) -> Re
     }
 }
 
-/// Builds the configuration of a joined server. It listens on `listen`, with the ports of its advertised addresses.
+/// Builds the configuration of a joined server. It inherits the shared settings, and listens on `listen`, with the
+/// ports of its advertised addresses.
 ///
 /// # Errors
 ///
-/// Returns an error if the response does not list this server, or an address is invalid.
+/// Returns an error if the response does not list this server, an address is invalid, or a setting is unknown.
 pub fn build_config(
     joined: &JoinOutcome,
     tls: TlsConfig,
@@ -171,40 +178,23 @@ pub fn build_config(
         Ok((listen, port).into())
     };
     let gateway = own.gateway.strip_prefix("https://").unwrap_or_default();
-    Ok(ServerConfig {
-        name: own.name.clone(),
-        id: assignment.id,
-        region: assignment.region.clone(),
-        data_dir: data_dir.to_owned(),
-        log_format: hanse_runtime::telemetry::Format::Json,
-        tls,
-        gateway: GatewaySection {
-            listen: bind(gateway)?,
-            external_url: assignment.external_url.clone(),
-            session_ttl_seconds: crate::config::default_session_ttl_seconds(),
-            password_logins: crate::config::default_password_logins(),
-            failed_logins_per_minute: crate::config::default_failed_logins(),
-            login_requests_per_minute: crate::config::default_login_requests(),
-            trusted_proxies: hanse_gateway::TrustedProxies::default(),
-            max_staleness_seconds: crate::config::default_max_staleness_seconds(),
-        },
-        raft: RaftSection {
-            listen: bind(&own.raft)?,
-            heartbeat_ms: assignment.heartbeat_ms,
-            election_ms: assignment.election_ms,
-            initial_cluster_state: InitialClusterState::Existing,
-            rejoin: crate::config::default_rejoin(),
-            snapshot_mib_per_second: 0,
-            throttled_tenants_min_kib_per_second: 0,
-        },
-        tunnel: TunnelSection {
-            listen: bind(&own.tunnel)?,
-        },
-        store: None,
-        members: assignment.members.clone(),
-        bootstrap: BootstrapSection::default(),
-        oidc: Vec::new(),
-        audit: AuditSettings::default(),
+    let utf8 = |paths: serde_json::Result<Value>| paths.map_err(|error| ServerError::component("joining", error));
+    let own = json!({
+        "name": own.name,
+        "id": assignment.id,
+        "region": assignment.region,
+        "data_dir": utf8(serde_json::to_value(data_dir))?,
+        "log_format": hanse_runtime::telemetry::Format::Json,
+        "tls": utf8(serde_json::to_value(tls))?,
+        "gateway": { "listen": bind(gateway)? },
+        "raft": { "listen": bind(&own.raft)?, "initial_cluster_state": InitialClusterState::Existing },
+        "tunnel": { "listen": bind(&own.tunnel)? },
+        "member": assignment.members,
+    });
+    shared_settings::inherit(&assignment.settings, own).map_err(|error| {
+        let reason =
+            format!("cannot inherit the settings ({error}): use the same version of hanse as the other servers");
+        ServerError::component("joining", reason)
     })
 }
 
@@ -254,26 +244,6 @@ impl ServerDescription {
     }
 }
 
-/// The part of a server's configuration that is sent to new servers.
-#[derive(Clone, Debug)]
-pub(crate) struct SharedSettings {
-    pub(crate) external_url: String,
-    pub(crate) heartbeat_ms: u64,
-    pub(crate) election_ms: u64,
-    pub(crate) oidc: Vec<String>,
-}
-
-impl SharedSettings {
-    pub(crate) fn from_config(config: &ServerConfig) -> Self {
-        Self {
-            external_url: config.gateway.external_url.clone(),
-            heartbeat_ms: config.raft.heartbeat_ms,
-            election_ms: config.raft.election_ms,
-            oidc: config.oidc.iter().map(|issuer| issuer.id.clone()).collect(),
-        }
-    }
-}
-
 /// Handles join requests from new servers.
 pub(crate) struct JoinHandler {
     pub(crate) node: Node,
@@ -281,7 +251,10 @@ pub(crate) struct JoinHandler {
     pub(crate) sealer: Sealer,
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
-    pub(crate) shared: SharedSettings,
+    /// HTTPS base URL that clients use.
+    pub(crate) external_url: String,
+    /// The settings that a new server inherits.
+    pub(crate) shared: Value,
 }
 
 impl fmt::Debug for JoinHandler {
@@ -309,7 +282,7 @@ impl JoinHandler {
         )
         .await;
         let spec = work.map_err(|_| "the membership change timed out; retry the same command".to_owned())??;
-        let hosts = [host_of(&description.gateway)?, host_of(&self.shared.external_url)?].map(str::to_owned);
+        let hosts = [host_of(&description.gateway)?, host_of(&self.external_url)?].map(str::to_owned);
         let cert_pem = certificate(ca, csr_pem, &description.name, &hosts, self.clock.wall());
         let cert_pem = cert_pem.map_err(|error| error_chain(&error))?;
         let assignment = self.build_assignment(&description, &spec).await?;
@@ -418,7 +391,7 @@ impl JoinHandler {
             .collect();
         let mut members: Vec<MemberConfig> = Vec::new();
         for (id, member) in self.node.members() {
-            let registered_spec = registered.iter().find(|server| server.spec.id == id);
+            let registered_spec = registered.iter().find(|server| server.metadata.name == member.name);
             let registered_spec = registered_spec.map(|server| server.spec.clone()).unwrap_or_default();
             members.push(MemberConfig {
                 id,
@@ -427,6 +400,7 @@ impl JoinHandler {
                 gateway: registered_spec.gateway,
                 raft: member.address,
                 tunnel: registered_spec.tunnel,
+                key_sha256: Some(registered_spec.key_sha256).filter(|key| !key.is_empty()),
             });
         }
         if !members
@@ -440,11 +414,8 @@ impl JoinHandler {
             id: spec.id,
             region: spec.region.clone(),
             members,
-            external_url: self.shared.external_url.clone(),
-            heartbeat_ms: self.shared.heartbeat_ms,
-            election_ms: self.shared.election_ms,
+            settings: self.shared.clone(),
             sealed: sealed.map_err(|error| error_chain(&error))?,
-            oidc: self.shared.oidc.clone(),
         })
     }
 }
@@ -453,7 +424,29 @@ impl JoinHandler {
 mod tests {
     use super::*;
     use hanse_runtime::config::parse_text;
-    use std::path::PathBuf;
+
+    /// Configuration of the server that responds to the join.
+    const FIRST: &str = r#"
+        name = "eu-1"
+        id = 1
+        region = "eu"
+        data_dir = "first"
+        tls = { ca = "a", ca_key = "b", cert = "c", key = "d", seal_key = "e" }
+        certificates = { lifetime_seconds = 600 }
+        raft = { listen = "127.0.1.1:8444", heartbeat_ms = 50, election_ms = 200 }
+        tunnel = { listen = "127.0.1.1:8445" }
+        store = { listen = "127.0.1.1:8446" }
+        member = [{ id = 1, name = "eu-1", region = "eu", gateway = "g", raft = "r", tunnel = "t" }]
+        oidc = [{ id = "corp", issuer = "https://id.example.com", client_id = "hanse", client_secret_file = "/s" }]
+        [gateway]
+        listen = "127.0.1.1:8443"
+        external_url = "https://127.0.0.1:8443"
+        password_logins = false
+        session_ttl_seconds = 600
+        [audit]
+        keep_days = 7
+        sink = [{ name = "siem", webhook = { url = "https://siem.example.com", token_file = "/t" } }]
+    "#;
 
     fn description() -> ServerDescription {
         ServerDescription {
@@ -488,7 +481,8 @@ mod tests {
     }
 
     #[test]
-    fn config_of_a_joined_server_is_valid() {
+    fn joined_server_has_a_valid_config_with_all_shared_settings() {
+        let first: ServerConfig = parse_text(FIRST, Path::new("first.toml")).unwrap();
         let description = description();
         let member = |id: u64, name: &str| MemberConfig {
             id,
@@ -497,6 +491,7 @@ mod tests {
             gateway: description.gateway.clone(),
             raft: description.raft.clone(),
             tunnel: description.tunnel.clone(),
+            key_sha256: None,
         };
         let mut joined = JoinOutcome {
             cert_pem: String::new(),
@@ -505,11 +500,8 @@ mod tests {
                 id: 4,
                 region: "us".into(),
                 members: vec![member(1, "eu-1"), member(4, "us-1")],
-                external_url: "https://127.0.0.1:8443".into(),
-                heartbeat_ms: 50,
-                election_ms: 200,
+                settings: shared_settings::extract(&first).unwrap(),
                 sealed: Vec::new(),
-                oidc: Vec::new(),
             },
         };
         let tls = TlsConfig {
@@ -526,6 +518,10 @@ mod tests {
         assert_eq!((read.id, read.raft.election_ms), (4, 200));
         assert_eq!(read.raft.initial_cluster_state, InitialClusterState::Existing);
         assert_eq!(read.tunnel.listen.to_string(), "127.0.2.1:8445");
+        assert!(!read.gateway.password_logins && read.store.is_none());
+        assert_eq!((&read.audit, &read.oidc), (&first.audit, &first.oidc));
+        assert_eq!(shared_settings::extract(&read).unwrap(), joined.assignment.settings);
+        assert_eq!(joined.assignment.files(), ["/s".into(), "/t".into()].into());
         joined.assignment.members.pop();
         assert!(build_config(&joined, tls, Path::new("data"), listen).is_err());
     }

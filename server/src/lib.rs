@@ -4,6 +4,8 @@
 //! - [`config`] defines `server.toml`. `startup` starts the components in order and shuts them down.
 //! - [`tunnel_handlers`] handles requests from agents and new servers: observations, store calls and enrolment.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
+//! - `member_keys` decides which keys the Raft port accepts. `certificates` exports when certificates expire.
+//! - `shared_settings` defines the settings that all servers must share, and reports differences.
 //! - [`readiness`] decides when a started server may receive traffic. [`status`] reports the live status of all
 //!   servers.
 //! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`restore_staging`] stages uploads
@@ -22,17 +24,20 @@ pub mod admin_etcd;
 mod agent_sync;
 mod api_server;
 pub mod backup;
+mod certificates;
 pub mod config;
 pub mod error;
 mod etcd_listener;
 pub mod files;
 pub mod join;
 mod leader_placement;
+mod member_keys;
 mod membership;
 pub mod readiness;
 mod recovery;
 pub mod restore;
 pub mod restore_staging;
+mod shared_settings;
 mod signals;
 pub mod standalone;
 mod startup;

@@ -5,18 +5,22 @@ use crate::admin_etcd;
 use crate::agent_sync::RegistrySync;
 use crate::api_server::LocalApiServer;
 use crate::backup::LiveBackups;
+use crate::certificates;
 use crate::config::{InitialClusterState, ServerConfig};
 use crate::error::ServerError;
 use crate::files;
-use crate::join::{JoinHandler, SharedSettings};
+use crate::join::JoinHandler;
 use crate::leader_placement;
+use crate::member_keys::MemberKeySync;
 use crate::membership;
 use crate::readiness::await_agents;
 use crate::recovery::{self, RejoinRecord, server_config};
 use crate::restore_staging::RestoreStaging;
+use crate::shared_settings;
 use crate::signals;
 use crate::status::{self, LiveStatus};
 use crate::tunnel_handlers::TunnelHandlers;
+use hanse_api::intent::KeyPair;
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
 use hanse_etcd::ListenerTls;
@@ -27,7 +31,8 @@ use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::pki::{Ca, cert_key_sha256, load_certs, load_key, sha256_hex};
+use hanse_runtime::pki::{Ca, cert_expiry, cert_key_sha256, load_certs, load_key, sha256_hex};
+use hanse_runtime::renewal::RenewingCertificate;
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Shutdown;
@@ -35,6 +40,7 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
+use hanse_tunnel::AgentAuthority;
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::hub::{Hub, HubConfig, TunnelDeps};
 use hanse_tunnel::identity::Credentials;
@@ -68,7 +74,11 @@ struct Secrets {
     ca_pem: String,
     cert_pem: String,
     key_pem: String,
-    ca: Ca,
+    ca: Arc<Ca>,
+    /// This server's certificate on all of its ports. `cert_pem` is only the first one.
+    certificate: RenewingCertificate,
+    /// The keys that this server accepts from other servers.
+    member_keys: MemberKeySync,
     sealer: Sealer,
 }
 
@@ -92,7 +102,7 @@ pub async fn run(path: &Path) -> Result<(), ServerError> {
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
     let mut config = server_config::effective_config(file_config.clone())?;
-    let secrets = read_secrets(&config)?;
+    let secrets = read_secrets(&config, &context.clock)?;
     let (gateway_listener, node, engine) = match bind_and_start(&config, &context, &secrets).await {
         Err(error) if recovery::is_data_loss(&error) => {
             let Some(record) = recover_from_data_loss(&config, &context, &secrets, error).await? else {
@@ -140,7 +150,7 @@ async fn recover_from_data_loss(
         address: own.unwrap_or_default(),
         members: config.initial_members(),
         tls: tls_pem(secrets),
-        settings: settings(config),
+        settings: settings(config, secrets),
     };
     let stop = context.supervisor.shutdown_token();
     recovery::recover(
@@ -161,15 +171,25 @@ async fn bind(address: SocketAddr, description: &'static str, key: &'static str)
     })
 }
 
-fn read_secrets(config: &ServerConfig) -> Result<Secrets, ServerError> {
+fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result<Secrets, ServerError> {
     let tls = &config.tls;
     let ca_pem = files::read_public("the CA certificate", &tls.ca)?;
     let ca_key = files::read_secret("the CA key", &tls.ca_key)?;
     files::check_secret("the seal key", &tls.seal_key)?;
+    let own = KeyPair {
+        cert: files::read_public("the server's certificate", &tls.cert)?,
+        key: files::read_secret("the server's key", &tls.key)?,
+    };
+    let lifetime = Duration::from_secs(config.certificates.lifetime_seconds);
+    let ca = Ca::load(&ca_pem, &ca_key).map_err(|error| ServerError::component("loading the CA", error))?;
+    let ca = Arc::new(ca.with_max_leaf_lifetime(lifetime));
     Ok(Secrets {
-        cert_pem: files::read_public("the server's certificate", &tls.cert)?,
-        key_pem: files::read_secret("the server's key", &tls.key)?,
-        ca: Ca::load(&ca_pem, &ca_key).map_err(|error| ServerError::component("loading the CA", error))?,
+        certificate: RenewingCertificate::new(&own, Arc::clone(&ca), lifetime, Arc::clone(clock))
+            .map_err(|error| ServerError::component("loading the server's certificate", error))?,
+        cert_pem: own.cert,
+        key_pem: own.key,
+        ca,
+        member_keys: MemberKeySync::open(config)?,
         sealer: Sealer::from_key_file(&tls.seal_key)
             .map_err(|error| ServerError::component("loading the seal key", error))?,
         ca_pem,
@@ -194,7 +214,7 @@ async fn start_node(
         data_dir: config.data_dir.join("raft"),
         tls: tls_pem(secrets),
         members: config.initial_members(),
-        settings: settings(config),
+        settings: settings(config, secrets),
         version: VERSION.to_owned(),
     };
     let deps = NodeDeps {
@@ -207,9 +227,56 @@ async fn start_node(
     let node = Node::start(node_config, deps)
         .await
         .map_err(|error| ServerError::component("consensus", error))?;
+    let sync = secrets
+        .member_keys
+        .clone()
+        .run(node.clone(), Arc::clone(&context.clock));
+    spawn_until_shutdown(context, "member keys", sync);
     let disk = files::DataDisk(config.data_dir.clone());
     node.watch_disk(disk, files::LOW_FREE_SPACE, &context.supervisor);
     Ok((node, engine))
+}
+
+/// Runs `task` until the server shuts down.
+fn spawn_until_shutdown(context: &ProcessContext, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    let stop = context.supervisor.shutdown_token().phase(TaskKind::BestEffort.phase());
+    context.supervisor.spawn(TaskKind::BestEffort, name, async move {
+        stop.run_until_cancelled(task).await;
+        Ok(())
+    });
+}
+
+fn tunnel_credentials(secrets: &Secrets) -> Result<Credentials, hanse_tunnel::TunnelError> {
+    Ok(Credentials {
+        renewing: Some(secrets.certificate.clone()),
+        ..Credentials::from_pem(&secrets.cert_pem, &secrets.key_pem, &secrets.ca_pem)?
+    })
+}
+
+fn agent_authority(config: &ServerConfig, secrets: &Secrets) -> AgentAuthority {
+    AgentAuthority {
+        ca: Arc::clone(&secrets.ca),
+        lifetime: Duration::from_secs(config.certificates.lifetime_seconds),
+        grace: Duration::from_secs(config.certificates.agent_grace_seconds),
+    }
+}
+
+/// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
+fn report_status(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    secrets: &Secrets,
+    (node, hub): (&Node, &Arc<Hub>),
+) -> Result<(), ServerError> {
+    let digests = shared_settings::digests(&shared_settings::extract(config)?);
+    status::report_extra(node, Arc::clone(hub) as _, digests);
+    let check = status::watch_settings(node.clone(), context.metrics.clone(), Arc::clone(&context.clock));
+    spawn_until_shutdown(context, "settings check", check);
+    let ca_expires = load_certs(&secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));
+    let ca_expires = ca_expires.map_err(|error| ServerError::component("loading the CA", error))?;
+    let own = (config.name.clone(), secrets.certificate.clone());
+    certificates::export_expiry(&context.metrics, ca_expires, own, Arc::clone(hub));
+    Ok(())
 }
 
 fn tls_pem(secrets: &Secrets) -> TlsPem {
@@ -220,13 +287,15 @@ fn tls_pem(secrets: &Secrets) -> TlsPem {
     }
 }
 
-fn settings(config: &ServerConfig) -> Settings {
+fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
     let mut limits = flow_control::Limits::default();
     if config.raft.throttled_tenants_min_kib_per_second > 0 {
         limits.min_throttled_rate = u64::from(config.raft.throttled_tenants_min_kib_per_second) << 10;
     }
     Settings {
         flow_control: limits,
+        peer_keys: Some(secrets.member_keys.peer_keys()),
+        renewing: Some(secrets.certificate.clone()),
         heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
         election_min: Duration::from_millis(config.raft.election_ms),
         election_max: Duration::from_millis(config.raft.election_ms.saturating_mul(2)),
@@ -249,26 +318,25 @@ async fn serve(
     gateway_listener: TcpListener,
 ) -> Result<(), ServerError> {
     let tunnel_error = |error: hanse_tunnel::TunnelError| ServerError::component("the tunnel", error);
-    let credentials = || Credentials::from_pem(&secrets.cert_pem, &secrets.key_pem, &secrets.ca_pem);
+    let credentials = tunnel_credentials(&secrets).map_err(tunnel_error)?;
     let author = server_author(&config.name, &context.clock, &context.rng);
     let objects = Objects::new(node.management()).with_author(author);
-    let signer = Arc::new(Signer::new(&credentials().map_err(tunnel_error)?).map_err(tunnel_error)?);
-    let join_handler = new_join_handler(config, context, (node, &objects), &secrets.sealer);
+    let signer = Arc::new(Signer::new(&credentials).map_err(tunnel_error)?);
+    let join_handler = new_join_handler(config, context, (node, &objects), &secrets.sealer)?;
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
     let handlers = Arc::new(TunnelHandlers {
         etcd: instrumented_etcd(config, context, node),
         tenants: node.tenants(),
         objects: objects.clone(),
-        ca: secrets.ca,
+        authority: agent_authority(config, &secrets),
         clock: Arc::clone(&context.clock),
         regions: OnceLock::new(),
         gateway: OnceLock::new(),
         join_handler,
     });
-    let own = credentials().map_err(tunnel_error)?;
-    let hub = start_hub(config, context, own, Arc::clone(&handlers))?;
+    let hub = start_hub(config, context, credentials, Arc::clone(&handlers))?;
     spawn_registry_sync(context, (node, &objects), &hub);
-    status::report_agents(node, Arc::clone(&hub) as _);
+    report_status(config, context, &secrets, (node, &hub))?;
     let gateway = Gateway::new(GatewayDeps {
         objects: objects.clone(),
         hub: Arc::clone(&hub) as _,
@@ -293,8 +361,7 @@ async fn serve(
         audit_sinks: audit_sinks(config, context)?,
         limits: limits(config),
     });
-    let pair = (secrets.cert_pem.as_str(), secrets.key_pem.as_str());
-    listen(context, &gateway, gateway_listener, pair)?;
+    listen(context, &gateway, gateway_listener, &secrets)?;
     let regions = Regions::start(RegionsDeps {
         server: config.name.clone(),
         objects: objects.clone(),
@@ -326,6 +393,7 @@ async fn open_admin_etcd(
         key: secrets.key_pem.clone(),
         ca: Some(secrets.ca_pem.clone()),
         revoked: None,
+        renewing: Some(secrets.certificate.clone()),
     };
     let backend = (node.tenants() as _, objects.clone());
     admin_etcd::open(config, listener, tls, backend, (&context.supervisor, &context.clock));
@@ -360,15 +428,16 @@ fn new_join_handler(
     context: &ProcessContext,
     (node, objects): (&Node, &Objects),
     sealer: &Sealer,
-) -> JoinHandler {
-    JoinHandler {
+) -> Result<JoinHandler, ServerError> {
+    Ok(JoinHandler {
         node: node.clone(),
         objects: objects.clone(),
         sealer: sealer.clone(),
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
-        shared: SharedSettings::from_config(config),
-    }
+        external_url: config.gateway.external_url.clone(),
+        shared: shared_settings::extract(config)?,
+    })
 }
 
 /// Creates the backup and restore service.
@@ -474,12 +543,14 @@ fn listen(
     context: &ProcessContext,
     gateway: &Gateway,
     listener: TcpListener,
-    (cert_pem, key_pem): (&str, &str),
+    secrets: &Secrets,
 ) -> Result<(), ServerError> {
     let map_error = |error| ServerError::component("the server's certificate", error);
-    let chain = load_certs(cert_pem).map_err(map_error)?;
-    let key = load_key(key_pem).map_err(map_error)?;
-    let tls = hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
+    let chain = load_certs(&secrets.cert_pem).map_err(map_error)?;
+    let key = load_key(&secrets.key_pem).map_err(map_error)?;
+    let mut tls =
+        hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
+    Arc::make_mut(&mut tls).cert_resolver = Arc::new(secrets.certificate.clone());
     let gateway = gateway.clone();
     context.supervisor.spawn(TaskKind::Listener, "gateway", async move {
         Ok(gateway.serve(listener, tls).await?)

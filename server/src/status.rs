@@ -1,20 +1,28 @@
 //! Live status of all servers. It combines their Server objects with the status that they report over the Raft port.
 
 use crate::membership;
+use crate::shared_settings::{SettingDigests, differing};
 use async_trait::async_trait;
 use hanse_api::kinds::SERVERS;
 use hanse_api::resources::{Server, ServerStatus};
 use hanse_consensus::{ClusterMembership, MemberStatus, Node};
 use hanse_gateway::{ClusterStatus, MembershipError};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{self, Registry};
 use hanse_state::objects::{Objects, Page};
 use hanse_tunnel::AgentHub;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of agents in a status response, to bound its size.
 const MAX_REPORTED_AGENTS: usize = 10_000;
+/// Interval at which a server compares its shared settings with those of the others.
+const SETTINGS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of such checks after which a difference is logged again.
+const CHECKS_PER_LOG: u64 = 30;
 
 /// Provides the gateway with server status and membership changes.
 pub struct LiveStatus {
@@ -78,17 +86,53 @@ impl ClusterStatus for LiveStatus {
 struct StatusExtra {
     #[serde(default)]
     agents: Vec<String>,
+    #[serde(default)]
+    settings: SettingDigests,
 }
 
-/// Includes this server's connected agents in its status responses.
-pub fn report_agents(node: &Node, hub: Arc<dyn AgentHub>) {
+/// Includes this server's connected agents and the digests of its shared settings in its status responses.
+pub(crate) fn report_extra(node: &Node, hub: Arc<dyn AgentHub>, settings: SettingDigests) {
     node.set_status_extra(move || {
         let agents = connected_agents(hub.as_ref())
             .into_iter()
             .take(MAX_REPORTED_AGENTS)
             .collect();
-        serde_json::to_vec(&StatusExtra { agents }).unwrap_or_default()
+        let settings = settings.clone();
+        serde_json::to_vec(&StatusExtra { agents, settings }).unwrap_or_default()
     });
+}
+
+/// Returns the shared settings in which `member` differs from most of the servers that responded.
+fn differing_settings(member: &MemberStatus, live: &[MemberStatus]) -> Vec<String> {
+    // A server that is starting or runs an older version reports none.
+    let reported = |member: &MemberStatus| {
+        let extra = serde_json::from_slice::<StatusExtra>(&member.extra).ok()?;
+        Some(extra.settings).filter(|settings| !settings.is_empty())
+    };
+    let all: Vec<SettingDigests> = live.iter().filter_map(reported).collect();
+    reported(member).map(|own| differing(&own, &all)).unwrap_or_default()
+}
+
+/// Logs and exports the shared settings in which this server differs from the others, until the future is dropped.
+pub(crate) async fn watch_settings(node: Node, registry: Registry, clock: SharedClock) {
+    let help = "Number of shared settings in which this server differs from most of the others";
+    let gauge = metrics::register(&registry, metrics::gauge("hanse_server_differing_settings", help));
+    let mut previous = Vec::new();
+    for check in 0_u64.. {
+        clock.sleep(SETTINGS_CHECK_INTERVAL).await;
+        let live = node.cluster_status().await;
+        let own = live.iter().find(|member| member.id == node.id());
+        let settings = own.map(|own| differing_settings(own, &live)).unwrap_or_default();
+        gauge.set(i64::try_from(settings.len()).unwrap_or(i64::MAX));
+        if !settings.is_empty() && (settings != previous || check.is_multiple_of(CHECKS_PER_LOG)) {
+            tracing::error!(
+                settings = settings.join(", "),
+                "these settings differ from those of other servers, and clients can choose the weakest server; make \
+                 them the same in every server.toml and restart the servers that changed"
+            );
+        }
+        previous = settings;
+    }
 }
 
 /// Returns the clusters whose agents are connected to this server.
@@ -121,6 +165,7 @@ fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &Clus
         version: member.version.clone(),
         groups: member.groups.clone(),
         agents: reported_agents(member),
+        differing_settings: differing_settings(member, live),
     });
     server
 }

@@ -5,17 +5,17 @@ use crate::join::JoinHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_etcd::Services;
 use hanse_gateway::Gateway;
 use hanse_regions::{HostCheckError, Regions};
 use hanse_runtime::clock::SharedClock;
-use hanse_runtime::pki::Ca;
 use hanse_runtime::supervisor::error_chain;
-use hanse_state::objects::Objects;
+use hanse_state::objects::{ObjectKey, Objects};
 use hanse_state::{Access, Store, StoreError};
 use hanse_tunnel::enrol::EnrolmentToken;
-use hanse_tunnel::{Body, EnrolledAgent, EnrolledServer, ServerEvents, StoreHead, TunnelError};
+use hanse_tunnel::{AgentAuthority, Body, EnrolledAgent, EnrolledServer, ServerEvents, StoreHead, TunnelError};
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use std::sync::{Arc, OnceLock};
@@ -29,8 +29,8 @@ pub struct TunnelHandlers {
     pub tenants: Arc<dyn Store>,
     /// The registry.
     pub objects: Objects,
-    /// Signs the certificates of agents.
-    pub ca: Ca,
+    /// Signs the certificates of agents and joining servers.
+    pub authority: AgentAuthority,
     /// Source of time.
     pub clock: SharedClock,
     /// Set once the controllers run. They depend on the tunnel, which depends on these handlers.
@@ -135,6 +135,17 @@ fn grpc_status(status: tonic::Status) -> http::Response<Body> {
 
 #[async_trait]
 impl ServerEvents for TunnelHandlers {
+    fn agent_authority(&self) -> Option<AgentAuthority> {
+        Some(self.authority.clone())
+    }
+
+    async fn has_no_agent(&self, cluster: &str) -> bool {
+        matches!(
+            self.objects.get(&ObjectKey::new(&AGENT_KEYS, "", cluster)).await,
+            Ok(None)
+        )
+    }
+
     async fn report(&self, cluster: &str, report: Bytes) {
         let Some(regions) = self.regions.get() else { return };
         if let Err(error) = regions.reports().receive(cluster, &report).await {
@@ -163,7 +174,7 @@ impl ServerEvents for TunnelHandlers {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
         let secret = format!("{}.{}", token.id(), token.secret());
         let now = self.clock.wall();
-        match hanse_regions::enrol(&self.objects, &self.ca, &secret, csr_pem, now).await {
+        match hanse_regions::enrol(&self.objects, &self.authority.ca, &secret, csr_pem, now).await {
             Ok(enrolled) => Ok(EnrolledAgent {
                 cert_pem: enrolled.cert_pem,
                 ca_pem: enrolled.ca_pem,
@@ -182,7 +193,10 @@ impl ServerEvents for TunnelHandlers {
 
     async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
-        let admitted = self.join_handler.admit(&self.ca, &token, csr_pem, &newcomer).await;
+        let admitted = self
+            .join_handler
+            .admit(&self.authority.ca, &token, csr_pem, &newcomer)
+            .await;
         admitted.inspect_err(|reason| tracing::warn!(token_id = token.id(), reason, "rejected a server's join request"))
     }
 }

@@ -17,6 +17,7 @@ use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_runtime::cache::GenerationalCache;
+use hanse_runtime::renewal::RenewingCertificate;
 use parking_lot::Mutex;
 use prost::Message;
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -137,6 +138,7 @@ pub struct Signer {
     key: EcdsaKeyPair,
     random: SystemRandom,
     chain: Vec<Vec<u8>>,
+    renewing: Option<RenewingCertificate>,
     /// Shared assertions and their expiry times, keyed by their encoded claims.
     cache: Mutex<GenerationalCache<(Timestamp, Vec<u8>)>>,
 }
@@ -165,6 +167,7 @@ impl Signer {
             key,
             random: SystemRandom::new(),
             chain,
+            renewing: credentials.renewing.clone(),
             cache: Mutex::new(GenerationalCache::new(ASSERTION_CACHE_CAPACITY)),
         })
     }
@@ -188,7 +191,11 @@ impl Signer {
             request_id: String::new(),
             not_after: Timestamp::default(),
         };
-        let cache_key = encode(&claims);
+        let mut cache_key = encode(&claims);
+        if let Some(renewing) = &self.renewing {
+            // An assertion must not be reused after the certificate in it has expired.
+            cache_key.extend(renewing.current().expires.as_millis().to_be_bytes());
+        }
         let cached = self.cache.lock().get(&cache_key);
         if let Some((_, assertion)) = cached.filter(|(not_after, _)| now.plus(MIN_REMAINING_TTL) <= *not_after) {
             return Ok(assertion);
@@ -214,7 +221,16 @@ impl Signer {
         let assertion = WireAssertion {
             claims,
             signature: signature.as_ref().to_vec(),
-            chain: self.chain.clone(),
+            chain: match &self.renewing {
+                Some(renewing) => renewing
+                    .current()
+                    .certified
+                    .cert
+                    .iter()
+                    .map(|cert| cert.to_vec())
+                    .collect(),
+                None => self.chain.clone(),
+            },
         }
         .encode_to_vec();
         if assertion.len() > MAX_LEN {
@@ -574,6 +590,7 @@ mod tests {
         assert!(error.to_string().contains("certificate is invalid"), "{error}");
         let agent = pki.agent("eu").unwrap();
         let forger = Signer {
+            renewing: None,
             key: EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, agent.key.secret_der()).unwrap(),
             random: SystemRandom::new(),
             chain: agent.chain.iter().map(|cert| cert.to_vec()).collect(),

@@ -17,7 +17,7 @@ pub const DATA_MAX: usize = 64 << 10;
 pub const TRAILERS_MAX: usize = 64 << 10;
 /// Maximum size of an intent, report or server list. It fits a few thousand tenants with their keys.
 pub const STATE_MAX: usize = 16 << 20;
-/// Maximum size of an enrolment message.
+/// Maximum size of an enrolment request or a certificate.
 pub const ENROL_MAX: usize = 64 << 10;
 /// Maximum size of a session control message, such as a hello or a ping.
 pub const SESSION_MESSAGE_MAX: usize = 4 << 10;
@@ -56,10 +56,12 @@ pub enum Kind {
     Ping = 14,
     /// List of the installation's servers.
     Members = 15,
+    /// The agent's renewed certificate, in PEM.
+    Certificate = 16,
 }
 
 impl Kind {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::RequestHead,
         Self::ResponseHead,
         Self::StoreHead,
@@ -75,6 +77,7 @@ impl Kind {
         Self::EnrolResponse,
         Self::Ping,
         Self::Members,
+        Self::Certificate,
     ];
 
     fn from_number(number: u8) -> Option<Self> {
@@ -84,11 +87,12 @@ impl Kind {
     /// Returns the maximum payload size.
     pub const fn limit(self) -> usize {
         match self {
-            Self::RequestHead | Self::ResponseHead | Self::StoreHead => HEAD_MAX,
+            // The response to a joining server includes the shared settings.
+            Self::RequestHead | Self::ResponseHead | Self::StoreHead | Self::EnrolResponse => HEAD_MAX,
             Self::Data => DATA_MAX,
             Self::Trailers => TRAILERS_MAX,
             Self::Intent | Self::Report | Self::Members => STATE_MAX,
-            Self::EnrolRequest | Self::EnrolResponse => ENROL_MAX,
+            Self::EnrolRequest | Self::Certificate => ENROL_MAX,
             Self::Hello | Self::Welcome | Self::Drain | Self::Ack | Self::Ping => SESSION_MESSAGE_MAX,
         }
     }
@@ -111,6 +115,7 @@ impl Kind {
             Self::EnrolResponse => "enrolment response",
             Self::Ping => "ping",
             Self::Members => "list of servers",
+            Self::Certificate => "certificate",
         }
     }
 }
@@ -138,7 +143,13 @@ impl Grammar {
             ),
             Self::Control => matches!(
                 kind,
-                Kind::Hello | Kind::Welcome | Kind::Intent | Kind::Drain | Kind::Ping | Kind::Members
+                Kind::Hello
+                    | Kind::Welcome
+                    | Kind::Intent
+                    | Kind::Drain
+                    | Kind::Ping
+                    | Kind::Members
+                    | Kind::Certificate
             ),
             Self::Report => matches!(kind, Kind::Report | Kind::Ack),
             Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),

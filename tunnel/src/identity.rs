@@ -6,6 +6,7 @@
 use crate::error::TunnelError;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_runtime::pki;
+use hanse_runtime::renewal::RenewingCertificate;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -183,6 +184,8 @@ pub struct Credentials {
     pub key: PrivateKeyDer<'static>,
     /// The installation's CA certificate.
     pub ca: CertificateDer<'static>,
+    /// If set, a server presents the successors of `chain` instead of it.
+    pub renewing: Option<RenewingCertificate>,
 }
 
 impl Credentials {
@@ -200,6 +203,7 @@ impl Credentials {
             chain,
             key,
             ca: cas.swap_remove(0),
+            renewing: None,
         })
     }
 
@@ -228,6 +232,7 @@ impl Clone for Credentials {
             chain: self.chain.clone(),
             key: self.key.clone_key(),
             ca: self.ca.clone(),
+            renewing: self.renewing.clone(),
         }
     }
 }
@@ -308,7 +313,11 @@ const NO_TLS12: rustls::Error = rustls::Error::PeerIncompatible(rustls::PeerInco
 /// Client certificate verifier. It accepts certificates of the installation's CA, and clients without a certificate,
 /// which [`authorize_connection`] restricts to enrolment.
 #[derive(Debug)]
-pub(crate) struct AgentVerifier(pub(crate) ChainVerifier);
+pub(crate) struct AgentVerifier {
+    pub(crate) chains: ChainVerifier,
+    /// If true, an expired certificate passes, and the hub decides whether it may still be renewed.
+    pub(crate) accepts_expired: bool,
+}
 
 impl ClientCertVerifier for AgentVerifier {
     fn client_auth_mandatory(&self) -> bool {
@@ -325,9 +334,15 @@ impl ClientCertVerifier for AgentVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.0
-            .check(end_entity, intermediates, now, KeyUsage::client_auth())
-            .map_err(tls_error)?;
+        let check = |at| {
+            self.chains
+                .check(end_entity, intermediates, at, KeyUsage::client_auth())
+        };
+        match check(now) {
+            Err(webpki::Error::CertExpired { not_after, .. }) if self.accepts_expired => check(not_after),
+            checked => checked,
+        }
+        .map_err(tls_error)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -346,11 +361,11 @@ impl ClientCertVerifier for AgentVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_signature(message, cert, dss)
+        self.chains.verify_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.algorithms.supported_schemes()
+        self.chains.algorithms.supported_schemes()
     }
 }
 
@@ -455,8 +470,9 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 /// hash.
 #[derive(Debug)]
 pub(crate) struct ServerCertResolver {
-    plain: Arc<CertifiedKey>,
-    with_ca: Arc<CertifiedKey>,
+    fixed: Arc<CertifiedKey>,
+    renewing: Option<RenewingCertificate>,
+    ca: CertificateDer<'static>,
 }
 
 impl ServerCertResolver {
@@ -465,11 +481,10 @@ impl ServerCertResolver {
             .key_provider
             .load_private_key(credentials.key.clone_key())
             .map_err(|error| TunnelError::credentials("reading the server's key")(error.to_string()))?;
-        let mut chain_with_ca = credentials.chain.clone();
-        chain_with_ca.push(credentials.ca.clone());
         Ok(Self {
-            plain: Arc::new(CertifiedKey::new(credentials.chain.clone(), Arc::clone(&key))),
-            with_ca: Arc::new(CertifiedKey::new(chain_with_ca, key)),
+            fixed: Arc::new(CertifiedKey::new(credentials.chain.clone(), key)),
+            renewing: credentials.renewing.clone(),
+            ca: credentials.ca.clone(),
         })
     }
 }
@@ -479,7 +494,12 @@ impl rustls::server::ResolvesServerCert for ServerCertResolver {
         let is_enrolling = hello
             .alpn()
             .is_some_and(|mut offered| offered.any(|name| name == Protocol::Enrol.alpn()));
-        Some(Arc::clone(if is_enrolling { &self.with_ca } else { &self.plain }))
+        let renewed = self.renewing.as_ref().map(|renewing| renewing.current().certified);
+        let mut certified = renewed.unwrap_or_else(|| Arc::clone(&self.fixed));
+        if is_enrolling {
+            Arc::make_mut(&mut certified).cert.push(self.ca.clone());
+        }
+        Some(certified)
     }
 }
 

@@ -5,6 +5,7 @@ use crate::wire::{RequestHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
+use hanse_runtime::pki::Ca;
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use parking_lot::Mutex;
@@ -14,6 +15,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Body of a request or response: data frames, optionally followed by trailers.
@@ -187,9 +189,30 @@ pub struct EnrolledServer {
     pub join_info: Bytes,
 }
 
+/// The CA and the rules with which a hub renews the certificates of its agents.
+#[derive(Clone, Debug)]
+pub struct AgentAuthority {
+    /// The installation's CA.
+    pub ca: Arc<Ca>,
+    /// Lifetime of a renewed certificate.
+    pub lifetime: Duration,
+    /// Time after its expiry for which a certificate with the registered key is still accepted, and renewed.
+    pub grace: Duration,
+}
+
 /// Callbacks that the server's end of the tunnel invokes.
 #[async_trait]
 pub trait ServerEvents: Send + Sync + 'static {
+    /// Returns the authority for agents. With one, the hub accepts only registered keys
+    /// ([`crate::Hub::set_agent_keys`]) and renews their certificates. It is called once, when the hub starts.
+    fn agent_authority(&self) -> Option<AgentAuthority> {
+        None
+    }
+    /// Returns true if it is certain that no agent of `cluster` has enrolled. The hub asks before it tells an agent
+    /// that it must enrol again, because its own keys may be out of date.
+    async fn has_no_agent(&self, _cluster: &str) -> bool {
+        true
+    }
     /// Handles an agent's observation report.
     async fn report(&self, cluster: &str, report: Bytes);
     /// Handles an agent's call to a tenant's store. The future is dropped if the caller cancels.

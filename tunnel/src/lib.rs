@@ -38,8 +38,8 @@ pub use exchange::writer::ready_frame;
 pub use hub::{AgentKeys, Hub, HubConfig, TunnelDeps};
 pub use identity::{Credentials, Identity};
 pub use interface::{
-    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, SessionInfo, TunnelIo, UpgradeOutcome,
-    Uplink, empty_body, full_body, refuse, retain_headers, take_refusal,
+    AgentAuthority, AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, SessionInfo, TunnelIo,
+    UpgradeOutcome, Uplink, empty_body, full_body, refuse, retain_headers, take_refusal,
 };
 pub use settings::{Congestion, Settings};
 pub use wire::{RequestHead, StoreHead, Target};

@@ -125,18 +125,23 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Binds `address`.
+    /// Binds `address`. With `accepts_expired`, the caller must check the expiry of each client's certificate.
     pub(crate) fn bind(
         address: SocketAddr,
         credentials: &Credentials,
         settings: &Settings,
+        accepts_expired: bool,
         rng: SharedRng,
     ) -> Result<Self, TunnelError> {
         let what = "preparing the tunnel's server side";
+        let verifier = AgentVerifier {
+            chains: ChainVerifier::new(&credentials.ca)?,
+            accepts_expired,
+        };
         let mut tls = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(credentials_error(what))?
-            .with_client_cert_verifier(Arc::new(AgentVerifier(ChainVerifier::new(&credentials.ca)?)))
+            .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(ServerCertResolver::new(credentials)?));
         tls.alpn_protocols = Protocol::ALL.iter().map(|protocol| protocol.alpn().to_vec()).collect();
         // No session resumption: a full handshake is cheaper than making sure that no ticket outlives its certificate.
@@ -269,6 +274,19 @@ impl Connector {
         settings: &Settings,
         local: Option<IpAddr>,
     ) -> Result<Self, TunnelError> {
+        Self::on_endpoint(client_endpoint(local)?, credentials, settings)
+    }
+
+    /// Returns a connector with other credentials on the same port, so that closing it ends older connections too.
+    pub(crate) fn with_credentials(&self, credentials: &Credentials, settings: &Settings) -> Result<Self, TunnelError> {
+        Self::on_endpoint(self.endpoint.clone(), credentials, settings)
+    }
+
+    fn on_endpoint(
+        endpoint: quinn::Endpoint,
+        credentials: &Credentials,
+        settings: &Settings,
+    ) -> Result<Self, TunnelError> {
         let verifier = || {
             Ok::<_, TunnelError>(ServerVerifier::new(ServerTrust::Authority(ChainVerifier::new(
                 &credentials.ca,
@@ -283,7 +301,7 @@ impl Connector {
         Ok(Self {
             control: config(Protocol::Control, settings.control, settings.request_streams)?,
             store: config(Protocol::Store, settings.store, INITIAL_STREAMS)?,
-            endpoint: client_endpoint(local)?,
+            endpoint,
             streams: settings.request_streams,
         })
     }
@@ -487,6 +505,11 @@ impl Conn {
     /// Returns the lower-case hex SHA-256 of the peer's public key, if it presented a certificate.
     pub(crate) fn peer_key(&self) -> Option<String> {
         peer_cert(&self.inner).and_then(|cert| cert_key_sha256(&cert).ok())
+    }
+
+    /// Returns the peer's certificate, if it presented one.
+    pub(crate) fn peer_cert(&self) -> Option<CertificateDer<'static>> {
+        peer_cert(&self.inner)
     }
 
     pub(crate) fn remote(&self) -> SocketAddr {

@@ -169,11 +169,13 @@ pub(crate) struct Hello {
     pub(crate) level: u32,
 }
 
-/// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), and level 2 adds shared
-/// assertions.
+/// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), level 2 shared assertions,
+/// and level 3 renewed certificates ([`Kind::Certificate`]).
 ///
 /// A server sends nothing above an agent's level, because an unknown frame would close the connection.
-pub(crate) const LEVEL: u32 = 2;
+pub(crate) const LEVEL: u32 = 3;
+/// Lowest protocol level that supports renewed certificates.
+pub(crate) const RENEWAL_LEVEL: u32 = 3;
 /// Lowest protocol level that supports shared assertions.
 pub(crate) const SHARED_ASSERTIONS_LEVEL: u32 = 2;
 

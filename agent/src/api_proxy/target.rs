@@ -8,7 +8,7 @@ use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
 use hanse_api::Status;
-use hanse_api::intent::TenantPki;
+use hanse_api::intent::{KeyPair, TenantPki};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::{load_certs, load_key};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -118,7 +118,11 @@ pub struct ApiTarget {
     address: (String, u16),
     host: HeaderValue,
     server_name: ServerName<'static>,
-    tls: TlsConnector,
+    tls: parking_lot::Mutex<TlsConnector>,
+    /// The client certificate and key that replaced those in the endpoint.
+    renewed: parking_lot::Mutex<Option<KeyPair>>,
+    /// Number of renewals. It changes only while `pool` is locked.
+    generation: AtomicUsize,
     token: Option<Token>,
     /// The same API server without the agent's credentials. It has its own connections and its own limit on them.
     anonymous: Option<Arc<Self>>,
@@ -262,7 +266,9 @@ impl ApiTarget {
             address,
             host,
             server_name,
-            tls: TlsConnector::from(Arc::new(tls)),
+            tls: TlsConnector::from(Arc::new(tls)).into(),
+            renewed: parking_lot::Mutex::default(),
+            generation: AtomicUsize::new(0),
             token,
             anonymous: None,
             clock,
@@ -272,6 +278,43 @@ impl ApiTarget {
             admitting: AtomicBool::new(false),
             closed: CancellationToken::new(),
         })
+    }
+
+    /// Uses the client certificate `identity` for all further requests. Requests in flight are unaffected.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `identity` or the CA certificate `ca_pem` is invalid.
+    pub fn renew(&self, ca_pem: &str, identity: &KeyPair) -> Result<(), AgentError> {
+        if self.renewed.lock().as_ref() == Some(identity) {
+            return Ok(());
+        }
+        let keys = || AgentError::keys(&self.display_name);
+        let parsed = (
+            load_certs(&identity.cert).map_err(keys())?,
+            load_key(&identity.key).map_err(keys())?,
+        );
+        let tls = client_tls(&self.display_name, load_certs(ca_pem).map_err(keys())?, Some(parsed))?;
+        *self.tls.lock() = TlsConnector::from(Arc::new(tls));
+        *self.renewed.lock() = Some(identity.clone());
+        // The API server checks the expiry on every request, so connections with the old certificate are not reused.
+        let mut pool = self.pool();
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        pool.clear();
+        Ok(())
+    }
+
+    /// Returns the latest client certificate that was passed to [`Self::renew`].
+    pub fn renewed_identity(&self) -> Option<KeyPair> {
+        self.renewed.lock().clone()
+    }
+
+    /// Returns a connection to the pool, unless the certificate has been renewed since `generation`.
+    fn release(&self, connection: SendRequest<Body>, generation: usize) {
+        let mut pool = self.pool();
+        if self.generation.load(Ordering::Acquire) == generation {
+            pool.push(connection);
+        }
     }
 
     /// Returns the display name of the cluster.
@@ -342,10 +385,11 @@ impl ApiTarget {
 
     /// Sends a request over an idle or a new connection.
     pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Response<Incoming>, TargetError> {
+        let generation = self.generation.load(Ordering::Acquire);
         while let Some(mut connection) = self.take_idle() {
             match connection.try_send_request(request).await {
                 Ok(response) => {
-                    self.pool().push(connection);
+                    self.release(connection, generation);
                     return Ok(response);
                 }
                 // The API server closed the connection before anything was sent, so try the next one.
@@ -359,7 +403,7 @@ impl ApiTarget {
         let mut connection = Box::pin(self.connect()).await?;
         match connection.try_send_request(request).await {
             Ok(response) => {
-                self.pool().push(connection);
+                self.release(connection, generation);
                 Ok(response)
             }
             Err(mut failed) => Err(match failed.take_message() {
@@ -420,7 +464,8 @@ impl ApiTarget {
     async fn dial(&self) -> io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect((self.address.0.as_str(), self.address.1)).await?;
         stream.set_nodelay(true)?;
-        self.tls.connect(self.server_name.clone(), stream).await
+        let tls = self.tls.lock().clone();
+        tls.connect(self.server_name.clone(), stream).await
     }
 }
 

@@ -1,4 +1,5 @@
 //! Host-specific certificates of a tenant. They are issued locally from the tenant's CA and stored on disk.
+//! [`super::renewal`] then keeps them valid.
 
 use super::render::KUBERNETES_SERVICE_IP;
 use crate::egress::front_proxy;
@@ -10,21 +11,21 @@ use hanse_api::intent::TenantPki;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Duration;
 
-/// Lifetime of the API server's certificate, in days. The API server reloads it without a restart.
+/// Lifetime of the API server's certificate, in days, until it is first renewed.
 const API_SERVER_CERT_DAYS: u32 = 365;
-/// Lifetime of the simulated nodes' certificates, in days. kwok reads them only at startup.
+/// Lifetime of the simulated nodes' certificates, in days. kwok reads its serving certificate only at startup, so
+/// that one is never renewed and must outlive the tenant's CA.
 const SIMULATED_CERT_DAYS: u32 = 3650;
-/// Age at which all certificates are reissued.
-const RENEW_AFTER: Duration = Duration::from_secs(240 * 86_400);
+
+/// Name of the file with the [`IssuanceRecord`].
+const RECORD_FILE: &str = "issued.json";
 
 /// Inputs from which the certificates on disk were issued.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct IssuanceRecord {
     authority: String,
     address: IpAddr,
-    at_millis: i64,
 }
 
 /// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
@@ -36,14 +37,19 @@ pub(super) fn ensure(
     address: IpAddr,
     now: Timestamp,
 ) -> Result<(), AgentError> {
-    let state = dir.conf().join("issued.json");
+    let state = dir.conf().join(RECORD_FILE);
     let authority = sha256_hex(pki.ca.cert.as_bytes());
+    let from_intent = [
+        ("controller-manager.crt", &pki.controller_manager.cert),
+        ("scheduler.crt", &pki.scheduler.cert),
+        ("kubelet-client.crt", &pki.kubelet_client.cert),
+    ];
     if let Some(bytes) = files::read_optional(&state)?
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && issued.address == address
         && dir.pki().join("front-proxy-client.crt").exists()
-        && now.since(Timestamp::from_millis(issued.at_millis)) < RENEW_AFTER
+        && from_intent.iter().all(|(name, _)| dir.pki().join(name).exists())
     {
         return Ok(());
     }
@@ -64,17 +70,21 @@ pub(super) fn ensure(
         files::write_atomic(&dir.pki().join(format!("{name}.key")), pair.key.as_bytes())?;
         files::write_atomic(&dir.pki().join(format!("{name}.crt")), pair.cert.as_bytes())?;
     }
-    let issued = IssuanceRecord {
-        authority,
-        address,
-        at_millis: now.as_millis(),
-    };
+    for (name, cert) in from_intent {
+        files::write_atomic(&dir.pki().join(name), cert.as_bytes())?;
+    }
+    let issued = IssuanceRecord { authority, address };
     let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
         reason: error.to_string(),
     })?;
     // Written last, so that a crash before this point causes everything to be reissued.
     files::write_atomic(&state, &text)
+}
+
+/// Makes the next call of [`ensure`] issue all certificates again.
+pub(super) fn invalidate(dir: &TenantDir) -> Result<(), AgentError> {
+    files::remove_file(&dir.conf().join(RECORD_FILE))
 }
 
 fn apiserver(address: IpAddr) -> LeafSpec {
@@ -133,6 +143,7 @@ fn kwok() -> LeafSpec {
 mod tests {
     use super::*;
     use crate::paths::Layout;
+    use std::time::Duration;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
@@ -161,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_reissued_only_when_inputs_change_or_they_age() {
+    fn certificates_are_reissued_only_when_inputs_change() {
         let root = tempfile::tempdir().unwrap();
         let dir = Layout::new(root.path()).tenant("t");
         dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
@@ -177,12 +188,7 @@ mod tests {
         ensure("t", &dir, &one, here, NOW.plus(Duration::from_secs(86_400))).unwrap();
         assert_eq!(cert(), first);
         let mut last = first;
-        for (pki, address, at) in [
-            (&one, there, NOW),
-            (&pki("two"), there, NOW),
-            (&one, here, NOW),
-            (&one, here, NOW.plus(RENEW_AFTER)),
-        ] {
+        for (pki, address, at) in [(&one, there, NOW), (&pki("two"), there, NOW), (&one, here, NOW)] {
             ensure("t", &dir, pki, address, at).unwrap();
             assert_ne!(cert(), last);
             last = cert();

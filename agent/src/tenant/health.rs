@@ -72,7 +72,7 @@ impl Probe {
     ///
     /// Returns an error if a client cannot be built from the tenant's keys.
     pub async fn run(mut self, health_tx: watch::Sender<Health>) -> Result<(), AgentError> {
-        let client = match client(self.target.tenant(), self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT)) {
+        let client = match renewing_client(&self.target, self.address, &self.pki, Some(BOOTSTRAP_TIMEOUT)) {
             Ok(client) => client,
             Err(error) => {
                 let message = hanse_runtime::supervisor::error_chain(&error);
@@ -192,6 +192,29 @@ fn publish(health_tx: &watch::Sender<Health>, health: Health) {
         *current = health;
         changed
     });
+}
+
+/// Builds a client like [`client`] that switches to the certificate of `target` whenever that is renewed.
+pub(super) fn renewing_client(
+    target: &Arc<ApiTarget>,
+    address: SocketAddr,
+    pki: &TenantPki,
+    read_timeout: Option<Duration>,
+) -> Result<Client, AgentError> {
+    let mut current = client(target.tenant(), address, pki, read_timeout)?;
+    let (target, mut pki) = (Arc::clone(target), pki.clone());
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        if let Some(admin) = target.renewed_identity().filter(|admin| *admin != pki.admin) {
+            pki.admin = admin;
+            match client(target.tenant(), address, &pki, read_timeout) {
+                Ok(renewed) => current = renewed,
+                Err(error) => tracing::error!(tenant = target.tenant(), %error, "cannot use a renewed certificate"),
+            }
+        }
+        let client = current.clone();
+        async move { client.send(request).await }
+    });
+    Ok(Client::new(service, "default"))
 }
 
 /// Builds a client with the tenant's admin certificate.

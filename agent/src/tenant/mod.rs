@@ -7,6 +7,7 @@ pub mod logs;
 mod network;
 mod readiness_gate;
 pub mod render;
+mod renewal;
 pub mod roles;
 pub mod secret_sync;
 pub mod simulated_nodes;
@@ -27,6 +28,7 @@ use render::HostInfo;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
 /// State shared by all tenants of a host.
@@ -45,6 +47,8 @@ pub struct Host {
     pub targets: Arc<Targets>,
     /// Latest status of each tenant.
     pub status_cache: StatusCache,
+    /// Lifetime of the certificates of tenant control planes.
+    pub certificate_lifetime: Duration,
     /// Time source.
     pub clock: SharedClock,
     /// Role definitions that platform administrators have provided.

@@ -173,11 +173,8 @@ impl RenderContext<'_> {
         let key_files = [
             ("ca.crt", &pki.ca.cert),
             ("ca.key", &pki.ca.key),
-            ("controller-manager.crt", &pki.controller_manager.cert),
             ("controller-manager.key", &pki.controller_manager.key),
-            ("scheduler.crt", &pki.scheduler.cert),
             ("scheduler.key", &pki.scheduler.key),
-            ("kubelet-client.crt", &pki.kubelet_client.cert),
             ("kubelet-client.key", &pki.kubelet_client.key),
             ("sa.pub", &pki.service_account.cert),
             ("sa.key", &pki.service_account.key),
@@ -202,15 +199,9 @@ impl RenderContext<'_> {
     /// processes.
     fn inputs(&self, files: &BTreeMap<PathBuf, String>, name: &str) -> String {
         let reads: &[&str] = match Component::from_name(name) {
-            Some(Component::ApiServer) => &["ca.crt", "kubelet-client.crt", "kubelet-client.key", "sa.pub", "sa.key"],
-            Some(Component::ControllerManager) => &[
-                "ca.crt",
-                "ca.key",
-                "sa.key",
-                "controller-manager.crt",
-                "controller-manager.key",
-            ],
-            Some(Component::Scheduler) => &["ca.crt", "scheduler.crt", "scheduler.key"],
+            Some(Component::ApiServer) => &["ca.crt", "kubelet-client.key", "sa.pub", "sa.key"],
+            Some(Component::ControllerManager) => &["ca.crt", "ca.key", "sa.key", "controller-manager.key"],
+            Some(Component::Scheduler) => &["ca.crt", "scheduler.key"],
             Some(Component::Kwok) | None => &["ca.crt", "ca.key", "kwok.yaml"],
         };
         let read = |path: &Path| {

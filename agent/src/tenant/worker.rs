@@ -3,7 +3,7 @@
 use super::health::{Health, Probe};
 use super::network::{Network, POD_PORT};
 use super::render::{RenderedTenant, TenantPorts, check_tenant, render};
-use super::{Host, certificates, health, roles, secret_sync, simulated_nodes};
+use super::{Host, certificates, health, renewal, roles, secret_sync, simulated_nodes};
 use crate::api_proxy::{self, ApiTarget};
 use crate::error::AgentError;
 use crate::files;
@@ -13,9 +13,11 @@ use crate::plan::{Component, ComponentState, ObservedState, Step, plan};
 use crate::process::{self, Process, ProcessError, ProcessRecord};
 use crate::store_socket::StoreSocket;
 use futures::future::OptionFuture;
-use hanse_api::intent::{TenantIntent, TenantReport, TenantState};
+use hanse_api::Timestamp;
+use hanse_api::intent::{KeyPair, TenantIntent, TenantReport, TenantState};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::sha256_hex;
+use hanse_runtime::renewal::MAX_CHECK_INTERVAL;
 use hanse_runtime::supervisor::{TaskKind, error_chain};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -60,6 +62,7 @@ struct RunningProcess {
 
 struct ApiServerTasks {
     key: String,
+    target: Arc<ApiTarget>,
     health: watch::Receiver<Health>,
     nodes: watch::Sender<simulated_nodes::DesiredNodes>,
     _stop: DropGuard,
@@ -83,7 +86,10 @@ pub struct Worker {
     network: Option<Network>,
     api_tasks: Option<ApiServerTasks>,
     startup_permit: Option<(OwnedSemaphorePermit, Duration)>,
-    files_written_at: Duration,
+    /// Time of the next file check, which also renews the certificates.
+    files_due: Timestamp,
+    /// The agent's latest client certificate for the API server.
+    admin: Option<KeyPair>,
     retry: Backoff,
     last_error: Option<(String, bool)>,
     was_ready: bool,
@@ -130,7 +136,8 @@ impl Worker {
             network: None,
             api_tasks: None,
             startup_permit: None,
-            files_written_at: Duration::ZERO,
+            files_due: Timestamp::default(),
+            admin: None,
             retry: Backoff::new(RETRY_MIN, RETRY_MAX),
             last_error: None,
             was_ready: false,
@@ -183,8 +190,9 @@ impl Worker {
             self.observed.serving = self.health().serving;
             self.api_previously_serving |= self.observed.serving;
             self.release_startup_permit();
-            if self.host.clock.mono().saturating_sub(self.files_written_at) > FILE_CHECK_INTERVAL {
-                // Force a file check, which reissues old certificates and repairs modified files.
+            let until_file_check = self.files_due.since(self.host.clock.wall());
+            if until_file_check.is_zero() {
+                // Force a file check, which renews certificates and repairs modified files.
                 self.observed.files = None;
             }
             let plan = plan(
@@ -198,7 +206,8 @@ impl Worker {
                 }
                 self.last_error = None;
                 self.retry.reset();
-                return Ok(plan.wake_at);
+                let file_check = self.host.clock.mono() + until_file_check.min(MAX_CHECK_INTERVAL);
+                return Ok(plan.wake_at.into_iter().chain(desired.map(|_| file_check)).min());
             }
             for step in plan.steps {
                 tracing::debug!(tenant = self.tenant, ?step, "next step");
@@ -347,9 +356,10 @@ impl Worker {
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }
-            certificates::ensure(&tenant, &dir, &pki, address, now).map(|()| sandbox)
+            certificates::ensure(&tenant, &dir, &pki, address, now)?;
+            renewal::renew(&tenant, &dir, &pki, host.certificate_lifetime, now).map(|renewed| (sandbox, renewed))
         });
-        let sandbox = written.await.unwrap_or_else(|error| {
+        let (sandbox, renewed) = written.await.unwrap_or_else(|error| {
             Err(AgentError::Malformed {
                 what: "files",
                 reason: error.to_string(),
@@ -357,7 +367,8 @@ impl Worker {
         })?;
         self.sandbox = Some(sandbox);
         self.observed.files = Some(rendered.desired.files.clone());
-        self.files_written_at = self.host.clock.mono();
+        self.files_due = now.plus(renewed.next.min(FILE_CHECK_INTERVAL));
+        self.admin = Some(renewed.admin);
         Ok(())
     }
 
@@ -509,7 +520,11 @@ impl Worker {
             gpus: intent.simulated_gpus,
         };
         let key = sha256_hex(format!("{} {} {}", spec.digest(), pki.admin.cert, pki.admin.key).as_bytes());
+        // The renewed certificate is out of date if the intent has brought another key since.
+        let admin = self.admin.as_ref().filter(|admin| admin.key == pki.admin.key);
+        let admin = admin.unwrap_or(&pki.admin);
         if let Some(api_tasks) = self.api_tasks.as_ref().filter(|api_tasks| api_tasks.key == key) {
+            api_tasks.target.renew(&pki.ca.cert, admin)?;
             api_tasks
                 .nodes
                 .send_if_modified(|nodes| std::mem::replace(nodes, desired_nodes.clone()) != desired_nodes);
@@ -525,10 +540,11 @@ impl Worker {
             host.clock.clone(),
             host.supervisor.clone(),
         )?);
+        target.renew(&pki.ca.cert, admin)?;
         let (nodes, nodes_rx) = watch::channel(desired_nodes);
         let (health_tx, health) = watch::channel(Health::default());
         let probe = Probe {
-            target,
+            target: target.clone(),
             address,
             previously_serving: self.api_previously_serving,
             pki: pki.clone(),
@@ -544,13 +560,14 @@ impl Worker {
             clock: host.clock.clone(),
             rng: host.rng.clone(),
         };
-        let client = health::client(&self.tenant, address, pki, None)?;
+        let client = health::renewing_client(&target, address, pki, None)?;
         let stop = CancellationToken::new();
         self.spawn_scoped("probe", &stop, async move { probe.run(health_tx).await });
         self.spawn_scoped("roles", &stop, role_reconciler.run(client.clone()));
         self.spawn_scoped("secrets", &stop, secret_syncer.run(client));
         self.api_tasks = Some(ApiServerTasks {
             key,
+            target,
             health,
             nodes,
             _stop: stop.drop_guard(),

@@ -4,7 +4,7 @@ use hanse_agent::tools::KubeTools;
 use hanse_agent::{
     Agent, AgentConfig, AgentError, Deps, IsolationConfig, PortRange, SimulationConfig, process, stop_all,
 };
-use hanse_api::intent::{AgentReport, Intent, KeyPair, TenantIntent, TenantPki, TenantReport, TenantState};
+use hanse_api::intent::{AgentReport, Intent, TenantIntent, TenantPki, TenantReport, TenantState};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
@@ -60,10 +60,7 @@ impl Fixture {
             days: 1,
             ..LeafSpec::default()
         };
-        let any = KeyPair {
-            cert: "cert".into(),
-            key: "key".into(),
-        };
+        let any = ca.issue(&spec, now).unwrap();
         let pki = TenantPki {
             ca: ca.key_pair(),
             admin: ca.issue(&spec, now).unwrap(),
@@ -105,6 +102,7 @@ impl Fixture {
             simulation: SimulationConfig::default(),
             isolation: self.isolation.clone(),
             log_format: Format::Text,
+            tenant_certificate_lifetime_seconds: 86_400,
             servers: Vec::new(),
         }
     }

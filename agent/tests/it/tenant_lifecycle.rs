@@ -93,6 +93,7 @@ impl Fixture {
             simulation: SimulationConfig { exec_on_host: true },
             isolation: hanse_agent::IsolationConfig::default(),
             log_format: Format::Text,
+            tenant_certificate_lifetime_seconds: 86_400,
             servers: vec![ServerEntry {
                 name: "eu-1".into(),
                 region: "eu".into(),

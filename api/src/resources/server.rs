@@ -22,7 +22,8 @@ pub struct ServerSpec {
     pub raft: String,
     /// UDP `host:port` of the server's tunnel endpoint.
     pub tunnel: String,
-    /// SHA-256 of the server's public key, in lower-case hex. The key is revoked when the server is removed.
+    /// SHA-256 of the server's public key, in lower-case hex. Servers and agents accept no other key under this
+    /// name. The key is revoked when the server is removed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub key_sha256: String,
 }
@@ -74,4 +75,7 @@ pub struct ServerStatus {
     /// Connected clusters whose agents have a session with the server.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub agents: Vec<String>,
+    /// Settings that must be the same on every server, and in which this server differs from most of the others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub differing_settings: Vec<String>,
 }

@@ -104,7 +104,7 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
     section(
         "Servers",
         non_empty(&status.servers, servers(&status.servers, wide)),
-        "",
+        &super::server::settings_warnings(&status.servers),
     );
     let table = agents(&status.clusters, &status.servers, &status.tenants, wide);
     section(

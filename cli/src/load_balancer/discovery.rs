@@ -158,7 +158,7 @@ fn parse_members(list: &Value) -> Option<ServerList> {
     Some(ServerList {
         revision,
         servers: list["items"].as_array()?.iter().filter_map(endpoint).collect(),
-        revoked_keys: Vec::new(),
+        ..ServerList::default()
     })
 }
 

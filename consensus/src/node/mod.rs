@@ -394,6 +394,18 @@ impl Node {
             .map_or_else(ClusterMembership::default, |replica| replica.group.membership().0)
     }
 
+    /// Returns the names of the servers that are in the latest or the applied membership of any group. A server that
+    /// is being removed is listed until no group can need it.
+    pub fn member_names(&self) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        for Replica { group, .. } in self.inner.replicas.values().map(Arc::as_ref) {
+            let applied = Arc::clone(&group.applied_membership.borrow());
+            names.extend(applied.membership.nodes().map(|(_, info)| info.member.name.clone()));
+            names.extend(group.membership().0.members.into_values().map(|info| info.member.name));
+        }
+        names
+    }
+
     /// Returns the IDs of removed members, as applied on this server. These IDs are never reused.
     pub fn removed(&self) -> BTreeSet<NodeId> {
         self.inner.local_status.removed()

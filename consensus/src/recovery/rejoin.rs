@@ -150,11 +150,14 @@ impl Rejoin {
     async fn fetch_statuses(&self, peers: &Peers, contacts: &[Member]) -> Vec<(usize, pb::StatusReply)> {
         let fetch = |(n, member): (usize, &Member)| {
             let client = peers.client(temporary_id(n), member, TrafficClass::Control);
+            let name = member.name.clone();
             async move {
                 let mut client = client.ok()?;
                 let call = client.status(pb::StatusRequest {});
                 let reply = timeout(peers.clock().as_ref(), self.settings.status_timeout, call).await;
-                Some((n, reply.ok()?.ok()?.into_inner()))
+                let reply = reply.ok()?.ok()?.into_inner();
+                peers.learn_keys(&name, &reply);
+                Some((n, reply))
             }
         };
         let calls = contacts.iter().enumerate().map(fetch);

@@ -200,13 +200,18 @@ impl Service {
         })
     }
 
-    async fn receive_snapshot(&self, mut frames: Streaming<pb::SnapshotFrame>) -> Result<pb::SnapshotReply, Status> {
+    async fn receive_snapshot(
+        &self,
+        caller: Caller,
+        mut frames: Streaming<pb::SnapshotFrame>,
+    ) -> Result<pb::SnapshotReply, Status> {
         use pb::snapshot_frame::Frame;
         let Some(Frame::Head(head)) = frames.message().await?.and_then(|frame| frame.frame) else {
             return Err(Status::invalid_argument("a snapshot must begin with a head frame"));
         };
         let replica = self.participating_replica(head.group).await?;
         let group = &replica.group;
+        let frames = frames.map(move |frame| caller.check().and(frame));
         group
             .snapshot_receiver
             .receive(&group.raft, || group.record_contact(), head, frames)
@@ -263,8 +268,10 @@ impl Consensus for Service {
         &self,
         request: Request<Streaming<pb::SnapshotFrame>>,
     ) -> Result<Response<pb::SnapshotReply>, Status> {
-        self.check_target(&request)?;
-        Ok(Response::new(self.receive_snapshot(request.into_inner()).await?))
+        let caller = self.check_target(&request)?;
+        Ok(Response::new(
+            self.receive_snapshot(caller, request.into_inner()).await?,
+        ))
     }
 
     async fn snapshot_progress(
@@ -328,9 +335,18 @@ impl Consensus for Service {
         Ok(Response::new(responses.boxed()))
     }
 
-    async fn status(&self, _request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
-        // Removed servers are allowed too, because this is how they learn of their removal.
-        Ok(Response::new(self.local_status.reply()))
+    async fn status(&self, request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {
+        // This is how a removed server learns of its removal.
+        if request.extensions().get::<Caller>().is_some_and(Caller::is_removed) {
+            return Ok(Response::new(self.local_status.reply_to_removed()));
+        }
+        let caller = authorized_caller(&request)?;
+        let mut reply = self.local_status.reply();
+        if let Some(local) = caller.member_keys() {
+            reply.member_keys = local.keys.into_iter().collect();
+            reply.member_keys_revision = local.revision;
+        }
+        Ok(Response::new(reply))
     }
 
     async fn change(&self, request: Request<pb::ChangeRequest>) -> Result<Response<pb::ChangeReply>, Status> {

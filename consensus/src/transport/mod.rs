@@ -1,15 +1,18 @@
 //! Connections between servers on the Raft port. All groups share them.
 //!
-//! - `peers` is the pool of outgoing connections, and `incoming` wraps an accepted one.
-//! - [`tls`] authenticates both ends, and `revocation` rejects the keys of removed servers.
+//! - `peers` is the pool of outgoing connections, `outgoing` opens one, and `incoming` wraps an accepted one.
+//! - [`tls`] authenticates both ends, and `revocation` rejects peers that are not members.
 //! - `status` requests the status of other servers.
 //! - `streams` has helpers for long-lived request/response streams.
 //!
 //! The Raft RPCs that use these connections are in `rpc`.
 
 pub(crate) mod incoming;
+mod outgoing;
 pub(crate) mod peers;
 pub(crate) mod revocation;
 pub(crate) mod status;
 pub(crate) mod streams;
 pub mod tls;
+
+pub use peers::channel;

@@ -6,10 +6,12 @@
 use crate::codec::pb;
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
+use crate::transport::outgoing::MemberConnector;
 use crate::transport::revocation::Revocations;
 use crate::transport::tls::Tls;
 use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::clock::SharedClock;
+use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
 use pb::consensus_client::ConsensusClient;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -177,6 +179,17 @@ impl Peers {
         self.revoked().set(keys);
     }
 
+    /// Records the member keys in a status response from the server `sender`.
+    pub(crate) fn learn_keys(&self, sender: &str, reply: &pb::StatusReply) {
+        if let Some(keys) = self.revoked().peer_keys() {
+            keys.learn(
+                sender,
+                reply.member_keys_revision,
+                reply.member_keys.clone().into_iter(),
+            );
+        }
+    }
+
     /// Returns the revoked keys and certificates.
     pub(crate) fn revoked(&self) -> &Revocations {
         self.inner.tls.revoked()
@@ -228,7 +241,7 @@ impl Peers {
         let mut peers = self.inner.peers.lock();
         let is_current = peers.get(&id).is_some_and(|peer| peer.member == *member);
         if !is_current {
-            let connect = || self.endpoint(member).map(|endpoint| endpoint.connect_lazy());
+            let connect = || channel(&self.inner.tls, member, self.inner.settings.connect_timeout);
             peers.insert(
                 id,
                 Peer {
@@ -246,22 +259,36 @@ impl Peers {
         });
         channel.ok_or_else(|| invalid_address(member, "was just added"))
     }
+}
 
-    fn endpoint(&self, member: &Member) -> Result<Endpoint, ConsensusError> {
-        let url = format!("{}://{}", self.inner.tls.scheme(), member.address);
-        let endpoint = Endpoint::from_shared(url)
-            .map_err(|error| invalid_address(member, &error.to_string()))?
-            .connect_timeout(self.inner.settings.connect_timeout)
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(KEEPALIVE_INTERVAL))
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .http2_adaptive_window(false)
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true);
-        self.inner.tls.configure_endpoint(endpoint, &member.name)
+/// Returns a channel to `member`. It connects on the first call, and reconnects after a failure.
+///
+/// # Errors
+///
+/// Returns an error if the member's address or the TLS configuration is invalid.
+pub fn channel(tls: &Tls, member: &Member, connect_timeout: Duration) -> Result<Channel, ConsensusError> {
+    let endpoint = Endpoint::from_shared(format!("{}://{}", tls.scheme(), member.address))
+        .map_err(|error| invalid_address(member, &error.to_string()))?
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .http2_adaptive_window(false)
+        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .keep_alive_while_idle(true);
+    if let Some(config) = tls.client_for_name(&member.name)? {
+        let mut tcp = HttpConnector::new();
+        tcp.set_connect_timeout(Some(connect_timeout));
+        tcp.set_nodelay(true);
+        tcp.set_keepalive(Some(KEEPALIVE_INTERVAL));
+        let connector = MemberConnector::new(tcp, config, &member.name, tls.revoked());
+        let connect = tower::service_fn(move |uri| connector.clone().connect(uri));
+        return Ok(endpoint.connect_with_connector_lazy(connect));
     }
+    let endpoint = endpoint
+        .connect_timeout(connect_timeout)
+        .tcp_nodelay(true)
+        .tcp_keepalive(Some(KEEPALIVE_INTERVAL));
+    Ok(tls.configure_host_trust(endpoint)?.connect_lazy())
 }
 
 fn invalid_address(member: &Member, reason: &str) -> ConsensusError {

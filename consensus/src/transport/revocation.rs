@@ -1,4 +1,4 @@
-//! Rejects the keys of removed servers, even if their certificates are still valid.
+//! Rejects peers that are not members ([`PeerKeys`]) or whose keys were revoked, even if their certificates are valid.
 //!
 //! The revoked keys are stored in the registry, above the Raft layer, and passed down with [`crate::Node::revoke`]. A
 //! removed server may still send status requests, which is how it learns of its removal.
@@ -6,6 +6,7 @@
 //! If members are authenticated by their CA alone (`hanse store`), a revocation list file can also revoke certificates.
 //! Connections with such a certificate are rejected entirely.
 
+use crate::types::{MemberKeys, PeerKeys};
 use hanse_runtime::pki::{PkiError, cert_key_sha256};
 use hanse_runtime::revocation::{RevocationCheck, RevocationList};
 use parking_lot::RwLock;
@@ -21,13 +22,23 @@ pub struct Revocations {
     keys: Arc<RwLock<BTreeSet<String>>>,
     /// Certificates revoked by the CA.
     revocation_list: Option<RevocationList>,
+    /// If set, all other keys are rejected too.
+    peer_keys: Option<PeerKeys>,
 }
 
 impl Revocations {
-    /// Creates a set with no revoked keys and the given certificate revocation list.
-    pub(crate) fn new(revocation_list: Option<RevocationList>) -> Self {
-        let keys = Arc::default();
-        Self { keys, revocation_list }
+    /// Creates a set with no revoked keys.
+    pub(crate) fn new(revocation_list: Option<RevocationList>, peer_keys: Option<PeerKeys>) -> Self {
+        Self {
+            keys: Arc::default(),
+            revocation_list,
+            peer_keys,
+        }
+    }
+
+    /// Returns the keys of the members, if peers must have one of them.
+    pub(crate) fn peer_keys(&self) -> Option<&PeerKeys> {
+        self.peer_keys.as_ref()
     }
 
     /// Returns the certificate revocation list, if one is configured.
@@ -43,9 +54,13 @@ impl Revocations {
         }
     }
 
-    /// Returns true if the certificate's key is revoked. Returns false if the key cannot be parsed.
-    pub fn contains_key_of(&self, cert: &CertificateDer<'_>) -> bool {
-        cert_key_sha256(cert).is_ok_and(|key| self.keys.read().contains(&key))
+    /// Returns true if `key` is accepted for the server `name`. Logs an unknown key.
+    pub(crate) fn accepts(&self, name: &str, key: &str) -> bool {
+        if self.keys.read().contains(key) {
+            return false;
+        }
+        let rejecting = self.peer_keys().filter(|keys| !keys.accepts(name, key));
+        rejecting.inspect(|keys| keys.log_rejection(name, key)).is_none()
     }
 }
 
@@ -97,11 +112,23 @@ impl Caller {
         self.chain_check.as_ref().filter(|chain_check| chain_check.is_revoked())
     }
 
-    /// Returns true if neither the peer's key nor its certificate is revoked.
-    pub(crate) fn is_authorized(&self) -> bool {
+    /// Returns the member keys that this server checks the peer against.
+    pub(crate) fn member_keys(&self) -> Option<MemberKeys> {
+        self.revoked.peer_keys().map(PeerKeys::local)
+    }
+
+    /// Returns true if the peer has the key of a removed server.
+    pub(crate) fn is_removed(&self) -> bool {
         let key = self.key.as_deref();
-        let removed = key.is_some_and(|key| self.revoked.keys.read().contains(key));
-        !removed && self.revoked_chain().is_none()
+        key.is_some_and(|key| self.revoked.keys.read().contains(key))
+    }
+
+    /// Returns true if the peer is a member, and neither its key nor its certificate is revoked.
+    pub(crate) fn is_authorized(&self) -> bool {
+        let (name, key) = (self.name().unwrap_or_default(), self.key.as_deref().unwrap_or_default());
+        self.revoked.peer_keys().is_none_or(PeerKeys::accepts_callers)
+            && self.revoked.accepts(name, key)
+            && self.revoked_chain().is_none()
     }
 
     /// Fails with `PermissionDenied` unless the peer is authorized.
@@ -110,7 +137,8 @@ impl Caller {
             return Ok(());
         }
         Err(Status::permission_denied(
-            "the server with this key was removed from the cluster, or its certificate was revoked",
+            "this key does not belong to a member: its server was removed from the cluster or never joined it, or its \
+             certificate was revoked",
         ))
     }
 }

@@ -29,7 +29,11 @@ pub(crate) async fn fetch_status(
 ) -> Result<pb::StatusReply, StatusError> {
     let mut client = peers.client(id, member, class).map_err(|_| StatusError::NoResponse)?;
     let call = client.status(pb::StatusRequest {});
-    match timeout(peers.clock().as_ref(), peers.settings().status_timeout, call).await {
+    let outcome = timeout(peers.clock().as_ref(), peers.settings().status_timeout, call).await;
+    if let Ok(Ok(reply)) = &outcome {
+        peers.learn_keys(&member.name, reply.get_ref());
+    }
+    match outcome {
         Ok(Ok(reply)) if reply.get_ref().id == id => Ok(reply.into_inner()),
         Ok(Err(status)) => {
             tracing::debug!(id, %status, "status request failed");

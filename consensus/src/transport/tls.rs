@@ -1,19 +1,22 @@
 //! Mutual TLS between servers. A certificate is accepted only if the installation's CA signed it and it names
 //! `hanse://server/<name>`. Names are used because addresses change, and because an agent's certificate from the same
-//! CA must not be accepted.
+//! CA must not be accepted. With [`Settings::peer_keys`], its key must also be that of the member with this name.
 //!
 //! When the store replaces etcd ([`Trust::Hosts`], [`Trust::Open`]), it follows etcd's rules instead.
 
 use crate::config::{Settings, TlsPem, Trust};
 use crate::error::ConsensusError;
 use crate::transport::revocation::Revocations;
+use hanse_runtime::pki::cert_key_sha256;
+use hanse_runtime::renewal::RenewingCertificate;
 use hanse_runtime::revocation::RevocationList;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
 use std::fmt;
 use std::sync::Arc;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
@@ -21,8 +24,6 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Prefix of the URI that names a server in its certificate.
 const SERVER_URI_PREFIX: &str = "hanse://server/";
-/// SNI value that clients send. The server ignores it.
-const SNI: &str = "hanse-server";
 
 /// Parsed TLS configuration for incoming and outgoing connections.
 #[derive(Clone)]
@@ -38,6 +39,7 @@ struct TlsMaterial {
     roots: Arc<RootCertStore>,
     ca: Certificate,
     identity: Identity,
+    client_certificate: Arc<dyn ResolvesClientCert>,
     server: Arc<ServerConfig>,
 }
 
@@ -79,15 +81,15 @@ impl Tls {
         let material = match trust {
             Trust::Names => {
                 check_name(pem, name)?;
-                Some(TlsMaterial::read(pem)?)
+                Some(TlsMaterial::read(pem, settings.renewing.as_ref())?)
             }
-            Trust::Hosts => Some(TlsMaterial::read(pem)?),
+            Trust::Hosts => Some(TlsMaterial::read(pem, None)?),
             Trust::Open => None,
         };
         Ok(Self {
             trust,
             material,
-            revoked: Revocations::new(settings.revoked.clone()),
+            revoked: Revocations::new(settings.revoked.clone(), settings.peer_keys.clone()),
         })
     }
 
@@ -106,46 +108,55 @@ impl Tls {
         self.material.as_ref().map(|material| Arc::clone(&material.server))
     }
 
-    /// Returns the URL scheme for peer addresses.
-    pub fn scheme(&self) -> &'static str {
+    /// Returns the URL scheme that tells tonic whether to add TLS. With [`Trust::Names`], the connector does that.
+    pub(super) fn scheme(&self) -> &'static str {
         match self.trust {
-            Trust::Names | Trust::Hosts => "https",
-            Trust::Open => "http",
+            Trust::Hosts => "https",
+            Trust::Names | Trust::Open => "http",
         }
     }
 
-    /// Configures TLS on `endpoint`. With [`Trust::Names`], only the server `name` is accepted.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the client configuration cannot be built.
-    pub fn configure_endpoint(&self, endpoint: Endpoint, name: &str) -> Result<Endpoint, ConsensusError> {
+    /// Returns a client configuration that accepts only the server `name`, or `None` unless the mode is
+    /// [`Trust::Names`].
+    pub(super) fn client_for_name(&self, name: &str) -> Result<Option<ClientConfig>, ConsensusError> {
+        let Some(material) = self.material.as_ref().filter(|_| self.trust == Trust::Names) else {
+            return Ok(None);
+        };
+        let verifier = NameVerifier {
+            provider: Arc::clone(&material.provider),
+            roots: Arc::clone(&material.roots),
+            name: name.to_owned(),
+            revoked: self.revoked.clone(),
+        };
+        let mut config = ClientConfig::builder_with_provider(Arc::clone(&material.provider))
+            .with_safe_default_protocol_versions()
+            .map_err(tls_error("the protocol versions"))?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_client_cert_resolver(Arc::clone(&material.client_certificate));
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        // A resumed session would skip the verifier.
+        config.resumption = Resumption::disabled();
+        Ok(Some(config))
+    }
+
+    /// Configures TLS on `endpoint` for [`Trust::Hosts`]. It has no effect for [`Trust::Open`].
+    pub(super) fn configure_host_trust(&self, endpoint: Endpoint) -> Result<Endpoint, ConsensusError> {
         let Some(material) = &self.material else {
             return Ok(endpoint);
         };
         let config = ClientTlsConfig::new()
             .identity(material.identity.clone())
             .assume_http2(true);
-        match self.trust {
-            Trust::Names => {
-                let verifier = NameVerifier {
-                    provider: Arc::clone(&material.provider),
-                    roots: Arc::clone(&material.roots),
-                    name: name.to_owned(),
-                    revoked: self.revoked.clone(),
+        match self.revoked.revocation_list() {
+            None => endpoint.tls_config(config.ca_certificate(material.ca.clone())),
+            Some(list) => {
+                let verifier = HostVerifier {
+                    inner: material.host_verifier()?,
+                    list: list.clone(),
                 };
-                endpoint.tls_config_with_verifier(config.domain_name(SNI), Arc::new(verifier))
+                endpoint.tls_config_with_verifier(config, Arc::new(verifier))
             }
-            Trust::Hosts | Trust::Open => match self.revoked.revocation_list() {
-                None => endpoint.tls_config(config.ca_certificate(material.ca.clone())),
-                Some(list) => {
-                    let verifier = HostVerifier {
-                        inner: material.host_verifier()?,
-                        list: list.clone(),
-                    };
-                    endpoint.tls_config_with_verifier(config, Arc::new(verifier))
-                }
-            },
         }
         .map_err(tls_error("the client configuration"))
     }
@@ -169,7 +180,7 @@ fn check_name(pem: &TlsPem, name: &str) -> Result<(), ConsensusError> {
 }
 
 impl TlsMaterial {
-    fn read(pem: &TlsPem) -> Result<Self, ConsensusError> {
+    fn read(pem: &TlsPem, renewing: Option<&RenewingCertificate>) -> Result<Self, ConsensusError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
         for root in hanse_runtime::pki::load_certs(&pem.ca).map_err(tls_error("the CA certificate"))? {
@@ -178,6 +189,10 @@ impl TlsMaterial {
         let roots = Arc::new(roots);
         let chain = hanse_runtime::pki::load_certs(&pem.cert).map_err(tls_error("the server's certificate"))?;
         let key = hanse_runtime::pki::load_key(&pem.key).map_err(tls_error("the server's key"))?;
+        let certified = CertifiedKey::from_der(chain, key, &provider);
+        let fixed = Arc::new(SingleCertAndKey::from(
+            certified.map_err(tls_error("the server's certificate and key"))?,
+        ));
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(tls_error("the verifier of client certificates"))?;
@@ -185,14 +200,19 @@ impl TlsMaterial {
             .with_safe_default_protocol_versions()
             .map_err(tls_error("the protocol versions"))?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key)
-            .map_err(tls_error("the server's certificate and key"))?;
+            .with_cert_resolver(Arc::clone(&fixed) as _);
+        let mut client_certificate: Arc<dyn ResolvesClientCert> = fixed;
+        if let Some(renewing) = renewing {
+            server.cert_resolver = Arc::new(renewing.clone());
+            client_certificate = Arc::new(renewing.clone());
+        }
         server.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self {
             provider,
             roots,
             ca: Certificate::from_pem(&pem.ca),
             identity: Identity::from_pem(&pem.cert, &pem.key),
+            client_certificate,
             server: Arc::new(server),
         })
     }
@@ -243,7 +263,7 @@ impl ServerCertVerifier for NameVerifier {
             now,
             algorithms,
         )?;
-        if self.revoked.contains_key_of(end_entity) {
+        if !cert_key_sha256(end_entity).is_ok_and(|key| self.revoked.accepts(&self.name, &key)) {
             return Err(CertificateError::Revoked.into());
         }
         if server_name(end_entity).as_deref() == Some(self.name.as_str()) {
@@ -390,7 +410,7 @@ mod tests {
             };
             let cert = hanse_runtime::pki::load_certs(cert).unwrap();
             verifier
-                .verify_server_cert(&cert[0], &[], &SNI.try_into().unwrap(), &[], at)
+                .verify_server_cert(&cert[0], &[], &"any".try_into().unwrap(), &[], at)
                 .is_ok()
         };
         assert!(verify("eu", &ours.cert));

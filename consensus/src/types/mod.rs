@@ -1,5 +1,6 @@
 //! Types that all modules share: groups, members, entry payloads and the openraft type configuration.
 
+mod member_keys;
 mod membership;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use hanse_state::keys::GroupId;
+pub use member_keys::{MemberKeys, PeerKeys};
 pub(crate) use membership::quorum;
 pub use membership::{ClusterMembership, MembershipChange, MembershipRejection};
 

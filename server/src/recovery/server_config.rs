@@ -34,6 +34,7 @@ pub(crate) fn with_rejoin_record(mut config: ServerConfig, record: &RejoinRecord
                 gateway: String::new(),
                 raft: contact.raft.clone(),
                 tunnel: String::new(),
+                key_sha256: None,
             });
         }
     }

@@ -256,6 +256,7 @@ impl StoreConfig {
                     key: leaf.key,
                     ca: None,
                     revoked: None,
+                    renewing: None,
                 }));
             }
             Some(ClientTls::Files(files)) => files,
@@ -266,6 +267,7 @@ impl StoreConfig {
             cert: files::read_public("the certificate for clients", &files.cert)?,
             key: files::read_public("the key for clients", &files.key)?,
             revoked: revocations(files.crl.as_deref(), ca.as_deref(), clock)?,
+            renewing: None,
             ca,
         }))
     }

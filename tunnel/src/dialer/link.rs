@@ -26,6 +26,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) struct Link {
     pub(super) id: u64,
     pub(super) server: String,
+    /// Hash of the server's public key.
+    pub(super) key: String,
     pub(super) protocol: Protocol,
     pub(super) conn: Conn,
     pub(super) suspect: AtomicBool,
@@ -134,13 +136,7 @@ pub(super) async fn connect(
     let greeted = async {
         let connector = dialer.connector();
         let conn = connector.connect(&server.name, &server.address, protocol).await?;
-        if let Some(key) = conn.peer_key()
-            && dialer.servers.read().revoked_keys.contains(&key)
-        {
-            let reason = format!("the server at {} was permanently removed", server.address);
-            conn.close(Code::PolicyDenied, "permanently removed");
-            return Err(TunnelError::Identity { reason });
-        }
+        check_server_key(dialer, server, &conn)?;
         match exchange_hello(dialer, &conn).await {
             Ok((welcome, control)) => Ok((conn, welcome, control)),
             Err(_)
@@ -167,6 +163,7 @@ pub(super) async fn connect(
     let link = Link {
         id: dialer.next_link.fetch_add(1, Ordering::Relaxed),
         server: server.name.clone(),
+        key: conn.peer_key().unwrap_or_default(),
         protocol,
         conn,
         suspect: AtomicBool::new(false),
@@ -180,6 +177,22 @@ pub(super) async fn connect(
         probe: Notify::new(),
     };
     Ok((Arc::new(link), control))
+}
+
+/// Closes the connection if the server's key was revoked or is not the one that the agent knows for its name.
+fn check_server_key(dialer: &Inner, server: &ServerAddress, conn: &Conn) -> Result<(), TunnelError> {
+    let (key, servers) = (conn.peer_key().unwrap_or_default(), dialer.servers.read());
+    let problem = if servers.revoked_keys.contains(&key) {
+        "was permanently removed"
+    } else if servers.has_other_key(&server.name, &key) {
+        "does not have the key that is registered for its name; if every server has a new key, stop the agent and \
+         delete servers.json in its data_dir"
+    } else {
+        return Ok(());
+    };
+    conn.close(Code::PolicyDenied, "this key is not accepted");
+    let reason = format!("the server at {} {problem}", server.address);
+    Err(TunnelError::Identity { reason })
 }
 
 async fn exchange_hello(dialer: &Inner, conn: &Conn) -> Result<(Welcome, ControlStream), TunnelError> {
@@ -264,7 +277,14 @@ async fn run_watchdog(dialer: &Inner, link: &Link) {
 /// Reads the control stream.
 async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
     loop {
-        match reader.next().await? {
+        let item = reader.next().await?;
+        // A removed server may finish the calls in flight, but can no longer instruct the agent.
+        let is_current = dialer.servers.read().is_current(link);
+        match item {
+            Some(_) if !is_current => {}
+            Some(Item::Message(Kind::Certificate, pem)) if link.protocol == Protocol::Control => {
+                dialer.certificates.send_replace(pem);
+            }
             Some(Item::Message(Kind::Intent, intent)) if link.protocol == Protocol::Control => {
                 dialer.events.intent(&link.server, intent);
             }
@@ -310,6 +330,10 @@ async fn run_probes(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSen
 async fn accept(dialer: &Arc<Inner>, link: &Arc<Link>) -> Result<(), TunnelError> {
     loop {
         let (streams, guard) = link.conn.accept(dialer.settings.streams_max).await?;
+        if !dialer.servers.read().is_current(link) {
+            server::reject(streams, Code::Draining);
+            continue;
+        }
         let (dialer, link) = (Arc::clone(dialer), Arc::clone(link));
         let supervisor = dialer.deps.supervisor.clone();
         supervisor.spawn(TaskKind::Session, "tunnel exchange", async move {

@@ -13,6 +13,7 @@ pub use store::{CallClass, classify_call};
 pub use watchdog::suspect_after;
 
 use crate::error::TunnelError;
+use crate::error_code::Code;
 use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
 use crate::interface::{AgentEvents, Body, Uplink};
@@ -60,9 +61,23 @@ pub struct Servers {
     /// Key hashes of removed servers ([`hanse_runtime::pki::cert_key_sha256`]). A peer that presents one of these keys
     /// is rejected.
     pub revoked_keys: BTreeSet<String>,
+    /// Key hash of each server, by name. A server that is not listed here is trusted on its certificate alone.
+    pub keys: BTreeMap<String, String>,
 }
 
 impl Servers {
+    /// Returns true if the server `name` is known to have another key than `key`.
+    fn has_other_key(&self, name: &str, key: &str) -> bool {
+        self.keys.get(name).is_some_and(|pinned| pinned != key)
+    }
+
+    /// Returns true if the server at the other end of `link` has not been removed.
+    fn is_current(&self, link: &Link) -> bool {
+        self.all.iter().any(|server| server.name == link.server)
+            && !self.revoked_keys.contains(&link.key)
+            && !self.has_other_key(&link.server, &link.key)
+    }
+
     fn check(&self) -> Result<(), TunnelError> {
         let count = self.all.len();
         if (1..=MAX_SERVERS).contains(&count) {
@@ -121,7 +136,6 @@ struct Inner {
     // Cancelling a server's token ends its connection tasks.
     connected_to: Mutex<BTreeMap<ServerAddress, CancellationToken>>,
     store: bool,
-    local: Option<IpAddr>,
     settings: Settings,
     deps: TunnelDeps,
     connector: RwLock<Arc<Connector>>,
@@ -131,6 +145,7 @@ struct Inner {
     changed: watch::Sender<u64>,
     revoked: watch::Sender<bool>,
     reports: watch::Sender<Option<Bytes>>,
+    certificates: watch::Sender<Bytes>,
     next_link: AtomicU64,
     // Monotonic time at which the last round of leader probes ended. The lock is held during a round.
     last_probe_round: futures::lock::Mutex<Duration>,
@@ -168,7 +183,6 @@ impl Dialer {
             servers: RwLock::default(),
             connected_to: Mutex::default(),
             store: config.store,
-            local: config.local,
             settings: config.settings,
             deps,
             connector: RwLock::new(Arc::new(connector)),
@@ -177,6 +191,7 @@ impl Dialer {
             changed: watch::Sender::new(0),
             revoked: watch::Sender::new(false),
             reports: watch::Sender::new(None),
+            certificates: watch::Sender::default(),
             next_link: AtomicU64::new(1),
             last_probe_round: futures::lock::Mutex::default(),
         });
@@ -200,7 +215,7 @@ impl Dialer {
     ///
     /// # Errors
     ///
-    /// Returns an error if the credentials are invalid or belong to another cluster, or if no UDP socket can be bound.
+    /// Returns an error if the credentials are invalid or belong to another cluster.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), TunnelError> {
         let cluster = own_cluster(credentials)?;
         if cluster != self.inner.cluster {
@@ -211,9 +226,18 @@ impl Dialer {
                 ),
             });
         }
-        let connector = Connector::new(credentials, &self.inner.settings, self.inner.local)?;
+        let connector = self
+            .inner
+            .connector()
+            .with_credentials(credentials, &self.inner.settings)?;
         *self.inner.connector.write() = Arc::new(connector);
         Ok(())
+    }
+
+    /// Returns a receiver of the latest renewed certificate (PEM) that a server has sent. It is empty before the first
+    /// one. The caller validates and stores it, and passes it to [`Self::renew`].
+    pub fn certificates(&self) -> watch::Receiver<Bytes> {
+        self.inner.certificates.subscribe()
     }
 
     /// Returns a receiver that is true if a server has rejected the agent as revoked since its last successful
@@ -298,6 +322,11 @@ impl Inner {
     fn set_servers(self: &Arc<Self>, servers: Servers) {
         let mut connected_to = self.connected_to.lock();
         let all: BTreeSet<ServerAddress> = servers.all.iter().cloned().collect();
+        for link in self.links.read().iter() {
+            if servers.has_other_key(&link.server, &link.key) {
+                link.conn.close(Code::PolicyDenied, "not the key of this server");
+            }
+        }
         *self.servers.write() = servers;
         connected_to.retain(|server, removed| {
             let stays = all.contains(server);

@@ -3,18 +3,20 @@
 //!
 //! There is one session per agent and protocol, and the newest wins. Sessions exist only in this process's memory.
 
+mod renewal;
 mod session;
 
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::client;
 use crate::identity::{Credentials, Identity, Protocol};
-use crate::interface::{AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome};
+use crate::interface::{AgentAuthority, AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome};
 use crate::quic::{Conn, IncomingConn, Listener, QuicRecv, QuicSend};
 use crate::settings::Settings;
 use crate::wire::{self, RequestHead};
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
+use hanse_api::Timestamp;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SharedRng;
@@ -42,8 +44,8 @@ const DRAIN_NOTICE: Duration = Duration::from_millis(250);
 
 /// The accepted agent key of each cluster, keyed by the cluster's name.
 ///
-/// The value is the key's hash ([`hanse_runtime::pki::cert_key_sha256`]), or empty if no key is accepted. For clusters
-/// that are not in the map, any certificate issued by the installation's CA is accepted.
+/// The value is the key's hash ([`hanse_runtime::pki::cert_key_sha256`]), or empty if no key is accepted. A hub with an
+/// [`AgentAuthority`] also rejects the clusters that are not in the map, because a removed server still has the CA key.
 pub type AgentKeys = BTreeMap<String, String>;
 
 /// Configuration of a [`Hub`].
@@ -107,6 +109,7 @@ struct Inner {
     listener: Listener,
     cpu_isolation: CpuIsolation,
     events: Arc<dyn ServerEvents>,
+    authority: Option<AgentAuthority>,
     sessions: RwLock<BTreeMap<String, AgentSessions>>,
     agent_keys: RwLock<AgentKeys>,
     members: watch::Sender<Option<Bytes>>,
@@ -151,7 +154,14 @@ impl Hub {
             });
         }
         let rng = Arc::clone(&deps.rng);
-        let listener = Listener::bind(config.listen, &config.credentials, &config.settings, rng)?;
+        let authority = events.agent_authority();
+        let listener = Listener::bind(
+            config.listen,
+            &config.credentials,
+            &config.settings,
+            authority.is_some(),
+            rng,
+        )?;
         let inner = Arc::new(Inner {
             name,
             version: config.version,
@@ -160,6 +170,7 @@ impl Hub {
             listener,
             cpu_isolation: config.cpu_isolation,
             events,
+            authority,
             sessions: RwLock::default(),
             agent_keys: RwLock::default(),
             members: watch::Sender::new(None),
@@ -218,6 +229,15 @@ impl Hub {
             );
             self.disconnect(&cluster);
         }
+    }
+
+    /// Returns the expiry of the latest certificate of each connected agent, by cluster.
+    pub fn certificate_expiries(&self) -> Vec<(String, Timestamp)> {
+        let sessions = self.inner.sessions.read();
+        let controls = sessions.values().filter_map(|slots| slots.control.as_ref());
+        controls
+            .map(|session| (session.info.cluster.clone(), session.certificate.expires()))
+            .collect()
     }
 
     /// Sends the list of servers to all agents, including those that connect later. The list is opaque to the tunnel,
@@ -355,7 +375,7 @@ impl Inner {
     fn accepts_key(&self, cluster: &str, key: &str) -> bool {
         let keys = self.agent_keys.read();
         keys.get(cluster)
-            .is_none_or(|accepted| accepted == key && !key.is_empty())
+            .map_or(self.authority.is_none(), |accepted| accepted == key && !key.is_empty())
     }
 
     async fn accept(self: Arc<Self>) -> Result<(), hanse_runtime::BoxError> {

@@ -1,5 +1,6 @@
 //! Lifecycle of one agent connection at the server.
 
+use super::renewal::AgentCertificate;
 use super::{Inner, PRIORITY_CONTROL};
 use crate::error::TunnelError;
 use crate::error_code::Code;
@@ -31,6 +32,7 @@ pub(super) struct Session {
     pub(super) info: SessionInfo,
     /// Hash of the agent's public key.
     pub(super) key: String,
+    pub(super) certificate: AgentCertificate,
     /// Protocol level that the agent supports. See [`wire::LEVEL`].
     pub(super) level: u32,
     pub(super) intents: watch::Sender<Option<Bytes>>,
@@ -44,9 +46,7 @@ type ControlStream = (FrameWriter<QuicSend>, FrameReader<QuicRecv>);
 pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluster: String) -> Result<(), TunnelError> {
     let clock = &*hub.deps.clock;
     let key = conn.peer_key().unwrap_or_default();
-    if !hub.accepts_key(&cluster, &key) {
-        return Err(reject_revoked(&conn, &cluster));
-    }
+    let certificate = admit(hub, &conn, &cluster, &key).await?;
     let greeted = timeout(clock, hub.settings.handshake_timeout, exchange_hello(hub, &conn)).await;
     let (hello, control) = match greeted.map_err(TunnelError::deadline("an agent's greeting")) {
         Ok(Ok(greeted)) => greeted,
@@ -68,6 +68,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         conn,
         info,
         key,
+        certificate,
         level: hello.level,
         intents: watch::Sender::new(None),
         probe: Notify::new(),
@@ -83,6 +84,50 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         "agent disconnected"
     );
     Ok(())
+}
+
+/// Checks the agent's key and the expiry of its certificate. Closes the connection if either is rejected.
+async fn admit(hub: &Inner, conn: &Conn, cluster: &str, key: &str) -> Result<AgentCertificate, TunnelError> {
+    if !hub.accepts_key(cluster, key) {
+        let is_listed = hub.agent_keys.read().contains_key(cluster);
+        if is_listed || hub.events.has_no_agent(cluster).await {
+            return Err(reject_revoked(conn, cluster));
+        }
+        conn.close(Code::Busy, "this server does not know the agent's key yet");
+        return Err(TunnelError::Busy {
+            peer: format!("server {}", hub.name),
+        });
+    }
+    let certificate = AgentCertificate::of(conn)?;
+    let expired_for = hub.deps.clock.wall().since(certificate.expires());
+    if hub
+        .authority
+        .as_ref()
+        .is_some_and(|authority| expired_for > authority.grace)
+    {
+        conn.close(Code::Revoked, "the certificate expired too long ago to be renewed");
+        return Err(TunnelError::Identity {
+            reason: format!(
+                "the certificate of the agent of cluster {cluster} expired at {}",
+                certificate.expires()
+            ),
+        });
+    }
+    Ok(certificate)
+}
+
+/// Waits for the agent's next certificate. Never returns if this session is not the one to deliver it.
+async fn next_certificate(hub: &Inner, session: &Session) -> String {
+    let is_supported = session.level >= wire::RENEWAL_LEVEL && session.protocol == Protocol::Control;
+    if let Some(authority) = hub.authority.as_ref().filter(|_| is_supported) {
+        match session.certificate.next(authority, &*hub.deps.clock).await {
+            Ok(renewed) => return renewed,
+            Err(error) => {
+                tracing::error!(cluster = session.info.cluster, %error, "cannot renew an agent's certificate")
+            }
+        }
+    }
+    std::future::pending().await
 }
 
 /// Closes the connection of an agent whose key is no longer accepted.
@@ -236,6 +281,9 @@ async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<Q
                 if let Err(error) = put {
                     tracing::error!(cluster = session.info.cluster, %error, "the list of servers cannot be sent");
                 }
+            }
+            renewed = next_certificate(hub, session) => {
+                frame::put(Kind::Certificate, renewed.as_bytes(), writer.buffer())?;
             }
             () = hub.draining.cancelled(), if !drain_sent => {
                 drain_sent = true;

@@ -1,6 +1,7 @@
 //! Tests of the hub and the dialer over real QUIC on loopback.
 
 mod bodies;
+mod certificates;
 mod enrolment;
 mod relay;
 mod sessions;

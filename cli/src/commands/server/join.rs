@@ -85,7 +85,14 @@ pub(super) async fn join(app: &App, args: &JoinArgs) -> Result<Option<PathBuf>> 
     step.set_status(&format!("contacting {at}"));
     let outcome = join::request_join(&at, token.trim(), &key, server_info(args), &app.clock).await;
     let retry_hint = "you can retry the same command with the same directory until the token expires";
-    let joined = outcome.map_err(|e| Error::failed(error_chain(&e)).with_hint(retry_hint))?;
+    let joined = outcome.map_err(|e| {
+        let error = Error::failed(error_chain(&e));
+        if join::is_transient(&e) {
+            error.with_hint(retry_hint)
+        } else {
+            error
+        }
+    })?;
     join::check_keys(&joined, &ca_key, &args.seal_key)
         .map_err(|e| Error::failed(error_chain(&e)).with_hint(retry_hint))?;
     server_dir.write(args, &joined)?;
@@ -96,11 +103,10 @@ pub(super) async fn join(app: &App, args: &JoinArgs) -> Result<Option<PathBuf>> 
         assignment.region,
         assignment.members.len()
     ));
-    if !assignment.oidc.is_empty() {
+    for file in assignment.files().iter().filter(|file| !file.exists()) {
         app.output.note(&format!(
-            "the other servers have the identity providers {}: copy their [[oidc]] sections into {}",
-            assignment.oidc.join(", "),
-            config_file.display()
+            "the inherited settings refer to {}: copy it from another server, or this one will not start",
+            file.display()
         ));
     }
     if args.start {

@@ -165,8 +165,22 @@ async fn list_servers(app: &App, format: Format) -> Result<()> {
     if app.output.print_document(format, &servers)? {
         return Ok(());
     }
-    app.output
-        .print(&table(&servers, app.clock.wall()).render(app.output.out))
+    let table = table(&servers, app.clock.wall()).render(app.output.out);
+    app.output.print(&(table + &settings_warnings(&servers)))
+}
+
+/// Returns one line for each server whose shared settings differ from those of the others.
+pub(super) fn settings_warnings(servers: &[Value]) -> String {
+    let warning = |server: &Value| {
+        let settings = server.pointer("/status/differingSettings")?.as_array()?;
+        let settings: Vec<&str> = settings.iter().filter_map(Value::as_str).collect();
+        Some(format!(
+            "warning: {} differs from other servers in {}; use the same values in every server.toml\n",
+            objects::name(server),
+            settings.join(", ")
+        ))
+    };
+    servers.iter().filter_map(warning).collect()
 }
 
 fn table(servers: &[Value], now: Timestamp) -> Table {

@@ -1,9 +1,23 @@
 //! Tests of peer authentication on the Raft port.
 
-use super::harness::{Cluster, leaf, now};
+use super::harness::{Cluster, SOON, leaf, now};
+use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
+use hanse_consensus::transport::channel;
 use hanse_consensus::transport::tls::Tls;
-use hanse_consensus::{Settings, Trust};
+use hanse_consensus::{Member, MemberKeys, PeerKeys, Settings, TlsPem, Trust};
+use hanse_runtime::pki::{cert_key_sha256, load_certs};
 use std::collections::BTreeSet;
+use tonic::Code;
+use tonic::transport::Channel;
+
+/// Returns a client for the Raft port of `member`.
+pub fn client(tls: &Tls, member: &Member) -> ConsensusClient<Channel> {
+    ConsensusClient::new(channel(tls, member, SOON).unwrap())
+}
+
+fn key_of(pem: &TlsPem) -> String {
+    cert_key_sha256(&load_certs(&pem.cert).unwrap()[0]).unwrap()
+}
 
 /// Covers the peer authentication modes that are used when the store replaces etcd.
 #[tokio::test]
@@ -25,16 +39,13 @@ async fn clusters_work_with_host_based_and_open_trust() {
 
 #[tokio::test]
 async fn only_server_certificates_from_the_ca_are_accepted() {
-    use hanse_consensus::codec::pb;
     let cluster = Cluster::start(1, false, Settings::default()).await;
     let address = cluster.machines[&1].member.address.clone();
     let fetch_name = |tls: Tls, name: &'static str| {
         let address = address.clone();
         async move {
-            let endpoint = tonic::transport::Endpoint::from_shared(format!("https://{address}")).unwrap();
-            let channel = tls.configure_endpoint(endpoint, name).unwrap().connect().await.ok()?;
-            let mut client = pb::consensus_client::ConsensusClient::new(channel);
-            client
+            let name = name.to_owned();
+            client(&tls, &Member { name, address })
                 .status(pb::StatusRequest {})
                 .await
                 .ok()
@@ -67,16 +78,8 @@ async fn only_server_certificates_from_the_ca_are_accepted() {
 
 #[tokio::test]
 async fn revoked_key_is_rejected_on_new_and_existing_connections() {
-    use hanse_consensus::codec::pb;
-    use hanse_runtime::pki::{cert_key_sha256, load_certs};
     let cluster = Cluster::start(1, false, Settings::default()).await;
-    let url = format!("https://{}", cluster.machines[&1].member.address);
-    let client = |pem: &hanse_consensus::TlsPem| {
-        let tls = Tls::new(pem, "x").unwrap();
-        let endpoint = tonic::transport::Endpoint::from_shared(url.clone()).unwrap();
-        let channel = tls.configure_endpoint(endpoint, "s1").unwrap().connect_lazy();
-        pb::consensus_client::ConsensusClient::new(channel)
-    };
+    let client = |pem: &TlsPem| client(&Tls::new(pem, "x").unwrap(), &cluster.machines[&1].member);
     let (removed, other) = (
         leaf(&cluster.ca, "hanse://server/x"),
         leaf(&cluster.ca, "hanse://server/x"),
@@ -85,15 +88,92 @@ async fn revoked_key_is_rejected_on_new_and_existing_connections() {
     let request = pb::ReadIndexRequest::default;
     removed_client.read_index(request()).await.unwrap();
     other_client.read_index(request()).await.unwrap();
-    let key = cert_key_sha256(&load_certs(&removed.cert).unwrap()[0]).unwrap();
-    cluster.processes[&1].node.revoke(BTreeSet::from([key]));
+    cluster.processes[&1].node.revoke(BTreeSet::from([key_of(&removed)]));
     for mut rejected in [removed_client.clone(), client(&removed)] {
         let status = rejected.read_index(request()).await.unwrap_err();
         assert_eq!(status.code(), tonic::Code::PermissionDenied, "{status:?}");
         let vote = rejected.vote(pb::VoteRequest::default()).await.unwrap_err();
         assert_eq!(vote.code(), tonic::Code::PermissionDenied, "{vote:?}");
         // Status requests still work, so that the server can learn of its removal.
-        rejected.status(pb::StatusRequest {}).await.unwrap();
+        let reply = rejected.status(pb::StatusRequest {}).await.unwrap().into_inner();
+        let members = &reply.groups[0].membership.as_ref().unwrap().members;
+        assert!(reply.version.is_empty() && members[&1].address.is_empty(), "{reply:?}");
     }
     other_client.read_index(request()).await.unwrap();
+}
+
+/// Calls every RPC, and asserts that each is rejected before its request is looked at.
+async fn assert_every_call_is_denied(mut client: ConsensusClient<Channel>) {
+    use futures::stream::empty;
+    let outcomes = [
+        client.append(empty()).await.map(drop),
+        client.forward(empty()).await.map(drop),
+        client.read_indexes(empty()).await.map(drop),
+        client.snapshot(empty()).await.map(drop),
+        client.vote(pb::VoteRequest::default()).await.map(drop),
+        client.pre_vote(pb::VoteRequest::default()).await.map(drop),
+        client
+            .snapshot_progress(pb::SnapshotProgressRequest::default())
+            .await
+            .map(drop),
+        client.transfer_leader(pb::TransferRequest::default()).await.map(drop),
+        client.read_index(pb::ReadIndexRequest::default()).await.map(drop),
+        client.status(pb::StatusRequest {}).await.map(drop),
+        client.change(pb::ChangeRequest::default()).await.map(drop),
+        client.rejoin(pb::RejoinRequest::default()).await.map(drop),
+    ];
+    let codes = outcomes.map(|outcome| outcome.err().map(|status| status.code()));
+    assert_eq!(codes, [Some(Code::PermissionDenied); 12]);
+}
+
+fn pinned(keys: &PeerKeys) -> Settings {
+    Settings {
+        peer_keys: Some(keys.clone()),
+        ..Settings::default()
+    }
+}
+
+#[tokio::test]
+async fn only_the_names_and_keys_of_members_may_call() {
+    let keys = PeerKeys::new(MemberKeys::default());
+    let cluster = Cluster::start(1, false, pinned(&keys)).await;
+    let connect = |pem: &TlsPem, name: &str| client(&Tls::new(pem, name).unwrap(), &cluster.machines[&1].member);
+    let real = leaf(&cluster.ca, "hanse://server/x");
+    keys.set(MemberKeys {
+        keys: [("x".to_owned(), key_of(&real))].into(),
+        ..MemberKeys::default()
+    });
+    for name in ["x", "s1", "new"] {
+        let forged = leaf(&cluster.ca, &format!("hanse://server/{name}"));
+        assert_every_call_is_denied(connect(&forged, name)).await;
+    }
+    let mut member = connect(&real, "x");
+    let (requests, stream) = tokio::sync::mpsc::channel(1);
+    let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
+    let mut replies = member.read_indexes(stream).await.unwrap().into_inner();
+    requests.send(pb::ReadIndexRequest::default()).await.unwrap();
+    assert!(replies.message().await.unwrap().is_some());
+    keys.set(MemberKeys::default());
+    requests.send(pb::ReadIndexRequest::default()).await.unwrap();
+    assert_eq!(replies.message().await.unwrap_err().code(), Code::PermissionDenied);
+    assert_every_call_is_denied(member).await;
+}
+
+#[tokio::test]
+async fn outgoing_connection_ends_when_the_peer_has_another_key_than_the_member() {
+    let cluster = Cluster::start(1, false, Settings::default()).await;
+    let keys = PeerKeys::new(MemberKeys {
+        unpinned: ["s1".to_owned()].into(),
+        ..MemberKeys::default()
+    });
+    let tls = Tls::from_settings(&pinned(&keys), &leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
+    let mut open = client(&tls, &cluster.machines[&1].member);
+    open.status(pb::StatusRequest {}).await.unwrap();
+    keys.set(MemberKeys {
+        keys: [("s1".to_owned(), "another".to_owned())].into(),
+        ..MemberKeys::default()
+    });
+    for mut rejected in [open, client(&tls, &cluster.machines[&1].member)] {
+        rejected.status(pb::StatusRequest {}).await.unwrap_err();
+    }
 }

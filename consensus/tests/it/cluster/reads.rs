@@ -7,14 +7,12 @@ use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store;
 use std::time::Duration;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 /// Returns a client for a server's Raft port.
 fn client(cluster: &Cluster, id: NodeId) -> ConsensusClient<Channel> {
     let tls = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
-    let member = &cluster.machines[&id].member;
-    let endpoint = Endpoint::from_shared(format!("https://{}", member.address)).unwrap();
-    ConsensusClient::new(tls.configure_endpoint(endpoint, &member.name).unwrap().connect_lazy())
+    super::authentication::client(&tls, &cluster.machines[&id].member)
 }
 
 /// A single voter needs no ReadIndex round, and still sees every acknowledged write.

@@ -194,11 +194,8 @@ async fn peers_detect_an_outdated_disk_with_nothing_applied() {
 #[tokio::test]
 async fn call_for_another_member_is_rejected() {
     let cluster = Cluster::start(1, false, Settings::default()).await;
-    let url = format!("https://{}", cluster.machines[&1].member.address);
     let tls = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
-    let endpoint = tonic::transport::Endpoint::from_shared(url).unwrap();
-    let channel = tls.configure_endpoint(endpoint, "s1").unwrap().connect_lazy();
-    let mut client = pb::consensus_client::ConsensusClient::new(channel);
+    let mut client = super::authentication::client(&tls, &cluster.machines[&1].member);
     for (to, rejected) in [(None, false), (Some("1"), false), (Some("3"), true), (Some("x"), true)] {
         let mut request = tonic::Request::new(pb::VoteRequest::default());
         if let Some(to) = to {

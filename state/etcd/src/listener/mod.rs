@@ -18,6 +18,7 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{PkiError, load_certs, load_key};
+use hanse_runtime::renewal::RenewingCertificate;
 use hanse_runtime::revocation::RevocationList;
 use hanse_state::store::{Access, Store};
 use rustls::pki_types::CertificateDer;
@@ -68,6 +69,8 @@ pub struct ListenerTls {
     pub ca: Option<String>,
     /// Revoked client certificates.
     pub revoked: Option<RevocationList>,
+    /// If set, the successors of `cert` are served instead of it.
+    pub renewing: Option<RenewingCertificate>,
 }
 
 impl fmt::Debug for ListenerTls {
@@ -93,6 +96,9 @@ impl ListenerTls {
             }
         };
         let mut config = config.with_single_cert(load_certs(&self.cert)?, load_key(&self.key)?)?;
+        if let Some(renewing) = &self.renewing {
+            config.cert_resolver = Arc::new(renewing.clone());
+        }
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
