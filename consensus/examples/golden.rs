@@ -1,7 +1,7 @@
 //! Generates a golden data directory, which `tests/it/golden` opens in all later versions:
 //!
 //! ```text
-//! cargo run -p hanse-consensus --example golden -- consensus/tests/golden/level-3
+//! cargo run -p hanse-consensus --example golden -- consensus/tests/golden/level-4
 //! ```
 //!
 //! Run it once per feature level, with the version that introduces the level. Never regenerate an existing directory.

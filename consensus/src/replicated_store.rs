@@ -182,13 +182,21 @@ impl ReplicatedStore {
                 per_second: self.write_rate_limit(space),
             },
         };
+        // Every member executes the reads of a transaction, so they count too.
+        let read_weight = match &op {
+            Op::Txn(txn) => {
+                let space = space.clone();
+                self.machine().read_weight(&Access { space, epoch }, txn)
+            }
+            _ => 0,
+        };
         let command = Machine::command(0, space, epoch, op).encode_to_vec();
         let permit = if flow_controlled {
             Some(
                 self.replica
                     .group
                     .flow_control
-                    .acquire(space, command.len(), class)
+                    .acquire(space, command.len().max(read_weight), class)
                     .await?,
             )
         } else {
@@ -379,11 +387,7 @@ impl Store for ReplicatedStore {
 
     async fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError> {
         self.check_space(&access.space)?;
-        let (group, access) = (Arc::clone(&self.replica.group), access.clone());
-        let work = move || group.machine.hash(&access);
-        tokio::task::spawn_blocking(work)
-            .await
-            .unwrap_or(Err(StoreError::Stopped))
+        self.machine().read_whole_space(access, Machine::hash).await
     }
 
     fn revision(&self) -> i64 {

@@ -135,6 +135,15 @@ pub enum StoreError {
     /// A restore step was rejected.
     #[error("cannot continue restoring the key space: {0}; start the restore again")]
     RestoreRejected(String),
+    /// The request would read or change too much data. It had no effect.
+    #[error(
+        "the request would read or change too much data at once; split it, set a limit on its ranges, or attach \
+         fewer keys to one lease"
+    )]
+    OverBudget,
+    /// The transaction exceeded its budget while older members may still execute it, so only its changes were made.
+    #[error("the transaction was applied, but its response is too large; read the data in smaller requests")]
+    ResponseDropped,
     /// A peer returned an error that this version does not recognise.
     #[error("error {code} from a newer server: {text}")]
     Unknown {
@@ -173,6 +182,8 @@ impl StoreError {
             | Self::CorruptAlarm
             | Self::UnsupportedLevel { .. }
             | Self::RestoreRejected(_)
+            | Self::OverBudget
+            | Self::ResponseDropped
             | Self::Unknown { .. } => false,
         }
     }
@@ -181,7 +192,12 @@ impl StoreError {
     pub fn outcome_unknown(&self) -> bool {
         matches!(
             self,
-            Self::LeaderChanged | Self::Timeout | Self::Stopped | Self::Storage(_) | Self::Unknown { .. }
+            Self::LeaderChanged
+                | Self::Timeout
+                | Self::Stopped
+                | Self::Storage(_)
+                | Self::ResponseDropped
+                | Self::Unknown { .. }
         )
     }
 
@@ -219,7 +235,8 @@ impl StoreError {
             Self::LevelTooLow { .. } | Self::UnsupportedLevel { .. } | Self::RestoreRejected(_) => {
                 return Status::failed_precondition(format!("hanse: {self}"));
             }
-            Self::InvalidTenant(_) => return Status::invalid_argument(format!("hanse: {self}")),
+            Self::ResponseDropped => return Status::unknown(format!("hanse: {self}")),
+            Self::InvalidTenant(_) | Self::OverBudget => return Status::invalid_argument(format!("hanse: {self}")),
             Self::WrongGroup { .. } | Self::Storage(_) | Self::Unknown { .. } => {
                 return Status::internal(format!("hanse: {self}"));
             }
@@ -292,6 +309,8 @@ impl StoreError {
             Self::UnsupportedLevel { found, supported } => pair(27, *found, *supported),
             Self::Restoring(tenant) => text(28, tenant),
             Self::RestoreRejected(reason) => text(29, reason),
+            Self::OverBudget => plain(30),
+            Self::ResponseDropped => plain(31),
             Self::Unknown { code, text: detail } => text(*code, detail),
         }
     }
@@ -352,6 +371,8 @@ impl StoreError {
             },
             28 => Self::Restoring(text),
             29 => Self::RestoreRejected(text),
+            30 => Self::OverBudget,
+            31 => Self::ResponseDropped,
             _ => Self::Unknown { code, text },
         }
     }
@@ -403,6 +424,8 @@ mod tests {
             E::UnsupportedLevel { found: 9, supported: 2 },
             E::Restoring("t".into()),
             E::RestoreRejected("step".into()),
+            E::OverBudget,
+            E::ResponseDropped,
             E::Unknown {
                 code: 99,
                 text: "new".into(),

@@ -126,6 +126,8 @@ pub(crate) const META_STATE: &[u8] = b"m/state";
 pub const META_MARKER: &[u8] = b"m/marker";
 /// Name of the `meta` record that stores the group's feature level.
 pub(crate) const META_LEVEL: &[u8] = b"m/level";
+/// Name of the empty `meta` record that exists from a full restore until the next command.
+pub(crate) const META_RESTORED: &[u8] = b"m/restored";
 /// Name prefix of the key space records in the `meta` column family. The tenant ID follows it.
 pub(crate) const META_SPACE: &[u8] = b"m/space/";
 

@@ -462,9 +462,7 @@ impl Store for LocalStore {
     }
 
     async fn hash(&self, access: &Access) -> Result<SpaceHash, StoreError> {
-        let (machine, access) = (self.machine.clone(), access.clone());
-        let work = tokio::task::spawn_blocking(move || machine.hash(&access));
-        work.await.unwrap_or(Err(StoreError::Stopped))
+        self.machine.read_whole_space(access, Machine::hash).await
     }
 
     fn revision(&self) -> i64 {

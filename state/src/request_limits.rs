@@ -2,6 +2,9 @@
 
 /// Maximum number of operations in each of a transaction's three lists. This is etcd's default.
 pub const MAX_TXN_OPS: usize = 128;
+/// Maximum number of compares and operations in a transaction and all its nested transactions. etcd has no such limit,
+/// but the check for duplicate keys takes quadratic time.
+pub(crate) const MAX_TXN_TOTAL_OPS: usize = 4096;
 /// Maximum nesting depth of transactions. etcd has no separate limit, but here every logged command must be decodable.
 /// The protobuf decoder stops at 100 nested messages, and each transaction uses two.
 pub const MAX_TXN_DEPTH: usize = 40;

@@ -11,6 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub const HEADER_LEN: usize = 5;
 /// Maximum size of a request or response head.
 pub const HEAD_MAX: usize = 1 << 20;
+/// Maximum size of the head of a store call. It has a few gRPC headers, and an agent may have thousands of calls open.
+const STORE_HEAD_MAX: usize = 16 << 10;
 /// Maximum payload of a DATA frame.
 pub const DATA_MAX: usize = 64 << 10;
 /// Maximum size of trailers.
@@ -88,7 +90,8 @@ impl Kind {
     pub const fn limit(self) -> usize {
         match self {
             // The response to a joining server includes the shared settings.
-            Self::RequestHead | Self::ResponseHead | Self::StoreHead | Self::EnrolResponse => HEAD_MAX,
+            Self::RequestHead | Self::ResponseHead | Self::EnrolResponse => HEAD_MAX,
+            Self::StoreHead => STORE_HEAD_MAX,
             Self::Data => DATA_MAX,
             Self::Trailers => TRAILERS_MAX,
             Self::Intent | Self::Report | Self::Members => STATE_MAX,

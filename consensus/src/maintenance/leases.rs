@@ -23,6 +23,9 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of leases revoked by one command.
 const MAX_LEASES_PER_COMMAND: u32 = 256;
 
+/// Maximum number of commands after one check.
+const MAX_COMMANDS_PER_CHECK: usize = 64;
+
 /// Delay after a failed proposal.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -40,8 +43,12 @@ async fn expire_leases_as_leader(group: &Group, proposer: &Proposer) -> Result<(
     while group.leadership.borrow().is_local {
         group.clock().sleep(LEASE_CHECK_INTERVAL).await;
         let now = group.clock().wall().as_millis();
-        let due = group.machine.next_deadline().is_some_and(|deadline| deadline <= now);
-        if due && group.leadership.borrow().is_local {
+        // One command revokes a limited amount. Continue at once, so that one tenant cannot delay the others' leases.
+        let due = || group.machine.next_deadline().is_some_and(|deadline| deadline <= now);
+        for _ in 0..MAX_COMMANDS_PER_CHECK {
+            if !due() || !group.leadership.borrow().is_local {
+                break;
+            }
             proposer
                 .propose(timer_command(Op::ExpireLeases(ExpireLeases {
                     limit: MAX_LEASES_PER_COMMAND,

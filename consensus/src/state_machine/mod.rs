@@ -13,14 +13,12 @@ use crate::snapshot::metrics::SnapshotMetrics;
 use crate::snapshot::spool::{Spool, SpooledSnapshot};
 use crate::snapshot::view::{SnapshotData, SnapshotView};
 use crate::state_machine::pending::PendingWrites;
-use crate::types::{
-    ApplyResponse, Entry, GroupId, LogId, NodeId, ProposalId, SnapshotMeta, StoredMembership, TypeConfig,
-};
+use crate::types::{ApplyResponse, GroupId, LogId, NodeId, ProposalId, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use hanse_state::engine::{Cf, SharedEngine, WriteBatch};
 use hanse_state::keys::meta_key;
-use hanse_state::mvcc::Machine;
+use hanse_state::mvcc::{Machine, budget};
 use hanse_state::pb::Command;
 use hanse_state::{KeySpace, StoreError};
 use openraft::EntryPayload;
@@ -32,6 +30,8 @@ use tokio::sync::watch;
 
 /// Maximum number of entries in one batch.
 const MAX_BATCH: usize = 1024;
+/// Number of bytes that the entries of a batch may read before it ends. Their responses are in memory at the same time.
+const MAX_BATCH_READ_BYTES: u64 = 256 << 20;
 /// Key of the record that marks that a snapshot exists, so older log entries may have been purged.
 pub(crate) const SNAPSHOT_KEY: &[u8] = b"raft/snapshot";
 
@@ -122,14 +122,20 @@ impl StateMachine {
             .send_replace(Arc::new(AppliedMembership { membership, removed }));
     }
 
-    /// Applies entries in one batch and delivers their outcomes.
-    fn apply_batch(&mut self, batch: Vec<(Entry, Option<ApplyResponder<TypeConfig>>)>) -> Result<(), ConsensusError> {
+    /// Takes one batch from the start of `batch`, applies it and delivers the outcomes.
+    fn apply_batch(
+        &mut self,
+        batch: &mut std::vec::IntoIter<EntryResponder<TypeConfig>>,
+    ) -> Result<(), ConsensusError> {
         let mut commands: Vec<Command> = Vec::with_capacity(batch.len());
         let mut responders: Vec<(Option<ProposalId>, Option<ApplyResponder<TypeConfig>>)> =
             Vec::with_capacity(batch.len());
         let (mut applied, mut changed) = (self.applied.clone(), false);
         let mut remote_writes = Vec::new();
-        for (entry, responder) in batch {
+        let mut read_bytes = 0;
+        while read_bytes < MAX_BATCH_READ_BYTES
+            && let Some((entry, responder)) = batch.next()
+        {
             applied.last = Some(entry.log_id);
             let id = match entry.payload {
                 EntryPayload::Blank => None,
@@ -139,6 +145,7 @@ impl StateMachine {
                     if !command.tenant.is_empty() && !self.pending.is_own(proposal.id) {
                         remote_writes.push((KeySpace::Tenant(command.tenant.clone()), bytes));
                     }
+                    read_bytes += budget::max_bytes_read(&command);
                     commands.push(command);
                     Some(proposal.id)
                 }
@@ -261,8 +268,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut batches = entries.ready_chunks(MAX_BATCH);
         while let Some(batch) = batches.next().await {
-            let batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
-            self.apply_batch(batch).map_err(io_error)?;
+            let mut batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter();
+            while !batch.as_slice().is_empty() {
+                self.apply_batch(&mut batch).map_err(io_error)?;
+            }
         }
         Ok(())
     }

@@ -69,6 +69,7 @@ fn store_error(error: &StoreError) -> Status {
             Reason::RequestEntityTooLarge,
             "Request entity too large: the object does not fit the store",
         ),
+        StoreError::OverBudget => Status::new(Reason::RequestEntityTooLarge, error.to_string()),
         StoreError::Overloaded => {
             Status::new(Reason::TooManyRequests, "the store is overloaded; try again later").retry_after(1)
         }

@@ -2,16 +2,16 @@
 //!
 //! A restored store has no history, and its revision is advanced by [`REVISION_GAP`], as etcd recommends for
 //! Kubernetes. Clients may have seen revisions later than the backup. They now get a compaction error and list again,
-//! instead of seeing the same revisions with different contents.
+//! instead of seeing the same revisions with different contents. The first command raises the revision further (see
+//! `mvcc::after_restore`), in case the same backup was restored before.
 
 use super::format::{BackupEntry, BackupReader};
 use super::{BackupError, SpaceSummary, Summary};
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
-use crate::mvcc::Machine;
-use crate::mvcc::feature_level::FIRST_LEVEL;
 use crate::mvcc::record::{self, LeaseRecord, LevelRecord, SpaceRecord, StateRecord};
 use crate::mvcc::restore::RestoreState;
+use crate::mvcc::{Machine, after_restore};
 use crate::pb::backup::{Group, Rows, Space};
 use crate::store::Access;
 use bytes::Bytes;
@@ -83,10 +83,14 @@ fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {
     };
     let id = GroupId(group.group);
     batch.put(Cf::Meta, keys::meta_key(id, keys::META_STATE), record.encode());
-    if group.level > FIRST_LEVEL {
-        let record = LevelRecord { level: group.level };
-        batch.put(Cf::Meta, keys::meta_key(id, keys::META_LEVEL), record.encode());
-    }
+    // A version that would ignore the next record must refuse the data.
+    let level = group.level.max(after_restore::LEVEL);
+    batch.put(
+        Cf::Meta,
+        keys::meta_key(id, keys::META_LEVEL),
+        LevelRecord { level }.encode(),
+    );
+    batch.put(Cf::Meta, keys::meta_key(id, keys::META_RESTORED), Bytes::new());
 }
 
 fn write_space(name: &KeySpace, header: &Space, compact_revision: i64, batch: &mut WriteBatch) {

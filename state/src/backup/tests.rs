@@ -191,6 +191,33 @@ async fn restored_store_has_same_contents_at_higher_revision_without_history() {
     assert_ne!(second_backup.hash(), summary.hash(), "a write must change the hash");
 }
 
+#[tokio::test]
+async fn second_restore_of_a_backup_reuses_no_revision() {
+    const NOW: i64 = 1_800_000_000_000;
+    let file = full_backup(&populated_engine());
+    let mut seen = 0;
+    for now in [NOW, NOW + 1000] {
+        let engine: SharedEngine = Arc::new(MemoryEngine::new());
+        restore_engine(&engine, file.as_slice()).unwrap();
+        let machine = Machine::open(GroupId::TENANTS, Arc::clone(&engine)).unwrap();
+        let request = crate::WatchRequest {
+            key: "k".into(),
+            start_revision: seen.max(machine.revision()) + 1,
+            ..Default::default()
+        };
+        let mut watch = machine.watch(&access(&tenant("a")), request).unwrap();
+        run(&machine, now, &tenant("a"), change(vec![put("k", b"new", 0)]));
+        assert!(machine.revision() > seen, "{} was used before", machine.revision());
+        let item = watch.next().await;
+        assert!(matches!(item, Some(crate::WatchItem::Compacted { .. })), "{item:?}");
+        // The revision is raised only once, also after a restart.
+        let (before, machine) = (machine.revision(), Machine::open(GroupId::TENANTS, engine).unwrap());
+        run(&machine, now + 500, &tenant("a"), change(vec![put("k", b"newer", 0)]));
+        seen = machine.revision();
+        assert_eq!(seen, before + 1);
+    }
+}
+
 #[test]
 fn single_space_backup_cannot_restore_an_installation() {
     let engine = populated_engine();

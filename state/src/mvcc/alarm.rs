@@ -5,6 +5,7 @@
 
 use crate::error::StoreError;
 use crate::key_space::{Access, SpaceUsage};
+use crate::keys::KeySpace;
 use crate::mvcc::index::stored_bytes;
 use crate::mvcc::record::Alarm;
 use crate::mvcc::space::Space;
@@ -93,6 +94,19 @@ impl Machine {
         Ok(alarms.iter().map(to_proto).collect())
     }
 
+    /// Returns the key spaces that have old versions of keys and are not yet compacted to `revision`.
+    pub fn spaces_with_history(&self, revision: i64) -> Vec<KeySpace> {
+        let has_history = |space: &Space| {
+            let usage = space.usage();
+            usage.bytes > usage.live_bytes && usage.compact_revision < revision && !space.is_restoring()
+        };
+        let spaces = self.shared.all_spaces().into_iter();
+        spaces
+            .filter(|space| has_history(space))
+            .map(|space| space.name.clone())
+            .collect()
+    }
+
     /// Returns the storage usage of the key space on this member. This is cheap.
     ///
     /// # Errors
@@ -106,7 +120,6 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys::KeySpace;
 
     fn raise(space: &Space, member: u64, kind: AlarmType) -> Result<bool, StoreError> {
         let kind = kind.into();

@@ -8,6 +8,8 @@
 //! - Level 1: the initial formats.
 //! - Level 2: key space limits (the `SetLimits` command and key space records of format 2).
 //! - Level 3: restore of a single key space (the `RestoreSpace` command and key space records of format 3).
+//! - Level 4: transactions and leases that exceed their [budget](super::budget) are rejected, and the first command
+//!   after a full restore raises the revision.
 
 use crate::engine::Cf;
 use crate::engine::Reader;
@@ -20,7 +22,7 @@ use crate::pb::command::{self, command::Op};
 /// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;
 /// Highest level that this binary supports.
-pub const MAX_LEVEL: u32 = 3;
+pub const MAX_LEVEL: u32 = 4;
 
 /// Returns the level that introduced `op`, which is the `version` of its command.
 pub(crate) fn required_level(op: &Op) -> u32 {

@@ -82,6 +82,12 @@ impl KeyRange {
         start
     }
 
+    /// Returns the number of `keys` in the range. They must be sorted.
+    pub(crate) fn count_in(&self, keys: &[&[u8]]) -> usize {
+        let first = keys.partition_point(|key| *key < self.start());
+        keys[first..].partition_point(|key| self.is_within_end(key))
+    }
+
     /// Returns true if `key`, which must not be below the start, is in the range.
     fn is_within_end(&self, key: &[u8]) -> bool {
         match self {
@@ -108,7 +114,8 @@ impl History {
     }
 
     fn at(&self, revision: i64) -> Option<&Version> {
-        self.all().iter().rev().find(|version| version.modified <= revision)
+        let versions = self.all();
+        versions[..versions.partition_point(|version| version.modified <= revision)].last()
     }
 
     fn push(&mut self, version: Version) {
@@ -181,6 +188,23 @@ impl Index {
         found.filter_map(move |(key, history)| {
             let version = history.at(revision).filter(|version| !version.is_tombstone())?;
             Some((key, version))
+        })
+    }
+
+    /// Returns the keys in `range` that pruning to `compact_revision` keeps, each with its version at `revision` if it
+    /// is live then. The result is the same on all members, whether or not they have pruned.
+    pub(crate) fn retained_range<'a>(
+        &'a self,
+        range: &'a KeyRange,
+        revision: i64,
+        compact_revision: i64,
+    ) -> impl Iterator<Item = (&'a [u8], Option<&'a Version>)> + 'a {
+        let found = self.keys.iter_from(range.start());
+        let found = found.take_while(|(key, _)| range.is_within_end(key));
+        found.filter_map(move |(key, history)| {
+            let last = history.all().last()?;
+            let is_retained = !last.is_tombstone() || last.modified >= compact_revision;
+            is_retained.then(|| (key, history.at(revision).filter(|version| !version.is_tombstone())))
         })
     }
 
@@ -316,6 +340,7 @@ mod tests {
             let range = KeyRange::new(&b(key), &b(end));
             let found: Vec<_> = index.range(&range, 2).map(|(key, _)| key).collect();
             assert_eq!(found.concat(), want.as_bytes(), "{key:?} {end:?}");
+            assert_eq!(range.count_in(&[b"a", b"b", b"c"]), want.len());
             for key in ["a", "b", "c"] {
                 assert_eq!(range.contains(key.as_bytes()), want.contains(key));
             }

@@ -7,7 +7,7 @@ use crate::mvcc::index::Version;
 use crate::mvcc::record::{self, LeaseRecord, SpaceRecord, StateRecord};
 use crate::mvcc::space::{Lease, Space};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 type Spaces = BTreeMap<KeySpace, Arc<Space>>;
@@ -62,10 +62,7 @@ fn load_leases(group: GroupId, engine: &dyn Reader, spaces: &mut Spaces) -> Resu
     while let Some((key, value)) = cursor.current() {
         let split = KeySpace::split(key).and_then(|(name, rest)| Some((name, keys::split_lease_key(rest)?)));
         let (name, id) = split.ok_or_else(|| StoreError::Corrupt("a lease has a malformed key".to_owned()))?;
-        let lease = Lease {
-            record: LeaseRecord::decode(value)?,
-            keys: BTreeSet::new(),
-        };
+        let lease = Lease::new(LeaseRecord::decode(value)?);
         space(spaces, &name).leases.lock().insert(id, lease);
         cursor.advance()?;
     }

@@ -8,8 +8,10 @@
 //! For each key space, the leases and an index of key versions without values are kept in memory and rebuilt at
 //! startup. Everything else is read from the engine.
 
+pub(crate) mod after_restore;
 mod alarm;
 mod audit;
+pub mod budget;
 pub mod export;
 pub mod feature_level;
 pub(crate) mod hash;
@@ -30,6 +32,7 @@ mod stage;
 mod txn;
 mod validate;
 mod view;
+mod watch_budget;
 mod watchable;
 
 pub use crate::request_limits::{MAX_LEASE_TTL, MAX_REQUEST_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS, MIN_LEASE_TTL};
@@ -52,7 +55,7 @@ use hanse_runtime::metrics::MetricFamily;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 /// Error from applying a command.
 #[derive(Debug)]
@@ -72,6 +75,8 @@ pub(crate) struct Shared {
     /// Locked for reading during engine reads, and for writing while a snapshot is installed.
     pub(crate) install_lock: RwLock<()>,
     pub(crate) metrics: MachineMetrics,
+    /// Position of the key space at which the next pruning step starts looking for work.
+    prune_cursor: AtomicUsize,
 }
 
 impl Shared {
@@ -133,6 +138,7 @@ impl Machine {
     pub fn open(group: GroupId, engine: SharedEngine) -> Result<Self, StoreError> {
         let (state, spaces) = load::load(group, engine.as_ref())?;
         let mut stage = Stage::new(engine.clone(), state, feature_level::load(group, engine.as_ref())?);
+        stage.restored = after_restore::is_pending(group, engine.as_ref())?;
         stage.load_deadlines(&spaces);
         let shared = Arc::new(Shared {
             group,
@@ -141,6 +147,7 @@ impl Machine {
             spaces: RwLock::new(spaces),
             install_lock: RwLock::default(),
             metrics: MachineMetrics::default(),
+            prune_cursor: AtomicUsize::new(0),
         });
         Ok(Self {
             shared,
@@ -289,9 +296,10 @@ impl Machine {
         let loaded = install().map_err(StoreError::from).and_then(|()| {
             let engine = self.shared.engine.as_ref();
             let level = feature_level::load(self.shared.group, engine)?;
-            Ok((load::load(self.shared.group, engine)?, level))
+            let restored = after_restore::is_pending(self.shared.group, engine)?;
+            Ok((load::load(self.shared.group, engine)?, level, restored))
         });
-        let ((state, loaded), level) = match loaded {
+        let ((state, loaded), level, restored) = match loaded {
             Ok(loaded) => loaded,
             Err(error) => {
                 stage.failed = Some(error.clone());
@@ -299,6 +307,7 @@ impl Machine {
             }
         };
         *stage = Stage::new(self.shared.engine.clone(), state, level);
+        stage.restored = restored;
         stage.load_deadlines(&loaded);
         let mut loaded_names = loaded.keys().cloned().collect::<Vec<_>>();
         loaded_names.sort();

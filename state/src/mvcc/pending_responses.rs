@@ -1,5 +1,6 @@
 //! Bounds the memory of large responses that clients have not finished reading. A range response can be hundreds of
-//! megabytes, and a client may request many and read none. The current time is passed in as an argument.
+//! megabytes, and a client may request many and read none. A stream's encoder keeps the buffer of its largest message,
+//! so a stream stays registered until it ends. The current time is passed in as an argument.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -26,13 +27,24 @@ struct PendingState {
     bytes: usize,
 }
 
-#[derive(Debug)]
+/// Frees the other memory that an evicted response uses.
+pub type OnEvict = Box<dyn FnOnce() + Send>;
+
 struct BufferedResponse {
     body: Bytes,
+    /// Size of the largest message so far.
+    size: usize,
+    on_evict: OnEvict,
     /// Number of bytes already sent.
     offset: usize,
     /// Time of the last read.
     last_read: Duration,
+}
+
+impl std::fmt::Debug for BufferedResponse {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "BufferedResponse({} bytes)", self.size)
+    }
 }
 
 /// Error returned when a response was evicted to make space for others.
@@ -47,48 +59,81 @@ pub struct ResponseHandle {
 }
 
 impl PendingState {
-    fn remove(&mut self, id: u64) {
-        if let Some(response) = self.responses.remove(&id) {
-            self.bytes -= response.body.len();
-        }
+    fn remove(&mut self, id: u64) -> Option<BufferedResponse> {
+        let response = self.responses.remove(&id)?;
+        self.bytes -= response.size;
+        Some(response)
     }
 
-    fn evict_for(&mut self, bytes: usize, now: Duration) {
-        while self.bytes + bytes > SOFT_LIMIT_BYTES {
-            let oldest = self.responses.iter().min_by_key(|(_, response)| response.last_read);
-            let Some((id, last_read)) = oldest.map(|(id, response)| (*id, response.last_read)) else {
-                return;
-            };
-            if self.bytes + bytes <= HARD_LIMIT_BYTES && now.saturating_sub(last_read) < IDLE_TIMEOUT {
-                return;
-            }
-            self.remove(id);
+    /// Removes and returns a response that must make space for `bytes` more.
+    fn evict_for(&mut self, bytes: usize, now: Duration) -> Option<BufferedResponse> {
+        if self.bytes + bytes <= SOFT_LIMIT_BYTES {
+            return None;
         }
+        let (id, oldest) = self.responses.iter().min_by_key(|(_, response)| response.last_read)?;
+        if self.bytes + bytes <= HARD_LIMIT_BYTES && now.saturating_sub(oldest.last_read) < IDLE_TIMEOUT {
+            return None;
+        }
+        self.remove(*id)
     }
 }
 
 impl PendingResponses {
     /// Buffers a response until it has been read or is evicted.
     pub fn insert(self: &Arc<Self>, body: Bytes, now: Duration) -> ResponseHandle {
-        let mut state = self.0.lock();
-        state.evict_for(body.len(), now);
-        let id = state.next_id;
-        state.next_id += 1;
-        state.bytes += body.len();
+        self.insert_with(body, now, Box::new(|| ()))
+    }
+
+    /// Like [`Self::insert`], but calls `on_evict` if the response is evicted.
+    pub fn insert_with(self: &Arc<Self>, body: Bytes, now: Duration, on_evict: OnEvict) -> ResponseHandle {
         let response = BufferedResponse {
+            size: body.len(),
             body,
             offset: 0,
             last_read: now,
+            on_evict,
         };
-        state.responses.insert(id, response);
         ResponseHandle {
             pending: Arc::clone(self),
-            id,
+            id: self.add(None, response),
         }
+    }
+
+    /// Adds a response under `id` or a new ID, and returns the ID.
+    fn add(&self, id: Option<u64>, response: BufferedResponse) -> u64 {
+        let mut state = self.0.lock();
+        let evicted: Vec<_> = std::iter::from_fn(|| state.evict_for(response.size, response.last_read)).collect();
+        let id = id.unwrap_or(state.next_id);
+        state.next_id += 1;
+        state.bytes += response.size;
+        state.responses.insert(id, response);
+        drop(state);
+        for response in evicted {
+            (response.on_evict)();
+        }
+        id
     }
 }
 
 impl ResponseHandle {
+    /// Replaces the message with the next one of the same stream.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Evicted`] if the response was evicted.
+    pub fn replace(&self, body: Bytes, now: Duration) -> Result<(), Evicted> {
+        let previous = self.pending.0.lock().remove(self.id).ok_or(Evicted)?;
+        let response = BufferedResponse {
+            size: previous.size.max(body.len()),
+            body,
+            offset: 0,
+            last_read: now,
+            on_evict: previous.on_evict,
+        };
+        self.pending.add(Some(self.id), response);
+        Ok(())
+    }
+
     /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
@@ -102,13 +147,17 @@ impl ResponseHandle {
         let chunk = Bytes::copy_from_slice(&rest[..rest.len().min(CHUNK_SIZE)]);
         response.offset += chunk.len();
         response.last_read = now;
+        if chunk.is_empty() {
+            response.body = Bytes::new();
+        }
         Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
     }
 }
 
 impl Drop for ResponseHandle {
     fn drop(&mut self) {
-        self.pending.0.lock().remove(self.id);
+        let removed = self.pending.0.lock().remove(self.id);
+        drop(removed);
     }
 }
 

@@ -10,6 +10,7 @@ use crate::keys;
 use crate::mvcc::Machine;
 use crate::mvcc::space::Space;
 use bytes::Bytes;
+use std::sync::atomic::Ordering;
 
 impl Machine {
     /// Examines up to `budget` keys and removes versions that can no longer be read or watched. Returns true if it
@@ -20,8 +21,13 @@ impl Machine {
     /// Returns an error if the engine write fails.
     pub fn prune(&self, budget: usize) -> Result<bool, StoreError> {
         let _guard = self.shared.install_lock.read();
-        for space in self.shared.all_spaces() {
-            if let Some(batch) = prune_step(&space, budget) {
+        // Key spaces take turns, so that one that is compacted constantly does not starve the others.
+        let spaces = self.shared.all_spaces();
+        let first = self.shared.prune_cursor.load(Ordering::Relaxed);
+        let positions = spaces.iter().enumerate();
+        for (position, space) in positions.clone().skip(first).chain(positions.take(first)) {
+            if let Some(batch) = prune_step(space, budget) {
+                self.shared.prune_cursor.store(position + 1, Ordering::Relaxed);
                 if !batch.is_empty() {
                     self.shared.engine.write(batch, false)?;
                 }

@@ -3,11 +3,11 @@
 use crate::error::StoreError;
 use crate::key_space::Access;
 use crate::mvcc::pending_responses::PendingResponses;
-use crate::mvcc::space::Space;
+use crate::mvcc::space::{LARGE_READ_BYTES, Space};
 use crate::mvcc::txn::TxnPath;
 use crate::mvcc::view::{View, header};
 use crate::mvcc::watchable::Subscription;
-use crate::mvcc::{Machine, Shared, validate};
+use crate::mvcc::{Machine, Shared, budget, validate};
 use crate::pb;
 use crate::watch::{Watch, WatchRequest};
 use bytes::Bytes;
@@ -15,8 +15,12 @@ use std::sync::Arc;
 
 /// Maximum number of attempts when concurrent compactions invalidate a read.
 const MAX_ATTEMPTS: usize = 8;
-/// Maximum number of values to read on an async worker thread. Larger reads use the blocking pool.
-const MAX_INLINE_VALUES: usize = 64;
+/// Maximum cost in bytes of a range that is read on an async worker thread. Larger reads use the blocking pool.
+const MAX_INLINE_COST: u64 = 256 << 10;
+/// Maximum cost in bytes of a range. gRPC cannot send a larger response.
+const MAX_RANGE_COST: u64 = 2 << 30;
+/// Minimum share of a large read, so that a key space runs at most 16 at a time.
+const MIN_LARGE_READ_BYTES: u32 = LARGE_READ_BYTES / 16;
 
 impl Machine {
     /// Returns the key space of `access`, after checking its group and the host epoch.
@@ -43,35 +47,62 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// Returns an error if the request is invalid, the key space is inaccessible, or the revision is compacted or in
-    /// the future.
+    /// Returns an error if the request is invalid, the key space is inaccessible, the revision is compacted or in the
+    /// future, or the response would be too large to send.
     pub async fn range(&self, access: &Access, req: pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
         validate::check_range(&req)?;
         let space = self.resolve_space(access)?;
-        match try_range(&self.shared, &space, &req, MAX_INLINE_VALUES)? {
-            ReadAttempt::Done(response) => Ok(response),
-            ReadAttempt::TooLarge | ReadAttempt::Retry => {
-                // The semaphore is never closed.
-                let permit = Arc::clone(&space.large_read_permits).acquire_owned().await;
-                let shared = self.shared.clone();
-                let work = move || {
-                    // The task owns the permit, because the read continues even if the caller cancels.
-                    let _permit = permit;
-                    range_blocking(&shared, &space, &req)
-                };
-                tokio::task::spawn_blocking(work)
-                    .await
-                    .unwrap_or(Err(StoreError::Stopped))
-            }
+        let mut attempt = try_range(&self.shared, &space, &req, MAX_INLINE_COST)?;
+        // The range may grow while the read waits, so reserve twice as much for each further attempt.
+        let mut reserved = 0;
+        for _ in 0..MAX_ATTEMPTS {
+            reserved = match attempt {
+                ReadAttempt::Done(response) => return Ok(response),
+                ReadAttempt::TooLarge(cost) if cost > MAX_RANGE_COST => return Err(StoreError::OverBudget),
+                ReadAttempt::TooLarge(cost) => cost.max(2 * reserved),
+                ReadAttempt::Retry => reserved,
+            };
+            let share = large_read_share(reserved);
+            reserved = if share == LARGE_READ_BYTES {
+                MAX_RANGE_COST
+            } else {
+                share.into()
+            };
+            let (shared, read_space, req) = (self.shared.clone(), space.clone(), req.clone());
+            let read = move || try_range(&shared, &read_space, &req, reserved);
+            attempt = run_large_read(&space, share, read).await?;
         }
+        match attempt {
+            ReadAttempt::Done(response) => Ok(response),
+            ReadAttempt::TooLarge(_) => Err(StoreError::Overloaded),
+            ReadAttempt::Retry => Err(StoreError::Compacted {
+                compact_revision: space.compact_revision(),
+            }),
+        }
+    }
+
+    /// Runs `read`, which reads a whole key space, on the blocking pool. It waits until the key space has no other
+    /// large read.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key space is inaccessible or `read` fails.
+    pub async fn read_whole_space<T: Send + 'static>(
+        self: &Arc<Self>,
+        access: &Access,
+        read: impl FnOnce(&Self, &Access) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let space = self.resolve_space(access)?;
+        let (machine, access) = (Arc::clone(self), access.clone());
+        run_large_read(&space, LARGE_READ_BYTES, move || read(&machine, &access)).await
     }
 
     /// Executes a read-only transaction (see [`validate::is_read_only`]).
     ///
     /// # Errors
     ///
-    /// Returns an error if the request is invalid, the key space is inaccessible, or a revision is compacted or in the
-    /// future.
+    /// Returns an error if the request is invalid, the key space is inaccessible, a revision is compacted or in the
+    /// future, or the transaction exceeds its [`budget`].
     pub fn read_txn(&self, access: &Access, req: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
         validate::check_txn(req)?;
         let space = self.resolve_space(access)?;
@@ -79,6 +110,7 @@ impl Machine {
         let generation = space.begin_read()?;
         for _ in 0..MAX_ATTEMPTS {
             let view = published_view(&self.shared, &space);
+            budget::cost(&view, req).ok_or(StoreError::OverBudget)?;
             let path = TxnPath::choose(&view, req)?;
             path.check(&view, req)?;
             if let Some(response) = path.read(&view, req)?
@@ -101,7 +133,7 @@ impl Machine {
     ///
     /// # Errors
     ///
-    /// Returns an error if the key is empty, or the key space is inaccessible or has too many watchers.
+    /// Returns an error if the key is empty, or the key space is inaccessible or has too many or too large watches.
     pub fn watch(&self, access: &Access, req: WatchRequest) -> Result<Watch, StoreError> {
         if req.key.is_empty() {
             return Err(StoreError::EmptyKey);
@@ -179,8 +211,8 @@ impl Machine {
 
 enum ReadAttempt {
     Done(pb::RangeResponse),
-    /// The range has more values than this attempt may read.
-    TooLarge,
+    /// The range has this cost, which is more than this attempt may use.
+    TooLarge(u64),
     /// A concurrent compaction invalidated the read.
     Retry,
 }
@@ -200,20 +232,16 @@ pub(crate) fn published_view<'a>(shared: &'a Shared, space: &'a Space) -> View<'
     }
 }
 
-fn try_range(
-    shared: &Shared,
-    space: &Space,
-    req: &pb::RangeRequest,
-    max_values: usize,
-) -> Result<ReadAttempt, StoreError> {
+fn try_range(shared: &Shared, space: &Space, req: &pb::RangeRequest, max_cost: u64) -> Result<ReadAttempt, StoreError> {
     shared.metrics.ranges.inc();
     let _guard = shared.install_lock.read();
     let generation = space.begin_read()?;
     let view = published_view(shared, space);
     let at = view.read_revision(req)?;
     let matches = view.find(req, at);
-    if matches.value_count(req) > max_values {
-        return Ok(ReadAttempt::TooLarge);
+    let cost = matches.cost(req);
+    if cost > max_cost {
+        return Ok(ReadAttempt::TooLarge(cost));
     }
     let response = view.build_response(req, matches)?;
     // Check this last: versions are removed only after the compact revision has advanced or the key space was closed.
@@ -224,13 +252,22 @@ fn try_range(
     }
 }
 
-fn range_blocking(shared: &Shared, space: &Space, req: &pb::RangeRequest) -> Result<pb::RangeResponse, StoreError> {
-    for _ in 0..MAX_ATTEMPTS {
-        if let ReadAttempt::Done(response) = try_range(shared, space, req, usize::MAX)? {
-            return Ok(response);
-        }
-    }
-    Err(StoreError::Compacted {
-        compact_revision: space.compact_revision(),
-    })
+/// Returns the part of a key space's memory for large reads that a read of `cost` bytes reserves.
+fn large_read_share(cost: u64) -> u32 {
+    u32::try_from(cost)
+        .unwrap_or(u32::MAX)
+        .clamp(MIN_LARGE_READ_BYTES, LARGE_READ_BYTES)
+}
+
+async fn run_large_read<T: Send + 'static>(
+    space: &Space,
+    share: u32,
+    read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
+    // The semaphore is never closed.
+    let permit = Arc::clone(&space.large_read_permits).acquire_many_owned(share).await;
+    // The permit is released only after the read, which continues even if the caller cancels, and only once the caller
+    // has taken the result.
+    let work = tokio::task::spawn_blocking(move || (read(), permit));
+    work.await.map_or(Err(StoreError::Stopped), |(result, _permit)| result)
 }

@@ -57,7 +57,7 @@ pub(crate) fn read_chunk(
 
 struct ReplayedEvents {
     items: Vec<WatchItem>,
-    /// Total size of the items' keys and values.
+    /// Total size of the items' events.
     bytes: usize,
     next: i64,
 }
@@ -99,7 +99,9 @@ fn read_events(
                 )));
             };
             let kvs = event.kv.iter().chain(&event.prev_kv);
-            bytes += kvs.map(|kv| kv.value.len() + kv.key.len()).sum::<usize>();
+            bytes += kvs
+                .map(|kv| size_of::<pb::Event>() + kv.value.len() + kv.key.len())
+                .sum::<usize>();
             events.1.push(event);
         }
         cursor.advance()?;

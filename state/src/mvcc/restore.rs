@@ -18,7 +18,6 @@ use crate::mvcc::{ApplyError, Machine};
 use crate::pb::CommandResult;
 use crate::pb::command::restore_space::Action;
 use crate::pb::command::{RestoreEnd, RestoreRows, RestoreSpace, command::Op};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -200,7 +199,7 @@ impl Stage {
         space.update_index(|index| *index = Index::default());
         for (id, lease) in &mut *space.leases.lock() {
             self.deadlines.remove(&(lease.record.deadline, space.name.clone(), *id));
-            lease.keys.clear();
+            *lease = Lease::new(lease.record);
         }
         *space.pruning.lock() = PruneProgress {
             done: compact_revision,
@@ -217,13 +216,7 @@ impl Stage {
                 ttl: lease.ttl_seconds,
                 deadline: self.deadline(lease.ttl_seconds),
             };
-            let keys = BTreeSet::new();
-            space
-                .leases
-                .lock()
-                .entry(lease.id)
-                .or_insert(Lease { record, keys })
-                .record = record;
+            space.leases.lock().entry(lease.id).or_insert(Lease::new(record)).record = record;
             self.batch
                 .put(Cf::Lease, keys::lease_key(&space.prefix, lease.id), record.encode());
         }
@@ -278,7 +271,7 @@ impl Stage {
     }
 
     /// Advances the group's revision without producing an event.
-    fn advance_revision(&mut self, space: &Arc<Space>, revision: i64) {
+    pub(crate) fn advance_revision(&mut self, space: &Arc<Space>, revision: i64) {
         self.revision = revision;
         self.commits
             .push((Arc::clone(space), Arc::new(Commit::new(revision, Vec::new()))));

@@ -3,11 +3,13 @@
 use crate::error::StoreError;
 use crate::key_space::SpaceUsage;
 use crate::keys::{self, KeySpace};
+use crate::mvcc::budget::change_cost;
 use crate::mvcc::index::{Index, Version};
 use crate::mvcc::limits::LiveUsage;
 use crate::mvcc::pending_responses::PendingResponses;
 use crate::mvcc::record::{Alarm, LeaseRecord, SpaceRecord};
 use crate::mvcc::restore::RestoreState;
+use crate::mvcc::watch_budget::WatchBudget;
 use crate::mvcc::watchable::WatchDispatcher;
 use bytes::Bytes;
 use hanse_meta::StoreLimits;
@@ -22,14 +24,27 @@ pub(crate) const NOT_COMPACTED: i64 = -1;
 /// Fence of a dropped key space. It rejects every request.
 pub(crate) const DROPPED_FENCE: u64 = u64::MAX;
 
-/// Maximum number of concurrent large range reads per key space.
-const MAX_LARGE_READS: usize = 16;
+/// Memory in bytes for the concurrent large reads of a key space. A read that needs more runs alone.
+pub(crate) const LARGE_READ_BYTES: u32 = 256 << 20;
 
 /// A lease and the keys attached to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub(crate) record: LeaseRecord,
     pub(crate) keys: BTreeSet<Bytes>,
+    /// Cost of deleting the keys: the sum of their [`change_cost`].
+    pub(crate) cost: u64,
+}
+
+impl Lease {
+    /// Creates a lease without keys.
+    pub(crate) const fn new(record: LeaseRecord) -> Self {
+        Self {
+            record,
+            keys: BTreeSet::new(),
+            cost: 0,
+        }
+    }
 }
 
 /// Progress of removing compacted versions.
@@ -50,6 +65,7 @@ pub(crate) struct Space {
     pub(crate) index: RwLock<Index>,
     pub(crate) leases: Mutex<BTreeMap<i64, Lease>>,
     pub(crate) dispatcher: WatchDispatcher,
+    pub(crate) watch_budget: WatchBudget,
     pub(crate) pruning: Mutex<PruneProgress>,
     /// Compact revision that is visible to readers.
     compact_revision: AtomicI64,
@@ -72,7 +88,7 @@ pub(crate) struct Space {
     pub(crate) pruned: watch::Sender<i64>,
     /// Large responses that clients have not finished reading.
     pub(crate) pending_responses: Arc<PendingResponses>,
-    /// Limits concurrent large range reads, each of which buffers all its values.
+    /// Limits concurrent large reads, each of which buffers all its values. One permit is one byte.
     pub(crate) large_read_permits: Arc<Semaphore>,
 }
 
@@ -80,6 +96,7 @@ impl Space {
     pub(crate) fn new(name: KeySpace, record: SpaceRecord) -> Self {
         Self {
             prefix: name.engine_prefix(),
+            watch_budget: WatchBudget::new(&name),
             name,
             index: RwLock::default(),
             leases: Mutex::default(),
@@ -101,7 +118,7 @@ impl Space {
             live_keys: AtomicU64::new(0),
             pruned: watch::Sender::new(NOT_COMPACTED),
             pending_responses: Arc::default(),
-            large_read_permits: Arc::new(Semaphore::new(MAX_LARGE_READS)),
+            large_read_permits: Arc::new(Semaphore::new(LARGE_READ_BYTES as usize)),
         }
     }
 
@@ -200,17 +217,19 @@ impl Space {
 
     /// Moves a key from the lease of its previous version to the lease of its new version.
     pub(crate) fn update_lease_attachment(&self, key: &[u8], before: Option<&Version>, now: &Version) {
-        let before = before.map_or(0, |version| version.lease);
-        if before == now.lease {
+        let (before, replaced) = before.map_or((0, 0), |version| (version.lease, version.size));
+        if before == 0 && now.lease == 0 {
             return;
         }
         let mut leases = self.leases.lock();
         if let Some(lease) = leases.get_mut(&before) {
             lease.keys.remove(key);
+            lease.cost = lease.cost.saturating_sub(change_cost(key, replaced.into()));
         }
         if let Some(lease) = leases.get_mut(&now.lease) {
             // Copy the key, so that it does not keep the request's buffer alive.
             lease.keys.insert(Bytes::copy_from_slice(key));
+            lease.cost += change_cost(key, now.size.into());
         }
     }
 }

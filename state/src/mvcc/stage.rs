@@ -3,6 +3,7 @@
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
+use crate::mvcc::budget::{self, BUDGET_LEVEL};
 use crate::mvcc::feature_level::{self, FIRST_LEVEL, MAX_LEVEL};
 use crate::mvcc::record::{LeaseRecord, LevelRecord, StateRecord};
 use crate::mvcc::space::{DROPPED_FENCE, Lease, Space};
@@ -26,6 +27,8 @@ pub(crate) struct Stage {
     pub(crate) revision: i64,
     pub(crate) clock_millis: i64,
     pub(crate) level: u32,
+    /// True from a full restore until the next command.
+    pub(crate) restored: bool,
     /// Head of the audit hash chain, or `None` until it is first read.
     pub(crate) chain_head: Option<Head>,
     pub(crate) pending: StagedValues,
@@ -42,6 +45,12 @@ pub(crate) struct Stage {
     pub(crate) failed: Option<StoreError>,
 }
 
+fn unknown_command() -> ApplyError {
+    ApplyError::Fatal(StoreError::Corrupt(
+        "command is not supported by this server".to_owned(),
+    ))
+}
+
 impl Stage {
     pub(crate) fn new(engine: SharedEngine, state: StateRecord, level: u32) -> Self {
         let StateRecord { revision, clock_millis } = state;
@@ -50,6 +59,7 @@ impl Stage {
             revision,
             clock_millis,
             level,
+            restored: false,
             chain_head: None,
             pending: StagedValues::default(),
             batch: WriteBatch::new(),
@@ -71,12 +81,10 @@ impl Stage {
             ))));
         }
         self.clock_millis = self.clock_millis.max(command.at_millis);
-        let unknown = || {
-            ApplyError::Fatal(StoreError::Corrupt(
-                "command is not supported by this server".to_owned(),
-            ))
-        };
-        let op = command.op.ok_or_else(unknown)?;
+        if self.restored {
+            self.skip_used_revisions(shared);
+        }
+        let op = command.op.ok_or_else(unknown_command)?;
         match op {
             Op::ExpireLeases(expire) => return self.expire_leases(shared, expire.limit),
             Op::ExtendLeases(_) => return Ok(self.extend_leases(shared)),
@@ -100,7 +108,7 @@ impl Stage {
         alarm::check(&space, &op).map_err(ApplyError::Rejected)?;
         match op {
             Op::Txn(txn) => {
-                validate::check_txn(&txn).map_err(ApplyError::Rejected)?;
+                validate::check_logged_txn(&txn).map_err(ApplyError::Rejected)?;
                 Ok(CommandResult::Txn(WriteTxn::new(self, space).run(txn, &[])?))
             }
             Op::AuditedTxn(audited) => {
@@ -130,7 +138,7 @@ impl Stage {
                 }
                 Ok(CommandResult::Revision(self.revision))
             }
-            Op::DropSpace(_) | Op::ExpireLeases(_) | Op::ExtendLeases(_) | Op::SetLevel(_) => Err(unknown()),
+            Op::DropSpace(_) | Op::ExpireLeases(_) | Op::ExtendLeases(_) | Op::SetLevel(_) => Err(unknown_command()),
         }
     }
 
@@ -230,13 +238,7 @@ impl Stage {
             if leases.contains_key(&grant.id) {
                 return Err(ApplyError::Rejected(StoreError::LeaseExists));
             }
-            leases.insert(
-                grant.id,
-                Lease {
-                    record,
-                    keys: BTreeSet::new(),
-                },
-            );
+            leases.insert(grant.id, Lease::new(record));
         }
         self.write_lease(space, grant.id, record);
         let header = header(self.revision);
@@ -287,8 +289,8 @@ impl Stage {
     }
 
     fn expire_leases(&mut self, shared: &Shared, limit: u32) -> Result<CommandResult, ApplyError> {
-        let mut leases = 0;
-        while leases < limit.min(MAX_EXPIRED_LEASES) {
+        let (mut leases, mut cost) = (0, 0);
+        while leases < limit.min(MAX_EXPIRED_LEASES) && (cost < budget::TENANT_BUDGET || self.level < BUDGET_LEVEL) {
             let due = self
                 .deadlines
                 .first()
@@ -296,7 +298,9 @@ impl Stage {
             let Some((_, name, id)) = due.cloned() else {
                 break;
             };
-            self.revoke(&shared.space(&name), id)?;
+            let space = shared.space(&name);
+            cost += space.leases.lock().get(&id).map_or(0, |lease| lease.cost);
+            self.revoke(&space, id)?;
             leases += 1;
         }
         Ok(CommandResult::Expired(command::Expired {

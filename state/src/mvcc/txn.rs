@@ -1,4 +1,5 @@
-//! Transaction execution: evaluates the compares to choose a path, validates the whole path, and then applies it.
+//! Transaction execution: checks the [`budget`], evaluates the compares to choose a path, validates the whole path, and
+//! then applies it.
 //!
 //! As in etcd, the compares of all nested transactions are evaluated before the first write. Nothing can be rejected
 //! after validation, so a transaction never needs a rollback.
@@ -7,6 +8,7 @@ use crate::engine::Cf;
 use crate::error::StoreError;
 use crate::keys;
 use crate::mvcc::ApplyError;
+use crate::mvcc::budget::{self, BUDGET_LEVEL};
 use crate::mvcc::index::{Index, KeyRange, Version};
 use crate::mvcc::limits::Growth;
 use crate::mvcc::record::{self, EventRecord};
@@ -70,6 +72,19 @@ impl TxnPath {
             }
         }
         Ok(())
+    }
+
+    /// Returns the puts on this path.
+    fn puts<'a>(&self, req: &'a pb::TxnRequest) -> Vec<&'a pb::PutRequest> {
+        let (mut nested, mut puts) = (self.nested.iter(), Vec::new());
+        for op in branch_ops(req, self.succeeded) {
+            match &op.request {
+                Some(Request::RequestPut(put)) => puts.push(put),
+                Some(Request::RequestTxn(txn)) => puts.extend(nested.next().into_iter().flat_map(|p| p.puts(txn))),
+                Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => {}
+            }
+        }
+        puts
     }
 
     /// Returns an upper bound on how much this path grows the key space.
@@ -156,18 +171,33 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Executes a transaction. If its compares succeed, also writes the audit `events`.
-    pub(crate) fn run(mut self, req: pb::TxnRequest, events: &[String]) -> Result<pb::TxnResponse, ApplyError> {
+    pub(crate) fn run(mut self, mut req: pb::TxnRequest, events: &[String]) -> Result<pb::TxnResponse, ApplyError> {
         let view = self.view();
+        let enforced = self.stage.level >= BUDGET_LEVEL;
+        let over_budget = budget::cost(&view, &req).is_none();
+        if over_budget && enforced {
+            return Err(ApplyError::Rejected(StoreError::OverBudget));
+        }
         let path = TxnPath::choose(&view, &req).map_err(ApplyError::Fatal)?;
         path.check(&view, &req).map_err(ApplyError::Rejected)?;
+        if enforced {
+            budget::check_leases(&view, &path.puts(&req)).map_err(ApplyError::Rejected)?;
+        }
         let growth = || path.growth(&self.space.index.read(), &req);
         self.space.check_limits(growth).map_err(ApplyError::Rejected)?;
+        if over_budget {
+            // Older members make the changes, and may already have. The response is not state, so it can be skipped.
+            budget::remove_reads(&mut req);
+        }
         let mut response = self.execute_branch(req, &path)?;
         if path.succeeded && !events.is_empty() {
             self.append_audit_events(events)?;
         }
         response.header = header(self.revision());
         self.finish();
+        if over_budget {
+            return Err(ApplyError::Rejected(StoreError::ResponseDropped));
+        }
         Ok(response)
     }
 
@@ -291,12 +321,14 @@ impl<'a> WriteTxn<'a> {
     fn put(&mut self, req: pb::PutRequest) -> Result<pb::PutResponse, ApplyError> {
         let pb::PutRequest {
             key,
-            mut value,
+            value,
             mut lease,
             prev_kv,
             ignore_value,
             ignore_lease,
         } = req;
+        // Watchers' queues account only for the key and value, so they must not keep the whole log entry alive.
+        let (key, mut value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
         let previous = self.latest(&key);
         let mut before = None;
         if let Some(previous) = previous.filter(|_| prev_kv || ignore_value) {

@@ -5,6 +5,7 @@ use crate::error::StoreError;
 use crate::mvcc::alarm::put_bytes;
 use crate::mvcc::index::KeyRange;
 use crate::pb::{self, range_request, request_op::Request};
+use crate::request_limits::MAX_TXN_TOTAL_OPS;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::HashSet;
@@ -63,6 +64,23 @@ pub fn check_delete(req: &pb::DeleteRangeRequest) -> Result<(), StoreError> {
 ///
 /// Returns an error if it is too large, has too many operations or an invalid one, or modifies a key twice.
 pub fn check_txn(req: &pb::TxnRequest) -> Result<(), StoreError> {
+    if total_ops(req) > MAX_TXN_TOTAL_OPS {
+        return Err(StoreError::TooManyOps);
+    }
+    check_logged_txn(req)
+}
+
+fn total_ops(req: &pb::TxnRequest) -> usize {
+    let count = |op: &pb::RequestOp| match &op.request {
+        Some(Request::RequestTxn(txn)) => 1 + total_ops(txn),
+        _ => 1,
+    };
+    req.compare.len() + req.success.iter().chain(&req.failure).map(count).sum::<usize>()
+}
+
+/// Validates a transaction from the log. Earlier versions had no limit on the total number of operations, and all
+/// members must reach the same result.
+pub(crate) fn check_logged_txn(req: &pb::TxnRequest) -> Result<(), StoreError> {
     if req.encoded_len() > MAX_REQUEST_BYTES {
         return Err(StoreError::TooLarge);
     }
@@ -265,6 +283,8 @@ mod tests {
             check(vec![nested(puts(MAX_TXN_OPS), vec![])]),
             Err(StoreError::TooManyOps)
         );
+        let wide = vec![nested(puts(64), puts(64)); 64];
+        assert_eq!(check(wide), Err(StoreError::TooManyOps));
         assert_eq!(check(vec![put("")]), Err(StoreError::EmptyKey));
     }
 }

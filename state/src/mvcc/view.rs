@@ -2,13 +2,14 @@
 
 use crate::engine::{Cf, Engine};
 use crate::error::StoreError;
+use crate::mvcc::budget::read_cost;
 use crate::mvcc::index::{Index, KeyRange, Version};
 use crate::mvcc::record;
 use crate::mvcc::space::Space;
 use crate::pb::{self, compare, range_request};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 /// Number of values from which one engine scan is cheaper than point reads.
 const MIN_VALUES_FOR_SCAN: usize = 12;
@@ -18,12 +19,12 @@ const MAX_STEPS_BEFORE_SEEK: usize = 6;
 /// Values of revisions that are staged but not yet written.
 #[derive(Debug, Default)]
 pub(crate) struct StagedValues {
-    values: HashMap<i64, Vec<(Bytes, Bytes)>>,
+    values: HashMap<i64, BTreeMap<Bytes, Bytes>>,
 }
 
 impl StagedValues {
     pub(crate) fn insert(&mut self, revision: i64, key: Bytes, value: Bytes) {
-        self.values.entry(revision).or_default().push((key, value));
+        self.values.entry(revision).or_default().insert(key, value);
     }
 
     pub(crate) fn remove(&mut self, revision: i64) {
@@ -31,12 +32,7 @@ impl StagedValues {
     }
 
     fn get(&self, revision: i64, key: &[u8]) -> Option<Bytes> {
-        // A linear search is fine, because a transaction has few operations.
-        let values = self.values.get(&revision)?;
-        values
-            .iter()
-            .find(|(candidate, _)| candidate == key)
-            .map(|(_, value)| value.clone())
+        self.values.get(&revision)?.get(key).cloned()
     }
 }
 
@@ -62,9 +58,26 @@ pub(crate) struct RangeMatches {
 }
 
 impl RangeMatches {
-    /// Returns the number of values that must be read.
-    pub(crate) fn value_count(&self, req: &pb::RangeRequest) -> usize {
-        if req.keys_only { 0 } else { self.hits.len() }
+    /// Returns the number of bytes that building the response needs.
+    pub(crate) fn cost(&self, req: &pb::RangeRequest) -> u64 {
+        let values = u64::from(!req.keys_only || read_extent(req).all_values);
+        let cost = |(key, version): &(Bytes, Version)| read_cost(key, values * u64::from(version.size));
+        self.hits.iter().map(cost).sum()
+    }
+}
+
+/// What a range request loads regardless of its limit, in order to sort or filter.
+pub(crate) struct ReadExtent {
+    pub(crate) all_keys: bool,
+    pub(crate) all_values: bool,
+}
+
+/// Returns what [`View::find`] and [`View::build_response`] may load for a request.
+pub(crate) fn read_extent(req: &pb::RangeRequest) -> ReadExtent {
+    let (target, order) = sorting(req);
+    ReadExtent {
+        all_keys: target != Target::Key || order != Order::Ascending || has_filters(req),
+        all_values: target == Target::Value,
     }
 }
 
@@ -168,7 +181,7 @@ impl View<'_> {
                 kvs.truncate(limit);
             }
             if req.keys_only {
-                kvs.iter_mut().for_each(|kv| kv.value.clear());
+                kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
             }
         }
         Ok(Some(pb::RangeResponse {

@@ -11,11 +11,13 @@
 use crate::error::StoreError;
 use crate::keys::KeySpace;
 use crate::mvcc::Shared;
+use crate::mvcc::budget::read_cost;
 use crate::mvcc::index::{KeyRange, Version};
 use crate::mvcc::read_pool::ReadPool;
 use crate::mvcc::replay::{self, ReplayChunk};
 use crate::mvcc::replay_cache::{ChunkHandle, ReplayCache, TakeResult};
 use crate::mvcc::space::Space;
+use crate::mvcc::watch_budget::WatchShare;
 use crate::pb;
 use crate::watch::{WatchItem, WatchRequest, WatchSource};
 use futures::Stream;
@@ -42,8 +44,8 @@ const MAX_TENANT_WATCHERS: usize = 20_000;
 /// Maximum number of watchers of the registry. It is higher because the registry may also store the data of whole
 /// external clusters.
 const MAX_REGISTRY_WATCHERS: usize = 100_000;
-/// Maximum number of revisions that a watcher dequeues at a time.
-const DEQUEUE_BATCH_SIZE: usize = 64;
+/// Capacity in entries up to which an empty queue keeps its allocation.
+const IDLE_QUEUE_CAPACITY: usize = 64;
 
 /// A change to one key.
 #[derive(Debug)]
@@ -81,6 +83,8 @@ impl Change {
 pub(crate) struct Commit {
     pub(crate) revision: i64,
     pub(crate) changes: Vec<Change>,
+    /// Size of the changes, including the previous values that watchers may load into them.
+    bytes: usize,
     /// Accounts for the memory that this commit uses in watcher queues.
     queued: OnceLock<QueuedBytesGuard>,
 }
@@ -100,19 +104,18 @@ impl Drop for QueuedBytesGuard {
 
 impl Commit {
     pub(crate) fn new(revision: i64, changes: Vec<Change>) -> Self {
+        let size = |change: &Change| {
+            let previous = change.previous.map_or(0, |version| u64::from(version.size));
+            read_cost(&change.kv.key, change.kv.value.len() as u64 + previous)
+        };
+        let bytes = usize::try_from(changes.iter().map(size).sum::<u64>()).unwrap_or(usize::MAX);
         let queued = OnceLock::new();
         Self {
             revision,
             changes,
+            bytes,
             queued,
         }
-    }
-
-    fn bytes(&self) -> usize {
-        self.changes
-            .iter()
-            .map(|change| change.kv.key.len() + change.kv.value.len() + 64)
-            .sum()
     }
 }
 
@@ -266,12 +269,14 @@ impl WatchDispatcher {
         if watchers.ranges.is_empty() {
             return;
         }
-        let bytes = commit.bytes();
+        let bytes = commit.bytes;
+        // With sorted keys, the work is not the product of the numbers of ranges and changes.
+        let mut keys: Vec<&[u8]> = commit.changes.iter().map(|change| change.kv.key.as_ref()).collect();
+        keys.sort_unstable();
         let mut queues = 0;
         let WatcherGroup { ranges, events, .. } = &mut *watchers;
         for (range, range_watchers) in ranges {
-            let matching = commit.changes.iter().filter(|change| range.contains(&change.kv.key));
-            let matching = matching.count();
+            let matching = range.count_in(&keys);
             if matching > 0 {
                 *events += (matching * range_watchers.len()) as u64;
                 queues += range_watchers.len();
@@ -423,6 +428,7 @@ pub(crate) struct Subscription {
     space: Arc<Space>,
     range: KeyRange,
     request: WatchRequest,
+    share: WatchShare,
     inbox: Arc<Mutex<Inbox>>,
     /// First revision that has been neither yielded nor added to `ready`.
     next: i64,
@@ -443,6 +449,7 @@ impl Subscription {
             KeySpace::Registry => MAX_REGISTRY_WATCHERS,
             KeySpace::Tenant(_) => MAX_TENANT_WATCHERS,
         };
+        let share = space.watch_budget.reserve(&request)?;
         let registered = space
             .dispatcher
             .register(&range, request.progress_notify, limit, &shared);
@@ -458,6 +465,7 @@ impl Subscription {
             space,
             range,
             request,
+            share,
             inbox,
             next,
             ready,
@@ -478,7 +486,11 @@ impl Subscription {
         if self.next <= up_to {
             let (shared, space) = (self.shared.clone(), self.space.clone());
             let (range, request, from) = (self.range.clone(), self.request.clone(), self.next);
-            let read = move || replay::read_chunk(&shared, &space, &range, &request, from, up_to);
+            let share = Arc::clone(&self.share);
+            let read = move || {
+                let _share = share;
+                replay::read_chunk(&shared, &space, &range, &request, from, up_to)
+            };
             let state = ReplayState::Reading(self.space.dispatcher.read_pool.run(read));
             self.replay = Some(Replay { up_to, state });
         }
@@ -524,7 +536,7 @@ impl Subscription {
         Poll::Ready(())
     }
 
-    /// Processes pending items of the inbox. If there are none, stores the waker and returns false.
+    /// Processes the next item of the inbox. If there is none, stores the waker and returns false.
     fn drain_inbox(&mut self, context: &Context<'_>) -> bool {
         let mut inbox = self.inbox.lock();
         if let Some(last) = inbox.closed.take() {
@@ -538,25 +550,20 @@ impl Subscription {
             self.replay_to(up_to);
             return true;
         }
-        if inbox.queue.is_empty() {
+        // Take one entry at a time. Events that have left the queue no longer count against the key space's limit.
+        let Some(queued) = inbox.queue.pop_front() else {
             inbox.waker = Some(context.waker().clone());
             return false;
+        };
+        if let QueueEntry::Commit(commit) = &queued {
+            inbox.bytes = inbox.bytes.saturating_sub(commit.bytes);
         }
-        let count = inbox.queue.len().min(DEQUEUE_BATCH_SIZE);
-        let taken: Vec<_> = inbox.queue.drain(..count).collect();
-        let commits = taken.iter().filter_map(|queued| match queued {
-            QueueEntry::Commit(commit) => Some(commit.bytes()),
-            QueueEntry::Progress(_) => None,
-        });
-        inbox.bytes = inbox.bytes.saturating_sub(commits.sum());
-        if inbox.queue.is_empty() && inbox.queue.capacity() > DEQUEUE_BATCH_SIZE {
+        if inbox.queue.is_empty() && inbox.queue.capacity() > IDLE_QUEUE_CAPACITY {
             // Release the memory of a past burst, because most watchers are idle most of the time.
             inbox.queue = VecDeque::new();
         }
         drop(inbox);
-        for queued in taken {
-            self.deliver(queued);
-        }
+        self.deliver(queued);
         true
     }
 
@@ -573,19 +580,17 @@ impl Subscription {
             QueueEntry::Commit(commit) => {
                 let revision = commit.revision;
                 match self.matching_events(&commit) {
-                    Some(events) if events.is_empty() => {}
-                    Some(events) => self.ready.push_back(WatchItem::Events { revision, events }),
-                    None => self.end(WatchItem::Compacted {
-                        revision: self.space.compact_revision(),
-                    }),
+                    Ok(events) if events.is_empty() => {}
+                    Ok(events) => self.ready.push_back(WatchItem::Events { revision, events }),
+                    Err(last) => self.end(last),
                 }
                 self.next = revision + 1;
             }
         }
     }
 
-    /// Returns the events of `commit` that match this watch, or `None` if a previous value has been pruned.
-    fn matching_events(&self, commit: &Commit) -> Option<Vec<pb::Event>> {
+    /// Returns the events of `commit` that match this watch, or the item that ends the watch.
+    fn matching_events(&self, commit: &Commit) -> Result<Vec<pb::Event>, WatchItem> {
         let mut events = Vec::new();
         for change in &commit.changes {
             if matches_watch(&self.request, &self.range, &change.kv.key, change.deleted) {
@@ -597,24 +602,26 @@ impl Subscription {
                 events.push(build_event(change.kv.clone(), change.deleted, prev_kv));
             }
         }
-        Some(events)
+        Ok(events)
     }
 
-    /// Loads the previous value. Returns `Some(None)` if the key did not exist, and `None` if the value is no longer
-    /// available.
-    fn load_previous(&self, change: &Change) -> Option<Option<pb::KeyValue>> {
+    /// Loads the previous value, which is `None` if the key did not exist. Fails with the item that ends the watch.
+    fn load_previous(&self, change: &Change) -> Result<Option<pb::KeyValue>, WatchItem> {
         let Some(version) = change.previous.filter(|version| !version.is_tombstone()) else {
-            return Some(None);
+            return Ok(None);
         };
         if let Some(kv) = change.previous_kv.get() {
-            return Some(Some(kv.clone()));
+            return Ok(Some(kv.clone()));
         }
         match replay::load_version(&self.shared, &self.space, &change.kv.key, &version) {
-            Ok(Some(kv)) => Some(Some(change.previous_kv.get_or_init(|| kv).clone())),
-            Ok(None) => None,
+            Ok(Some(kv)) => Ok(Some(change.previous_kv.get_or_init(|| kv).clone())),
+            Ok(None) => Err(WatchItem::Compacted {
+                revision: self.space.compact_revision(),
+            }),
+            // The history still exists, so the client can resume on another member.
             Err(error) => {
                 tracing::error!(%error, "cannot read the previous value for a watch event");
-                None
+                Err(WatchItem::Lagged)
             }
         }
     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod audit;
+mod budget;
 mod corruption;
 mod local_store;
 mod log_writer;
@@ -10,3 +11,4 @@ mod power_loss;
 mod restore;
 mod state_machine;
 mod support;
+mod watch_limits;

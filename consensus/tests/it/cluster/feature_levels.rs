@@ -157,7 +157,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     .await;
     for id in [1, 2] {
         let error = restore(id, begin(0, Action::Begin(RestoreBegin {}))).await.unwrap_err();
-        let (needed, present) = (MAX_LEVEL, FIRST_LEVEL);
+        let (needed, present) = (3, FIRST_LEVEL);
         assert_eq!(
             error,
             StoreError::LevelTooLow {

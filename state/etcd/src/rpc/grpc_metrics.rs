@@ -151,12 +151,13 @@ impl<S> Instrumented<S> {
         }
     }
 
-    /// Returns the buffer for a large unary response. Streaming methods have their own limits.
+    /// Returns the buffer for the large messages of a response. Snapshots have their own limit.
     fn response_buffer(&self, method: usize, access: Option<&Access>) -> Option<ResponseBuffer> {
-        METHODS.get(method).filter(|method| method.2 == UNARY)?;
+        let (_, _, kind) = METHODS.get(method).filter(|method| method.1 != "Snapshot")?;
         let pending = self.service.store.machine().pending_responses(access?)?;
         Some(ResponseBuffer {
             pending,
+            is_unary: *kind == UNARY,
             clock: Arc::clone(&self.service.clock),
         })
     }

@@ -4,7 +4,6 @@ use super::{STORAGE_VERSION, Service, VERSION, snapshot, to_status};
 use crate::admin::MoveLeaderError;
 use hanse_state::pb::{self, alarm_request::AlarmAction, maintenance_server::Maintenance};
 use hanse_state::store::Role;
-use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// Folds a 64-bit hash into the 32 bits that etcd's API uses.
@@ -97,12 +96,9 @@ impl Maintenance for Service {
     async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Result<Response<pb::HashKvResponse>, Status> {
         let access = self.access(&request)?;
         let revision = request.into_inner().revision;
-        let machine = Arc::clone(self.store.machine());
-        let work = tokio::task::spawn_blocking(move || machine.hash_at(&access, revision));
-        let found = work
-            .await
-            .unwrap_or(Err(hanse_state::StoreError::Stopped))
-            .map_err(to_status)?;
+        let machine = self.store.machine();
+        let work = machine.read_whole_space(&access, move |machine, access| machine.hash_at(access, revision));
+        let found = work.await.map_err(to_status)?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.store.header()),
             hash: fold_hash(found.hash),
