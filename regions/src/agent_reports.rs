@@ -1,7 +1,8 @@
 //! Receives agents' reports and stores them as observations when they change.
 //!
 //! The latest report of each agent is held in memory. It is written to the management group as an [`Observation`] only
-//! if it differs from the stored one, so a heartbeat writes nothing. Changes to messages alone are rate-limited.
+//! if it differs from the stored one, so a heartbeat writes nothing. Changes to messages alone are rate-limited,
+//! and [`crate::report_limits`] bounds everything else. A report that is dropped is replaced by the agent's next one.
 //!
 //! These writes need no lease: any server that receives a report may store it, and stale reports are detected by
 //! [`ObservationSpec::compare`].
@@ -11,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hanse_api::intent::AgentReport;
+use hanse_api::kinds::INTENTS;
 use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::resources::IntentObject;
 use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, SharedCache, StepError, encode};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
@@ -20,6 +23,7 @@ use parking_lot::Mutex;
 
 use crate::cache::ManagementCache;
 use crate::observation::{Difference, OBSERVATIONS, Observation, ObservationSpec};
+use crate::report_limits::{self, Allowance, Assignment, InvalidReport, RECEIVE_RATE, WRITE_RATE};
 
 /// Maximum size of a report, in bytes.
 pub const MAX_REPORT_BYTES: usize = 8 << 20;
@@ -53,9 +57,20 @@ pub enum ReportError {
         /// The JSON error.
         source: serde_json::Error,
     },
+    /// The report's content is not acceptable.
+    #[error("the report of cluster {cluster} is not valid")]
+    Invalid {
+        /// Name of the cluster.
+        cluster: String,
+        /// The reason.
+        source: InvalidReport,
+    },
+    /// The agent sends reports or changes too fast.
+    #[error("the agent reports too often; its next report replaces this one")]
+    RateLimited,
     /// The report could not be stored. The next report replaces it.
     #[error("cannot store the report")]
-    Store(#[source] StepError),
+    Store(#[from] StepError),
 }
 
 impl ReportError {
@@ -63,13 +78,17 @@ impl ReportError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::Store(error) => error.retryable(),
-            Self::TooLarge { .. } | Self::Json { .. } => false,
+            Self::RateLimited => true,
+            Self::TooLarge { .. } | Self::Json { .. } | Self::Invalid { .. } => false,
         }
     }
 }
 
+#[derive(Default)]
 struct LatestReport {
     spec: ObservationSpec,
+    receive_allowance: Allowance,
+    write_allowance: Allowance,
     received: Duration,
     sequence: u64,
     writing: bool,
@@ -126,19 +145,37 @@ impl Reports {
     ///
     /// # Errors
     ///
-    /// Returns an error if the report is too large, cannot be decoded, or cannot be stored.
+    /// Returns an error if the report is too large or invalid, exceeds the agent's rate, or cannot be stored.
     pub async fn receive(&self, cluster: &str, report: &[u8]) -> Result<(), ReportError> {
+        let now = self.clock.mono();
+        if !self.with_agent(cluster, |agent| {
+            agent.receive_allowance.take(RECEIVE_RATE, report.len(), now)
+        }) {
+            return Err(ReportError::RateLimited);
+        }
         if report.len() > MAX_REPORT_BYTES {
             return Err(ReportError::TooLarge {
                 cluster: cluster.to_owned(),
                 length: report.len(),
             });
         }
-        let report: AgentReport = serde_json::from_slice(report).map_err(|source| ReportError::Json {
+        let json_error = |source| ReportError::Json {
             cluster: cluster.to_owned(),
             source,
-        })?;
-        if !self.record(cluster, ObservationSpec::compact(&report)) {
+        };
+        let invalid = |source| ReportError::Invalid {
+            cluster: cluster.to_owned(),
+            source,
+        };
+        if report_limits::has_too_many_tenants(report).map_err(json_error)? {
+            return Err(invalid(InvalidReport::TooLarge));
+        }
+        let report: AgentReport = serde_json::from_slice(report).map_err(json_error)?;
+        let Some(assignment) = self.assignment(cluster, &report).await? else {
+            tracing::debug!(cluster, "not storing a report of an unknown cluster or a revoked agent");
+            return Ok(());
+        };
+        if !self.record(cluster, report_limits::admit(report, &assignment).map_err(invalid)?) {
             return Ok(());
         }
         let _guard = WriteGuard { reports: self, cluster };
@@ -146,7 +183,7 @@ impl Reports {
             let Some((sequence, spec)) = self.latest.lock().get(cluster).map(|l| (l.sequence, l.spec.clone())) else {
                 break;
             };
-            self.store(cluster, &spec).await.map_err(ReportError::Store)?;
+            self.store(cluster, &spec).await?;
             if self
                 .latest
                 .lock()
@@ -165,12 +202,58 @@ impl Reports {
         self.latest
             .lock()
             .get(cluster)
+            .filter(|latest| latest.sequence > 0)
             .map(|latest| (latest.spec.clone(), now.saturating_sub(latest.received)))
+    }
+
+    /// Returns what is assigned to `cluster`, or `None` if it is unknown or its agent was revoked.
+    async fn assignment(&self, cluster: &str, report: &AgentReport) -> Result<Option<Assignment>, StepError> {
+        let cached = self.cache.read(|cache| {
+            cache
+                .clusters
+                .get_by_name(cluster)
+                .filter(|_| !cache.is_revoked(cluster))?;
+            let mut assignment = Assignment::default();
+            let placed = cache
+                .hosted_by(cluster)
+                .map(|(_, store)| store.object.spec.tenant.clone());
+            assignment.tenants.extend(placed);
+            if let Some(intent) = cache.intents.get_by_name(cluster) {
+                assignment.add_intent(&intent.object.spec, intent.revision);
+            }
+            Some(assignment)
+        });
+        let Some(mut assignment) = cached else { return Ok(None) };
+        if assignment.has_issued(report.intent_epoch, report.intent_revision) {
+            return Ok(Some(assignment));
+        }
+        // The agent may have received its intent from a server that is ahead of this one.
+        let key = ObjectRef::cluster_scoped(cluster).key(INTENTS);
+        let read = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.get(&key)).await;
+        let stored = read.map_err(|_| StepError::Timeout("reading an intent"))?;
+        if let Some(stored) = stored.map_err(StepError::Management)? {
+            let intent: IntentObject = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
+                what: format!("the intent of cluster {cluster}"),
+                source,
+            })?;
+            assignment.add_intent(&intent.spec, stored.revision);
+        }
+        Ok(Some(assignment))
     }
 
     /// Records `spec` as the latest report. Returns true if the caller should store it.
     fn record(&self, cluster: &str, spec: ObservationSpec) -> bool {
         let now = self.clock.mono();
+        self.with_agent(cluster, |latest| {
+            latest.spec = spec;
+            latest.received = now;
+            latest.sequence += 1;
+            !std::mem::replace(&mut latest.writing, true)
+        })
+    }
+
+    /// Calls `change` with the state of the agent of `cluster`, which is created on first use.
+    fn with_agent<T>(&self, cluster: &str, change: impl FnOnce(&mut LatestReport) -> T) -> T {
         let mut all = self.latest.lock();
         if all.len() >= MAX_AGENTS && !all.contains_key(cluster) {
             let oldest = all
@@ -182,33 +265,32 @@ impl Reports {
                 all.remove(&oldest);
             }
         }
-        let latest = all.entry(cluster.to_owned()).or_insert_with(|| LatestReport {
-            spec: ObservationSpec::default(),
-            received: now,
-            sequence: 0,
-            writing: false,
-            stored_at: None,
-        });
-        latest.spec = spec;
-        latest.received = now;
-        latest.sequence += 1;
-        !std::mem::replace(&mut latest.writing, true)
+        change(all.entry(cluster.to_owned()).or_default())
     }
 
-    async fn store(&self, cluster: &str, spec: &ObservationSpec) -> Result<(), StepError> {
-        let cached = self.cache.read(|cache| {
-            cache
-                .clusters
-                .get_by_name(cluster)
-                .map(|_| cache.observations.get_by_name(cluster).cloned())
-        });
-        let Some(mut stored) = cached.map(|item| item.map(|i| (i.object.as_ref().clone(), i.revision))) else {
-            tracing::debug!(cluster, "not storing a report of an unknown cluster");
-            return Ok(());
-        };
+    async fn store(&self, cluster: &str, spec: &ObservationSpec) -> Result<(), ReportError> {
+        let cached = self
+            .cache
+            .read(|cache| cache.observations.get_by_name(cluster).cloned());
+        let mut stored = cached.map(|item| (item.object.as_ref().clone(), item.revision));
+        let mut is_charged = false;
         for _ in 0..MAX_ATTEMPTS {
-            if !self.should_store(cluster, stored.as_ref().map(|(o, _)| &o.spec), spec) {
+            // Earlier versions stored any position. One that was never issued must not make real reports look stale.
+            // An issued position is always below the revision at which it was stored.
+            let is_plausible =
+                |(old, revision): &&(Observation, i64)| old.spec.intent_epoch.max(old.spec.intent_revision) < *revision;
+            let old = stored.as_ref().filter(is_plausible).map(|(old, _)| &old.spec);
+            if !self.should_store(cluster, old, spec) {
                 return Ok(());
+            }
+            if !std::mem::replace(&mut is_charged, true) {
+                let (bytes, now) = (
+                    serde_json::to_vec(spec).map_or(MAX_REPORT_BYTES, |json| json.len()),
+                    self.clock.mono(),
+                );
+                if !self.with_agent(cluster, |agent| agent.write_allowance.take(WRITE_RATE, bytes, now)) {
+                    return Err(ReportError::RateLimited);
+                }
             }
             let key = ObjectRef::cluster_scoped(cluster).key(OBSERVATIONS);
             let op = match &stored {
@@ -238,11 +320,11 @@ impl Reports {
                 }
                 // Another server stored a report first, or the cache is stale. Compare with the stored object instead.
                 Ok(Err(ObjectError::PreconditionFailed { found, .. })) => stored = decode(cluster, found)?,
-                Ok(Err(error)) => return Err(StepError::Management(error)),
-                Err(_) => return Err(StepError::Timeout("storing a report")),
+                Ok(Err(error)) => return Err(StepError::Management(error).into()),
+                Err(_) => return Err(StepError::Timeout("storing a report").into()),
             }
         }
-        Err(StepError::Conflict(format!("the observation of cluster {cluster}")))
+        Err(StepError::Conflict(format!("the observation of cluster {cluster}")).into())
     }
 
     fn should_store(&self, cluster: &str, stored: Option<&ObservationSpec>, new: &ObservationSpec) -> bool {
@@ -289,7 +371,7 @@ fn decode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Fixture, START, objects};
+    use crate::testing::{Fixture, START, objects, vci};
     use hanse_api::intent::{TenantReport, TenantState};
     use hanse_runtime::clock::Clock;
     use hanse_runtime::clock::testing::ManualClock;
@@ -297,7 +379,9 @@ mod tests {
 
     fn reports(objects: &Objects) -> (Reports, ManualClock) {
         let clock = ManualClock::new(START);
-        let cache = Arc::new(SharedCache::new(Fixture::new().cache));
+        let mut fixture = Fixture::new();
+        fixture.tenant(&vci("t")).store("t", "eu");
+        let cache = Arc::new(SharedCache::new(fixture.cache));
         (
             Reports::new(
                 objects.clone(),
@@ -311,7 +395,7 @@ mod tests {
 
     fn report(clock: &ManualClock, state: TenantState, message: &str) -> Vec<u8> {
         let tenant = TenantReport {
-            tenant: "t".into(),
+            tenant: "uid-t".into(),
             state,
             message: message.into(),
             ..Default::default()
@@ -346,6 +430,41 @@ mod tests {
         }
         assert_eq!(reports.last("eu").unwrap().0.tenants[0].state, TenantState::Ready);
         assert!(reports.last("us").is_none());
+    }
+
+    #[tokio::test]
+    async fn flood_of_changes_is_rate_limited_per_agent() {
+        let objects = objects();
+        let (reports, clock) = reports(&objects);
+        let before = objects.store().revision();
+        for state in [TenantState::Ready, TenantState::Failed].repeat(500) {
+            let outcome = reports.receive("eu", &report(&clock, state, "")).await;
+            assert!(matches!(outcome, Ok(()) | Err(ReportError::RateLimited)), "{outcome:?}");
+        }
+        assert_eq!(objects.store().revision() - before, 60);
+        let unhealthy = || report(&clock, TenantState::Unhealthy, "");
+        reports.receive("us", &unhealthy()).await.unwrap();
+        assert!(reports.last("us").unwrap().0.tenants.is_empty(), "the tenant is on eu");
+        clock.advance(Duration::from_secs(1));
+        reports.receive("eu", &unhealthy()).await.unwrap();
+        assert_eq!(objects.store().revision() - before, 62);
+    }
+
+    #[tokio::test]
+    async fn position_that_was_never_issued_does_not_freeze_the_observation() {
+        let objects = objects();
+        let (reports, clock) = reports(&objects);
+        let forged = format!(r#"{{"intentEpoch":{}}}"#, i64::MAX);
+        let rejected = reports.receive("eu", forged.as_bytes()).await;
+        assert!(matches!(rejected, Err(ReportError::Invalid { .. })), "{rejected:?}");
+        // An earlier version has stored such a report.
+        let key = ObjectRef::cluster_scoped("eu").key(OBSERVATIONS);
+        let frozen = reports.new_observation("eu", &serde_json::from_str(&forged).unwrap());
+        let value = encode(&frozen).unwrap();
+        let stored = objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+        let honest = report(&clock, TenantState::Ready, "");
+        reports.receive("eu", &honest).await.unwrap();
+        assert_eq!(objects.store().revision(), stored + 1);
     }
 
     #[tokio::test]

@@ -6,7 +6,8 @@
 //! - [`controllers`]: the reconcilers. Most plan from the [`cache`] of management objects.
 //! - [`conditions`]: status conditions of tenant clusters. `tenant_conditions` derives them from the host's
 //!   observation, and `tenant_events` records their changes as Kubernetes events.
-//! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change.
+//! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
+//!   their content and rate.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
 //! - [`tenant_hosts`]: authorization of agents' access to key spaces.
 //! - [`tenant_pki`]: keys and certificates of tenant control planes.
@@ -25,6 +26,7 @@ pub mod coordinator;
 pub mod intent_sender;
 pub mod key_audit;
 pub mod observation;
+pub mod report_limits;
 pub mod server_join;
 pub mod service;
 mod tenant_conditions;

@@ -26,6 +26,9 @@ pub struct TenantStoreSpec {
     pub limits: StoreLimits,
     /// PKI of the tenant ([`crate::intent::TenantPki`] as JSON), sealed, in base64.
     pub sealed_pki: String,
+    /// True if the tenant is being deleted without waiting for its host to stop it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub force_deletion: bool,
 }
 
 /// Desired state for the agent of the connected cluster with the same name.

@@ -2,6 +2,7 @@
 
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::client::management::path as api_path;
 use crate::error::Result;
 use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
@@ -11,6 +12,7 @@ use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
+use serde_json::json;
 use std::path::Path;
 
 /// Options of `delete`.
@@ -23,6 +25,9 @@ pub(crate) struct DeleteArgs {
     /// Wait until the tenant cluster is deleted
     #[arg(long)]
     pub(crate) wait: bool,
+    /// Do not wait for the host to stop the control plane; use this if the host is gone
+    #[arg(long)]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
     #[command(flatten)]
@@ -35,9 +40,15 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
     let management = app.management()?;
     tenant::require(&management, project, name).await?;
     let mut step = Step::start(app.output, &app.clock, &format!("deleting {name}"));
-    management
-        .delete(&VIRTUAL_CLUSTER_INSTANCES, Some(&project_namespace(project)), name)
-        .await?;
+    let namespace = project_namespace(project);
+    if args.force {
+        let path = api_path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(name));
+        management.post(format!("{path}/forcedeletion"), &json!({})).await?;
+    } else {
+        management
+            .delete(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name)
+            .await?;
+    }
     if args.wait {
         tenant::wait_deleted(&management, project, name, &mut step, args.timeout.timeout).await?;
         step.done("deleted");

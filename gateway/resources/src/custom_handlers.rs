@@ -7,7 +7,7 @@ use crate::kinds::cluster::agent_revocation;
 use crate::kinds::credentials::{self, TenantRef};
 use crate::kinds::project::subresources::project_clusters;
 use crate::kinds::special::ALL;
-use crate::kinds::{access_review, installation, members, scoped_token, self_review, server, user};
+use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas;
 use hanse_api::access::Principal;
@@ -42,7 +42,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
                     "clusters",
                     "agentrevocation" | "enrolmenttoken" | "accesskey" | "agentconfig" | "members"
                 )
-                | ("virtualclusterinstances", "accesskey" | "kubeconfig")
+                | ("virtualclusterinstances", "accesskey" | "forcedeletion" | "kubeconfig")
                 | ("users", "profile" | "signout")
                 | (
                     "users" | "teams",
@@ -84,6 +84,13 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
     let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
     if info.namespace.is_empty() == is_tenant_request || (find(info).is_some() && !info.subresource.is_empty()) {
         return Err(unknown_path());
+    }
+    if is_tenant_request && info.subresource == force_deletion::SUBRESOURCE {
+        if request.method != Method::POST {
+            return Err(method_not_allowed());
+        }
+        let created = force_deletion::create(context, request.principal, &info.namespace, &info.name).await?;
+        return Ok(response::json(StatusCode::CREATED, &created));
     }
     if is_tenant_request {
         return tenant_credentials(context, request, identity, uri).await;

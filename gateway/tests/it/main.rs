@@ -34,6 +34,7 @@ mod fairness;
 mod field_validation;
 mod filtered_lists;
 mod fixture;
+mod forced_deletion;
 mod garbage_collection;
 mod helm;
 mod kubectl;

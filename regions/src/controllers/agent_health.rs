@@ -3,7 +3,7 @@
 //!
 //! **Flow.** A cluster's status follows from whether its agent has a session with this server. A disconnected agent
 //! counts as lost after a grace period, and a revoked agent immediately. The region's status names the coordinator and
-//! any offline agents.
+//! any offline agents. What a revoked agent has reported is deleted.
 //!
 //! **Guarantees.** Neither the steady state nor a short disconnect, such as an agent restart or a network path change,
 //! causes a write.
@@ -75,7 +75,7 @@ pub enum Step {
     Cluster(Box<Cluster>, i64),
     /// Writes a region's status, given the revision that the plan is based on.
     Region(Box<Region>, i64),
-    /// Deletes the observation of a removed cluster, given its revision.
+    /// Deletes the observation of a removed cluster or a revoked agent, given its revision.
     DeleteObservation(String, i64),
 }
 
@@ -97,6 +97,9 @@ impl Reconciler for AgentHealth {
                     .into_iter()
                     .chain(region())
                     .collect()
+            }
+            Change::Observation(cluster) if cache.scope_of_cluster(cluster) == self.scope => {
+                vec![HealthKey::Cluster(cluster.clone())]
             }
             Change::Region(_) => self.keys(cache),
             Change::Server(_) => region().into_iter().collect(),
@@ -124,7 +127,9 @@ impl Reconciler for AgentHealth {
         match key {
             HealthKey::Cluster(name) if cache.scope_of_cluster(name) == self.scope => {
                 match cache.clusters.get_by_name(name) {
-                    Some(cluster) => plan_cluster(cache, cluster, now),
+                    Some(cluster) => {
+                        plan_revoked_observation(cache, name).unwrap_or_else(|| plan_cluster(cache, cluster, now))
+                    }
                     None => plan_orphaned_observation(cache, name),
                 }
             }
@@ -276,6 +281,16 @@ fn revoked_message(cluster: &str) -> String {
         "the agent of cluster {cluster} was revoked; create a token for a new enrolment with `hanse agent token \
          create --cluster {cluster}`"
     )
+}
+
+/// Plans the deletion of an observation that a revoked agent may have written.
+fn plan_revoked_observation(cache: &ManagementCache, cluster: &str) -> Option<Plan<Step>> {
+    let observation = cache.observations.get_by_name(cluster)?;
+    let key = cache.agent_keys.get_by_name(cluster)?;
+    // A new agent may already have enrolled.
+    let is_revoked = key.object.spec.is_revoked() || observation.revision < key.object.spec.revoked_at;
+    let step = Step::DeleteObservation(cluster.to_owned(), observation.revision);
+    is_revoked.then(|| Plan::one("its agent was revoked", step))
 }
 
 fn plan_orphaned_observation(cache: &ManagementCache, cluster: &str) -> Plan<Step> {
@@ -431,5 +446,31 @@ mod tests {
         assert_eq!(keys, [HealthKey::Cluster("eu".into())]);
         let plan = fleet.plan(&fixture.cache, &keys[0], START);
         assert!(matches!(&plan.steps[..], [p] if matches!(p.step, Step::DeleteObservation(..))));
+    }
+
+    #[test]
+    fn revocation_clears_the_observation() {
+        use hanse_api::kinds::AGENT_KEYS;
+        use hanse_api::resources::agent_key;
+        let health = AgentHealth {
+            scope: Scope::Region("eu".into()),
+            server: "eu-1".into(),
+            token: 1,
+        };
+        let clears = |fixture: &Fixture| {
+            let plan = health.plan(&fixture.cache, &HealthKey::Cluster("eu".into()), START);
+            matches!(&plan.steps[..], [planned] if matches!(planned.step, Step::DeleteObservation(..)))
+        };
+        let (mut fixture, name) = (Fixture::new(), ObjectRef::cluster_scoped("eu"));
+        let first = agent_key(None, "eu", Some("a".into()), START);
+        let revision = fixture.put(AGENT_KEYS, &name, &first);
+        assert!(!clears(fixture.observed("eu", 1, &[])));
+        let revoked = agent_key(Some((first, revision)), "eu", None, START);
+        let revision = fixture.put(AGENT_KEYS, &name, &revoked);
+        assert!(clears(&fixture));
+        let second = agent_key(Some((revoked, revision)), "eu", Some("b".into()), START);
+        fixture.put(AGENT_KEYS, &name, &second);
+        assert!(clears(&fixture), "the observation is from before the revocation");
+        assert!(!clears(fixture.observed("eu", 1, &[])));
     }
 }

@@ -8,8 +8,10 @@
 //! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for
 //! management roles.
 //!
-//! **Guarantees.** An intent is written only when its content changes. Its epoch is the highest fencing token that has
-//! written it, so it never decreases, even if the cluster moves to a region with an older lease.
+//! **Guarantees.** An intent is written when its content changes, and once by each new holder of the lease. Its epoch
+//! is the highest fencing token that has written it, so it never decreases, even if the cluster moves to a region with
+//! an older lease. After a restore, the first token exceeds all earlier ones. The restored intent therefore replaces
+//! whatever the agent has received since the backup, while intents from before the restore remain stale.
 //!
 //! **Assumptions.** A `TenantStore` exists only for a tenant cluster that has the `hanse.dev/tenant` finalizer.
 //!
@@ -78,6 +80,7 @@ impl Reconciler for IntentCompiler {
                 .into_iter()
                 .collect(),
             Change::Region(_) | Change::Role(_) => return self.keys(cache),
+            Change::Lease(lease) if lease == self.scope.lease_name() => return self.keys(cache),
             Change::Project(_)
             | Change::Server(_)
             | Change::Lease(_)
@@ -147,7 +150,11 @@ impl Reconciler for IntentCompiler {
                 },
             );
         };
-        if (&before.tenants, &before.roles, &before.cluster_roles) == (&tenants, &roles, &cluster_roles) {
+        let lease = cache.leases.get_by_name(self.scope.lease_name());
+        let has_current_epoch = lease.is_none_or(|lease| lease.revision <= before.epoch);
+        if has_current_epoch
+            && (&before.tenants, &before.roles, &before.cluster_roles) == (&tenants, &roles, &cluster_roles)
+        {
             return Plan::converged();
         }
         let mut intent = old.object.as_ref().clone();
@@ -367,6 +374,23 @@ mod tests {
         deleting.metadata.deletion_timestamp = Some(START);
         fixture.tenant(&deleting);
         assert_eq!(written(&fixture, "eu"), Some((vec!["a".into()], revision)));
+    }
+
+    #[test]
+    fn new_lease_holder_writes_an_unchanged_intent_again() {
+        let mut fixture = Fixture::new();
+        let revision = fixture.intent("eu", &[]);
+        assert_eq!(written(&fixture, "eu"), None);
+        let lease = serde_json::json!({ "metadata": { "name": "eu" }, "spec": { "holder": "eu-1" } });
+        let name = ObjectRef::cluster_scoped("eu");
+        let epoch = fixture.put(hanse_api::kinds::REGION_LEASES, &name, &lease);
+        assert_eq!(written(&fixture, "eu"), Some((vec![], revision)));
+        let spec = IntentSpec {
+            epoch,
+            ..IntentSpec::default()
+        };
+        fixture.put(INTENTS, &name, &new_intent("eu", spec, START));
+        assert_eq!(written(&fixture, "eu"), None);
     }
 
     fn template(fixture: &mut Fixture, name: &str, spec: serde_json::Value) {

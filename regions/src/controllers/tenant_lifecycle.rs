@@ -8,12 +8,13 @@
 //! `TenantStore` and the finalizer, and the object too if that was its last finalizer.
 //!
 //! **Guarantees.** A tenant's keys are never dropped while its host may still run it, unless the host's `Cluster`
-//! object was removed. In that case, the fence rejects the host's writes. Both deletion steps are idempotent.
+//! object was removed or the deletion is forced. In that case, the fence rejects the host's writes, and the host
+//! removes the tenant when it receives its next intent. Both deletion steps are idempotent.
 //!
 //! **Assumptions.** An agent reports the revision of the intent that it has applied or is applying, and every tenant
 //! that still has a process or a file.
 //!
-//! **Caveats.** A tenant whose host never returns is not deleted until the host's `Cluster` object is. Its condition
+//! **Caveats.** A tenant whose host never returns is not deleted until the deletion is forced. Its condition
 //! explains this.
 
 use async_trait::async_trait;
@@ -21,9 +22,11 @@ use hanse_api::Timestamp;
 use hanse_api::intent::TenantState;
 use hanse_api::kinds::{FINALIZER_TENANT, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::ObjectMeta;
+use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
 use hanse_api::resources::{StoreLimits, TenantStore, VirtualClusterInstance};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_state::StoreError;
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
@@ -372,7 +375,7 @@ fn plan_deletion(
 }
 
 /// Returns a condition that explains why a deleted tenant may still be running. Returns `None` if it has certainly
-/// stopped, or if its host was removed.
+/// stopped, if its host was removed, or if the deletion is forced.
 fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) -> Option<ObservedCondition> {
     let spec = &store.object.spec;
     let host = HostState::from_cache(cache, &spec.cluster);
@@ -396,13 +399,20 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     let observation = cache.observations.get_by_name(&spec.cluster);
     let up_to_date = observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision);
     let report = observation.and_then(|o| o.object.spec.tenant(&spec.tenant));
-    if up_to_date && report.is_none() {
+    if spec.force_deletion || up_to_date && report.is_none() {
         return None;
     }
+    let meta = &store.object.metadata;
+    let project = meta.namespace.as_deref().and_then(project_of_namespace);
+    let force = format!(
+        "`hanse delete {} --project {} --force`",
+        meta.name,
+        project.unwrap_or_default()
+    );
     if !host.online {
         let message = format!(
-            "the agent of cluster {0} is not connected, so the control plane cannot be stopped; deletion continues \
-             when the agent reconnects; if it never will, delete cluster {0}",
+            "the agent of cluster {} is not connected, so the control plane cannot be stopped; deletion continues \
+             when the agent reconnects; if it never will, an administrator of the project can run {force}",
             spec.cluster
         );
         return Some(ObservedCondition::no(CLEANED_UP, "AgentOffline", message));
@@ -410,7 +420,10 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     Some(ObservedCondition::no(
         CLEANED_UP,
         "Stopping",
-        format!("the agent of cluster {} is stopping the control plane", spec.cluster),
+        format!(
+            "the agent of cluster {} is stopping the control plane; if it never finishes, run {force}",
+            spec.cluster
+        ),
     ))
 }
 
@@ -446,10 +459,11 @@ async fn drop_space(ctx: &StepCtx, object_ref: &ObjectRef, tenant: &str, epoch: 
         }
     }
     // A removed host may still be running. The fence rejects its late writes to the dropped key space.
-    ctx.tenants
-        .set_fence(tenant, epoch.saturating_add(1))
-        .await
-        .map_err(StepError::TenantStore)?;
+    match ctx.tenants.set_fence(tenant, epoch.saturating_add(1)).await {
+        // An earlier attempt has already dropped the key space.
+        Ok(()) | Err(StoreError::Fenced { .. }) => {}
+        Err(error) => return Err(StepError::TenantStore(error)),
+    }
     ctx.tenants.drop_space(tenant).await.map_err(StepError::TenantStore)?;
     Ok(StepOutcome::Done)
 }
@@ -683,7 +697,7 @@ mod tests {
         fixture.cluster(EU, EU, false);
         let status = observed(&fixture).status;
         assert_eq!(status.reason, "AgentOffline");
-        assert!(status.message.contains("delete cluster eu"), "{}", status.message);
+        assert!(status.message.contains("--force"), "{}", status.message);
         fixture.cluster(EU, EU, true).observed(EU, without, &[]);
         let steps = plan(&fixture);
         let [
@@ -698,6 +712,25 @@ mod tests {
             panic!("{steps:?}")
         };
         assert_eq!(tenant, "uid-demo");
+    }
+
+    #[test]
+    fn forced_deletion_waits_for_the_intent_but_not_for_the_host() {
+        let (mut fixture, revision) = hosted();
+        fixture.observed(EU, revision, &[("demo", TenantState::Ready)]);
+        fixture.cluster(EU, EU, false);
+        delete(&mut fixture);
+        let cached = fixture.cache.stores.get(&tenant_ref("demo")).unwrap();
+        let mut store = cached.object.as_ref().clone();
+        store.spec.force_deletion = true;
+        fixture.put(TENANT_STORES, &tenant_ref("demo"), &store);
+        assert_eq!(observed(&fixture).status.reason, "IntentPending");
+        fixture.intent(EU, &[]);
+        let steps = plan(&fixture);
+        assert!(
+            matches!(&steps[..], [Step::DropSpace { .. }, Step::Finalize { .. }]),
+            "{steps:?}"
+        );
     }
 
     #[test]

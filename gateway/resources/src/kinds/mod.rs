@@ -13,6 +13,7 @@ mod cluster_role_template;
 pub(crate) mod credentials;
 mod deletion_protection;
 pub(crate) mod dispatch;
+pub(crate) mod force_deletion;
 mod grants;
 mod identity;
 mod identity_provider;

@@ -60,6 +60,13 @@ impl Kind for VirtualClusterInstances {
                 description: "Creates an access key that is scoped to this tenant cluster.",
             },
             Subresource {
+                name: "forcedeletion",
+                kind: "ForceDeletion",
+                verbs: &["create"],
+                description: "Deletes this tenant cluster without waiting for its host to stop it. It requires a role \
+                     that allows it, in addition to `delete`. Being the owner is not enough.",
+            },
+            Subresource {
                 name: "kubeconfig",
                 kind: "VirtualClusterInstanceKubeConfig",
                 verbs: &["create"],
