@@ -55,6 +55,29 @@ pub struct ServerConfig {
     /// Retention and sinks of the audit log.
     #[serde(default)]
     pub audit: AuditSettings,
+    /// Retention of old revisions.
+    #[serde(default)]
+    pub history: HistorySection,
+}
+
+/// Time for which old revisions stay readable and watchable. The value of each group's leader applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct HistorySection {
+    /// Retention for management objects, in seconds.
+    pub management_seconds: u64,
+    /// Retention for tenant key spaces, in seconds. kube-apiserver keeps up to ten minutes by itself, so the default
+    /// affects only tenants whose API server does not compact.
+    pub tenant_seconds: u64,
+}
+
+impl Default for HistorySection {
+    fn default() -> Self {
+        Self {
+            management_seconds: 300,
+            tenant_seconds: 900,
+        }
+    }
 }
 
 /// Paths of keys and certificates. Key files must be readable only by their owner.
@@ -309,6 +332,12 @@ impl Validate for ServerConfig {
         }
         let in_range = LIFETIME_SECONDS.contains(&self.certificates.lifetime_seconds);
         errors.require(in_range, "certificates.lifetime_seconds", LIFETIME_ERROR);
+        for (key, seconds) in [
+            ("history.management_seconds", self.history.management_seconds),
+            ("history.tenant_seconds", self.history.tenant_seconds),
+        ] {
+            errors.require((5..=86_400).contains(&seconds), key, "must be from 5 to 86400 (a day)");
+        }
         self.validate_members(errors);
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);

@@ -3,6 +3,8 @@
 //!
 //! - [`config`] defines `server.toml`. `startup` starts the components in order and shuts them down.
 //! - [`tunnel_handlers`] handles requests from agents and new servers: observations, store calls and enrolment.
+//!   `agent_budget` limits what one agent's calls may hold.
+//! - `compaction` removes old revisions of both groups.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
 //! - `member_keys` decides which keys the Raft port accepts. `certificates` exports when certificates expire.
 //! - `shared_settings` defines the settings that all servers must share, and reports differences.
@@ -21,10 +23,12 @@
 //!   handling.
 
 pub mod admin_etcd;
+mod agent_budget;
 mod agent_sync;
 mod api_server;
 pub mod backup;
 mod certificates;
+mod compaction;
 pub mod config;
 pub mod error;
 mod etcd_listener;

@@ -2,10 +2,12 @@
 
 use crate::VERSION;
 use crate::admin_etcd;
+use crate::agent_budget::AgentBudgets;
 use crate::agent_sync::RegistrySync;
 use crate::api_server::LocalApiServer;
 use crate::backup::LiveBackups;
 use crate::certificates;
+use crate::compaction;
 use crate::config::{InitialClusterState, ServerConfig};
 use crate::error::ServerError;
 use crate::files;
@@ -333,6 +335,7 @@ async fn serve(
         regions: OnceLock::new(),
         gateway: OnceLock::new(),
         join_handler,
+        budgets: AgentBudgets::default(),
     });
     let hub = start_hub(config, context, credentials, Arc::clone(&handlers))?;
     spawn_registry_sync(context, (node, &objects), &hub);
@@ -594,6 +597,7 @@ fn spawn_bootstrap(
     cert_pem: &str,
 ) {
     spawn_membership_tasks(context, node, objects);
+    compaction::spawn(config.history, node, &context.clock, &context.supervisor);
     let (seed, node, objects) = (seed(config, cert_pem), node.clone(), objects.clone());
     let joins = config.raft.initial_cluster_state == InitialClusterState::Existing;
     let (clock, rng) = (Arc::clone(&context.clock), Arc::clone(&context.rng));

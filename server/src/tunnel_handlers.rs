@@ -1,6 +1,7 @@
 //! Handlers for requests that arrive over the tunnel: observations, tenants' store calls, agent enrolment and server
 //! joins.
 
+use crate::agent_budget::AgentBudgets;
 use crate::join::JoinHandler;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,7 +10,9 @@ use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_etcd::Services;
 use hanse_gateway::Gateway;
+use hanse_regions::agent_reports::ReportError;
 use hanse_regions::{HostCheckError, Regions};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{ObjectKey, Objects};
@@ -17,7 +20,7 @@ use hanse_state::{Access, Store, StoreError};
 use hanse_tunnel::enrol::EnrolmentToken;
 use hanse_tunnel::{AgentAuthority, Body, EnrolledAgent, EnrolledServer, ServerEvents, StoreHead, TunnelError};
 use http_body::Frame;
-use http_body_util::{BodyExt, Limited, StreamBody};
+use http_body_util::{BodyExt, BodyStream, Limited, StreamBody};
 use std::sync::{Arc, OnceLock};
 use tower::ServiceExt;
 
@@ -39,6 +42,8 @@ pub struct TunnelHandlers {
     pub gateway: OnceLock<Gateway>,
     /// Handles join requests from new servers.
     pub(crate) join_handler: JoinHandler,
+    /// Limits what each agent's calls may hold.
+    pub(crate) budgets: AgentBudgets,
 }
 
 impl TunnelHandlers {
@@ -57,7 +62,8 @@ impl TunnelHandlers {
         let Err(rejection) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
             return Ok(());
         };
-        tracing::warn!(cluster, tenant = head.tenant, reason = %rejection, "rejected a store call");
+        // The agent controls how often this happens, and it receives the reason.
+        tracing::debug!(cluster, tenant = head.tenant, reason = %rejection, "rejected a store call");
         Err(match rejection {
             // Nothing was executed, and this server may just be lagging, so the agent may retry on another one.
             HostCheckError::UnknownTenant { .. } | HostCheckError::UnknownEpoch { .. } => {
@@ -80,6 +86,9 @@ impl TunnelHandlers {
         let (Some(regions), Some(gateway)) = (self.regions.get(), self.gateway.get()) else {
             return empty_response(http::StatusCode::SERVICE_UNAVAILABLE);
         };
+        let Some(permit) = self.budgets.secret_stream(&head.tenant) else {
+            return empty_response(http::StatusCode::TOO_MANY_REQUESTS);
+        };
         let hosts = regions.hosts().clone();
         let Ok(collected) = Limited::new(body, MAX_REQUEST_BYTES).collect().await else {
             return empty_response(http::StatusCode::PAYLOAD_TOO_LARGE);
@@ -94,18 +103,30 @@ impl TunnelHandlers {
         let is_hosted = move || hosts.check(&host, &head.tenant, head.epoch).is_ok();
         match gateway.watch_secrets(cluster, object_ref, request, is_hosted) {
             Some(lines) => {
-                let frames = lines.map(|line| Ok(Frame::data(line)));
+                let frames = lines.map(move |line| {
+                    let _permit = &permit;
+                    Ok(Frame::data(line))
+                });
                 http::Response::new(StreamBody::new(frames).boxed_unsync())
             }
             None => empty_response(http::StatusCode::TOO_MANY_REQUESTS),
         }
     }
 
-    async fn call_etcd(&self, head: StoreHead, body: Body) -> Result<http::Response<Body>, http::Error> {
+    async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> Result<http::Response<Body>, http::Error> {
+        let charge = self.budgets.store_call(cluster);
+        let request_charge = Arc::clone(&charge);
+        let frames = BodyStream::new(body).map(move |frame| -> Result<_, BoxError> {
+            let frame = frame?;
+            if frame.data_ref().is_some_and(|data| !request_charge.admit(data)) {
+                return Err(StoreError::Overloaded.status().into());
+            }
+            Ok(frame)
+        });
         let mut request = http::Request::builder()
             .method("POST")
             .uri(&head.path)
-            .body(tonic::body::Body::new(body))?;
+            .body(tonic::body::Body::new(StreamBody::new(frames)))?;
         *request.headers_mut() = head.headers;
         *request.version_mut() = http::Version::HTTP_2;
         request
@@ -115,7 +136,12 @@ impl TunnelHandlers {
             Ok(response) => response,
             Err(never) => match never {},
         };
-        Ok(response.map(|body| body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync()))
+        let to_tunnel_error = move |error: tonic::Status| {
+            // The call is charged until its response body is dropped.
+            let _charge = &charge;
+            TunnelError::Body(error.into())
+        };
+        Ok(response.map(|body| body.map_err(to_tunnel_error).boxed_unsync()))
     }
 }
 
@@ -148,8 +174,11 @@ impl ServerEvents for TunnelHandlers {
 
     async fn report(&self, cluster: &str, report: Bytes) {
         let Some(regions) = self.regions.get() else { return };
-        if let Err(error) = regions.reports().receive(cluster, &report).await {
-            tracing::warn!(cluster, error = error_chain(&error), "cannot process an agent's report");
+        match regions.reports().receive(cluster, &report).await {
+            Ok(()) => {}
+            // A warning for each of these would let the agent flood the log instead.
+            Err(error @ ReportError::RateLimited) => tracing::debug!(cluster, %error, "dropped an agent's report"),
+            Err(error) => tracing::warn!(cluster, error = error_chain(&error), "cannot process an agent's report"),
         }
     }
 
@@ -164,7 +193,7 @@ impl ServerEvents for TunnelHandlers {
         if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
         }
-        match self.call_etcd(head, body).await {
+        match self.call_etcd(cluster, head, body).await {
             Ok(response) => response,
             Err(error) => grpc_status(tonic::Status::invalid_argument(error.to_string())),
         }

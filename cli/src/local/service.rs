@@ -17,8 +17,10 @@ use std::time::Duration;
 /// Time to wait for a new process to write its PID file. That is normally immediate, but the machine may be busy.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Size above which a log is rotated when its process starts. One old log is retained.
+/// Size above which a process rotates its log. One old log is retained.
 const MAX_LOG_BYTES: u64 = 32 * 1024 * 1024;
+/// Interval at which a process checks the size of its log.
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time allowed for a graceful shutdown.
 pub(crate) const SHUTDOWN_GRACE: Duration = Duration::from_secs(15);
 
@@ -155,10 +157,6 @@ impl Service {
                 files::create_dir(dir, false)?;
             }
         }
-        if std::fs::metadata(&self.log).is_ok_and(|m| m.len() > MAX_LOG_BYTES) {
-            let old = self.log.with_extension("log.1");
-            std::fs::rename(&self.log, &old).map_err(|e| Error::io("rotate", &self.log, &e))?;
-        }
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.map_err(|e| Error::io("open", &self.log, &e))?;
         let log_copy = log.try_clone().map_err(|e| Error::io("open", &self.log, &e))?;
@@ -244,6 +242,7 @@ pub(crate) struct PidFileGuard {
 }
 
 /// Detaches the current process from the terminal, ensures that it is the only instance, and writes its PID file.
+/// From then on, the process rotates its log.
 ///
 /// A process of the local installation calls this first.
 pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
@@ -267,7 +266,22 @@ pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
     // The PID file now exists, so release the installation lock inherited from the parent.
     let dev_null = File::open("/dev/null").map_err(|e| Error::io("open", Path::new("/dev/null"), &e))?;
     rustix::stdio::dup2_stdin(&dev_null).map_err(|e| Error::failed(format!("cannot close standard input: {e}")))?;
+    let rotation = std::thread::Builder::new().name("log-rotation".to_owned());
+    rotation
+        .spawn(rotate_own_log)
+        .map_err(|e| Error::failed(format!("cannot start the log rotation: {e}")))?;
     Ok(PidFileGuard { _lock: lock })
+}
+
+/// Rotates the file that is this process's standard error, for as long as the process runs.
+fn rotate_own_log() {
+    loop {
+        let log = std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file());
+        if let Some(Err(error)) = log.map(|log| hanse_agent::process::rotate(&log, MAX_LOG_BYTES, 1)) {
+            tracing::warn!(%error, "cannot rotate the log");
+        }
+        std::thread::sleep(LOG_CHECK_INTERVAL);
+    }
 }
 
 #[cfg(test)]

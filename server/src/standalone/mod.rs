@@ -309,19 +309,25 @@ async fn run_auto_compaction(policy: Compaction, node: &Node, clock: &SharedCloc
 
 /// Samples of the revision over time, and the last compaction target.
 #[derive(Debug, Default)]
-struct RevisionHistory {
+pub(crate) struct RevisionHistory {
     samples: std::collections::VecDeque<(Duration, i64)>,
     last_target: i64,
 }
 
 impl RevisionHistory {
-    fn record(&mut self, now: Duration, revision: i64) {
+    pub(crate) fn record(&mut self, now: Duration, revision: i64) {
         if self.samples.back().is_none_or(|(_, last)| *last != revision) {
             self.samples.push_back((now, revision));
         }
         if self.samples.len() > MAX_REVISION_SAMPLES {
             self.samples.pop_front();
         }
+    }
+
+    /// Returns the revision of the latest sample that is at least `age` old.
+    pub(crate) fn revision_before(&mut self, age: Duration, now: Duration) -> Option<i64> {
+        self.next_target(Compaction::Periodic(age), now, 0);
+        (self.last_target > 0).then_some(self.last_target)
     }
 
     /// Returns the revision to compact to, if it has advanced since the last call.

@@ -1,0 +1,36 @@
+//! Deletes a tenant cluster whose agent is dead, and checks that the host cleans up when the agent returns.
+
+use anyhow::{Result, ensure};
+use hanse_chaos_tests::Installation;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+#[test]
+fn tenant_on_a_dead_host_is_deleted_by_force_and_removed_when_the_host_returns() -> Result<()> {
+    let installation = Installation::up_with_regions(72, &["eu"])?;
+    installation.create_tenant("work", "eu")?;
+    installation.process("agent", "eu")?.kill()?;
+    installation.hanse(&["delete", "work"])?;
+    installation.wait_until("a condition that names the way out", TIMEOUT, || {
+        let tenant = installation.hanse(&["get", "work", "-o", "json"])?;
+        let remedy = "hanse delete work --project default --force";
+        ensure!(tenant.contains("AgentOffline") && tenant.contains(remedy), "{tenant}");
+        Ok(())
+    })?;
+    installation.hanse(&["delete", "work", "--force", "--wait"])?;
+    ensure!(installation.hanse(&["get", "work"]).is_err());
+    ensure!(
+        !installation.tenant_processes("eu")?.is_empty(),
+        "the host still runs it"
+    );
+    installation.hanse(&["start", "eu"])?;
+    installation.wait_until("the host to remove the tenant", TIMEOUT, || {
+        let (sockets, processes) = (installation.store_sockets(), installation.tenant_processes("eu")?);
+        ensure!(sockets.is_empty() && processes.is_empty(), "{processes:?}");
+        let tenants = installation.region_dir("eu").join("agent/tenants");
+        ensure!(std::fs::read_dir(tenants)?.next().is_none(), "its files remain");
+        Ok(())
+    })?;
+    installation.finish()
+}
