@@ -17,8 +17,7 @@ async fn is_forced(fixture: &Fixture) -> bool {
 async fn forced_deletion_needs_more_than_ownership() {
     let fixture = Fixture::start().await;
     let (admin, bob) = (fixture.admin(), fixture.bob());
-    let members =
-        |role: &str| json!([{ "kind": "User", "group": "storage.loft.sh", "name": "bob", "clusterRole": role }]);
+    let members = |role: &str| json!([{ "kind": "User", "name": "bob", "clusterRole": role }]);
     let project =
         json!({ "metadata": { "name": "lab" }, "spec": { "members": members("loft-management-project-user") } });
     admin.post(&format!("{API}/projects"), &project).await.ok();
