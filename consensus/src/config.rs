@@ -46,6 +46,8 @@ pub struct Settings {
     pub snapshot_stall: Duration,
     /// Maximum snapshot bytes per second sent to one member, or 0 for no limit.
     pub snapshot_rate: u64,
+    /// Interval between progress notifications to idle watches that request them.
+    pub watch_progress_interval: Duration,
     /// Number of log entries between snapshots. Entries covered by a snapshot may be purged.
     pub snapshot_every: u64,
     /// Number of applied entries to retain, so that a briefly absent member can catch up without a snapshot.
@@ -83,6 +85,7 @@ impl Default for Settings {
             snapshot_timeout: Duration::from_secs(600),
             snapshot_stall: Duration::from_secs(10),
             snapshot_rate: 0,
+            watch_progress_interval: Duration::from_secs(5),
             snapshot_every: 50_000,
             keep_entries: 50_000,
             keep_bytes: 128 << 20,

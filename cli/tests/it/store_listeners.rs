@@ -28,7 +28,7 @@ fn programs() -> [(&'static str, Command); 2] {
     [("etcd", Command::new(etcd)), ("hanse", hanse())]
 }
 
-fn hanse() -> Command {
+pub(crate) fn hanse() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hanse"));
     command.arg("store").env_remove("HANSE_LOG");
     command
@@ -40,11 +40,11 @@ fn read_log(log: &Path) -> String {
 }
 
 /// A child process that is killed on drop.
-struct Process(Child);
+pub(crate) struct Process(Child);
 
 impl Process {
     /// Starts a member that logs to `log`, and waits until it serves requests.
-    fn ready(command: &mut Command, log: &Path) -> Self {
+    pub(crate) fn ready(command: &mut Command, log: &Path) -> Self {
         let served = || read_log(log).matches("ready to serve client requests").count();
         let before = served();
         let file = File::options().create(true).append(true).open(log).unwrap();
@@ -86,7 +86,7 @@ fn etcdctl(endpoint: &str, more: &[&str], args: &[&str]) -> Output {
 }
 
 /// Runs an etcdctl command that must succeed, and returns its standard output.
-fn ok(endpoint: &str, more: &[&str], args: &[&str]) -> String {
+pub(crate) fn ok(endpoint: &str, more: &[&str], args: &[&str]) -> String {
     let output = etcdctl(endpoint, &[more, &["--command-timeout=60s"]].concat(), args);
     assert!(output.status.success(), "{args:?} at {endpoint}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -103,12 +103,12 @@ fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-fn now() -> Timestamp {
+pub(crate) fn now() -> Timestamp {
     SystemClock::new().wall()
 }
 
 /// Writes a key and a certificate for localhost to `dir`, and returns the certificate.
-fn certificate(ca: &Ca, dir: &Path, name: &str) -> CertificateDer<'static> {
+pub(crate) fn certificate(ca: &Ca, dir: &Path, name: &str) -> CertificateDer<'static> {
     let spec = LeafSpec {
         common_name: name.to_owned(),
         dns: vec!["localhost".to_owned()],
@@ -194,7 +194,7 @@ fn unix_sockets_behave_as_in_etcd() {
 }
 
 /// Returns the status code of an HTTP/1.1 GET request.
-fn status(address: &str, path: &str) -> String {
+pub(crate) fn status(address: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();

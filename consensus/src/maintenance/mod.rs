@@ -15,8 +15,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between maintenance ticks, each of which prunes compacted versions.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of ticks between progress notifications to watches.
-const TICKS_PER_PROGRESS: u64 = 5;
 /// Number of ticks between checks for abandoned partial snapshots. The first tick also checks.
 const TICKS_PER_SWEEP: u64 = 60;
 /// Number of keys examined in one pruning step.
@@ -45,11 +43,19 @@ pub(crate) async fn run_maintenance(group: Arc<Group>, stop: CancellationToken) 
                 .await;
         }
         tick += 1;
-        if tick % TICKS_PER_PROGRESS == 0 {
-            group.machine.notify_progress();
-        }
         while group.machine.prune(KEYS_PER_STEP)? && !stop.is_cancelled() {
             group.clock().sleep(STEP_PAUSE).await;
+        }
+    }
+}
+
+/// Sends progress notifications to idle watches until `stop` is cancelled.
+pub(crate) async fn notify_watch_progress(group: Arc<Group>, stop: CancellationToken) -> Result<(), BoxError> {
+    loop {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            () = group.clock().sleep(group.settings().watch_progress_interval) => group.machine.notify_progress(),
         }
     }
 }

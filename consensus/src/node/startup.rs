@@ -262,6 +262,11 @@ impl StartupContext<'_> {
             feature_level::run_level_upgrade(group(), proposer(), stop()),
         );
         self.start_task("maintenance", id, maintenance::run_maintenance(group(), stop()));
+        self.start_task(
+            "watch progress",
+            id,
+            maintenance::notify_watch_progress(group(), stop()),
+        );
         if id == GroupId::MANAGEMENT {
             self.start_task("connections", id, preconnect::keep_connected(group(), stop()));
         }

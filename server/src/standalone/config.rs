@@ -139,6 +139,8 @@ pub struct StoreConfig {
     pub election: Duration,
     /// Number of log entries between snapshots, after which older entries are purged.
     pub snapshot_every: u64,
+    /// Interval between progress notifications to idle watches that request them.
+    pub watch_progress_interval: Duration,
     /// Automatic compaction policy.
     pub compaction: Compaction,
     /// Maximum size of keys and their history in bytes, or `None` for no limit.
@@ -234,6 +236,7 @@ impl StoreConfig {
             append_timeout: self.election.max(Settings::default().append_timeout),
             snapshot_every: self.snapshot_every,
             keep_entries: self.snapshot_every,
+            watch_progress_interval: self.watch_progress_interval,
             trust,
             ..Settings::default()
         }

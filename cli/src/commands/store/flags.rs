@@ -6,7 +6,12 @@ use std::collections::BTreeMap;
 /// Prefix of etcd's environment variables.
 const ENV_PREFIX: &str = "ETCD_";
 /// Variables with that prefix that do not correspond to etcd flags and are ignored.
-const IGNORED_VARIABLES: [&str; 2] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH"];
+const IGNORED_VARIABLES: [&str; 3] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERSION"];
+/// Names of flags in etcd 3.5, which kubeadm 1.33 writes, and their current names.
+const RENAMED_FLAGS: [(&str, &str); 1] = [(
+    "experimental-watch-progress-notify-interval",
+    "watch-progress-notify-interval",
+)];
 
 /// Syntax and accepted values of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +27,7 @@ pub(super) enum FlagKind {
 }
 
 /// Name, kind, default and description of each flag, in the order shown by `--help`.
-pub(super) const FLAGS: [(&str, FlagKind, &str, &str); 47] = [
+pub(super) const FLAGS: [(&str, FlagKind, &str, &str); 50] = [
     ("name", FlagKind::Value, "default", "name of this member"),
     (
         "data-dir",
@@ -265,6 +270,24 @@ pub(super) const FLAGS: [(&str, FlagKind, &str, &str); 47] = [
     ),
     ("discovery-srv", FlagKind::Fixed(""), "", "not supported"),
     (
+        "watch-progress-notify-interval",
+        FlagKind::Value,
+        "5s",
+        "interval between progress notifications to idle watches that request them (at least 100ms)",
+    ),
+    (
+        "feature-gates",
+        FlagKind::Value,
+        "",
+        "comma-separated Name=true|false pairs; only InitialCorruptCheck can be enabled",
+    ),
+    (
+        "experimental-initial-corrupt-check",
+        FlagKind::Switch,
+        "true",
+        "a starting member always verifies its checksums and compares its log position with its peers",
+    ),
+    (
         "hanse-rejoin",
         FlagKind::Switch,
         "true",
@@ -277,12 +300,57 @@ pub(super) fn usage_error(message: impl std::fmt::Display) -> Error {
 }
 
 fn find_flag(name: &str) -> Option<&'static (&'static str, FlagKind, &'static str, &'static str)> {
+    let renamed = RENAMED_FLAGS.iter().find(|(old, _)| *old == name);
+    let name = renamed.map_or(name, |(_, current)| current);
     FLAGS.iter().find(|flag| flag.0 == name)
+}
+
+/// Parses a boolean as Go's `strconv.ParseBool` does.
+fn parse_bool(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
+        _ => None,
+    }
+}
+
+/// Validates `--feature-gates`. Any gate may be disabled, but only the one that this store implements may be enabled.
+pub(super) fn check_feature_gates(gates: &str) -> Result<()> {
+    for gate in gates.split(',').map(str::trim).filter(|gate| !gate.is_empty()) {
+        match gate
+            .split_once('=')
+            .map(|(name, value)| (name.trim(), parse_bool(value.trim())))
+        {
+            Some(("InitialCorruptCheck", Some(true)) | (_, Some(false))) => {}
+            Some((name, Some(true))) => {
+                return Err(usage_error(format!(
+                    "--feature-gates: {name} is not supported by hanse store; remove it"
+                )));
+            }
+            Some((_, None)) | None => {
+                return Err(usage_error(format!(
+                    "--feature-gates: {gate:?} is not of the form Name=true or Name=false"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns true for the variables that Kubernetes sets in every pod for a Service whose name begins with `etcd`, such
+/// as `ETCD_SERVICE_HOST` and `ETCD_CLIENT_PORT_2379_TCP`. No flag has such a name.
+fn is_service_link(variable: &str) -> bool {
+    variable.ends_with("_SERVICE_HOST") || variable.ends_with("_PORT") || variable.contains("_PORT_")
 }
 
 fn set(values: &mut BTreeMap<&'static str, String>, name: &str, value: &str, display_name: &str) -> Result<()> {
     let Some((name, kind, ..)) = find_flag(name) else {
         return Err(usage_error(format!("{display_name} is not supported by hanse store")));
+    };
+    let value = match (kind, parse_bool(value)) {
+        (FlagKind::Switch | FlagKind::FixedSwitch(_), Some(true)) => "true",
+        (FlagKind::Switch | FlagKind::FixedSwitch(_), Some(false)) => "false",
+        _ => value,
     };
     let valid = match kind {
         FlagKind::Fixed(accepted) => value == *accepted || accepted.split(' ').any(|word| word == value),
@@ -313,7 +381,7 @@ pub(super) fn read_flags(
         let Some(flag) = name.strip_prefix(ENV_PREFIX) else {
             continue;
         };
-        if IGNORED_VARIABLES.contains(&name.as_str()) {
+        if IGNORED_VARIABLES.contains(&name.as_str()) || is_service_link(&name) {
             continue;
         }
         set(&mut values, &flag.to_lowercase().replace('_', "-"), &value, &name)?;

@@ -4,7 +4,7 @@
 
 mod flags;
 
-use self::flags::{FLAGS, FlagKind, read_flags, usage_error};
+use self::flags::{FLAGS, FlagKind, check_feature_gates, read_flags, usage_error};
 use crate::daemon::runtime;
 use crate::error::{Error, Result};
 use crate::output::Output;
@@ -24,6 +24,9 @@ const LOG_FILTER: &str = "HANSE_LOG";
 
 /// Default storage quota, the same as etcd's.
 const DEFAULT_QUOTA: u64 = 2 << 30;
+
+/// Shortest interval between watch progress notifications, the same as etcd's.
+const MIN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A URL in etcd's flags: scheme, host and port only.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,11 +164,23 @@ impl FlagValues {
         match mode {
             _ if retention == "0" => Ok(Compaction::Off),
             "revision" => retention.parse().map(Compaction::Revision).map_err(|_| invalid()),
-            "periodic" => duration(retention).map(Compaction::Periodic).ok_or_else(invalid),
+            "periodic" => retention_period(retention)
+                .map(Compaction::Periodic)
+                .ok_or_else(invalid),
             _ => Err(usage_error(format!(
                 "--auto-compaction-mode must be periodic or revision, found {mode:?}"
             ))),
         }
+    }
+
+    fn watch_progress_interval(&self) -> Result<Duration> {
+        let value = self.get("watch-progress-notify-interval");
+        let interval = go_duration(value).ok_or_else(|| {
+            usage_error(format!(
+                "--watch-progress-notify-interval must be a duration such as 5s, found {value:?}"
+            ))
+        })?;
+        Ok(interval.max(MIN_PROGRESS_INTERVAL))
     }
 
     fn quota(&self) -> Result<Option<u64>> {
@@ -294,6 +309,7 @@ impl FlagValues {
                 "--election-timeout must be at least five times --heartbeat-interval",
             ));
         }
+        check_feature_gates(self.get("feature-gates"))?;
         let (members, secure) = self.members()?;
         let client_tls = match self.tls("", "client-cert-auth")? {
             Some(files) => Some(ClientTls::Files(files)),
@@ -328,22 +344,23 @@ impl FlagValues {
             heartbeat,
             election,
             snapshot_every: self.number("snapshot-count")?.max(1),
+            watch_progress_interval: self.watch_progress_interval()?,
             compaction: self.compaction()?,
             quota: self.quota()?,
         })
     }
 }
 
-/// Parses a Go duration with a single unit. A bare number means hours.
-fn duration(text: &str) -> Option<Duration> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let number: u64 = digits.parse().ok()?;
-    match &text[digits.len()..] {
-        "" | "h" => Some(Duration::from_secs(number.checked_mul(3600)?)),
-        "m" => Some(Duration::from_secs(number.checked_mul(60)?)),
-        "s" => Some(Duration::from_secs(number)),
-        "ms" => Some(Duration::from_millis(number)),
-        _ => None,
+/// Parses a Go duration, such as `1h30m` or `0.5s`.
+fn go_duration(text: &str) -> Option<Duration> {
+    text.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
+}
+
+/// Parses a compaction retention: a Go duration, or a number of hours.
+fn retention_period(text: &str) -> Option<Duration> {
+    match text.parse::<u64>() {
+        Ok(hours) => hours.checked_mul(3600).map(Duration::from_secs),
+        Err(_) => go_duration(text),
     }
 }
 
@@ -450,8 +467,31 @@ mod tests {
     }
 
     #[test]
+    fn accepts_go_values_renamed_flags_and_service_link_variables() {
+        let flags = [
+            "--experimental-watch-progress-notify-interval=1m30.5s",
+            "--experimental-initial-corrupt-check=True",
+            "--feature-gates=InitialCorruptCheck=true,LeaseCheckpoint=false",
+            "--auto-compaction-retention=1h30m",
+            "--hanse-rejoin=0",
+        ];
+        let variables = [
+            ("ETCD_SERVICE_HOST", "10.0.0.1"),
+            ("ETCD_PORT", "tcp://10.0.0.1:2379"),
+            ("ETCD_CLIENT_PORT_2379_TCP_ADDR", "10.0.0.2"),
+        ];
+        let config = configured(&flags, &variables).unwrap();
+        assert_eq!(config.watch_progress_interval, Duration::from_millis(90_500));
+        assert_eq!(config.compaction, Compaction::Periodic(Duration::from_secs(5400)));
+        assert!(!config.rejoin);
+    }
+
+    #[test]
     fn unsupported_flags_are_rejected_by_name() {
-        let cases: [(&[&str], &str); 16] = [
+        let cases: [(&[&str], &str); 19] = [
+            (&["--feature-gates=LeaseCheckpoint=true"], "LeaseCheckpoint"),
+            (&["--feature-gates=InitialCorruptCheck"], "Name=true"),
+            (&["--watch-progress-notify-interval=5"], "such as 5s"),
             (&["--gateway"], "--gateway"),
             (&["--discovery-srv=x"], "--discovery-srv"),
             (&["--unsafe-no-fsync"], "--unsafe-no-fsync"),
