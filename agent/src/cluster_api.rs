@@ -1,7 +1,7 @@
 //! Access to the connected cluster's own Kubernetes API, if it has one. Connects to that API and reconciles the roles
 //! that ClusterAccess objects grant.
 
-use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, Token, client_tls};
+use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, ForwardProxy, Token, client_tls};
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
@@ -91,9 +91,9 @@ async fn connect_and_reconcile(
 }
 
 async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<(Arc<ApiTarget>, Client), AgentError> {
-    let access = read_kubeconfig(config).await?;
+    let (access, proxy) = read_kubeconfig(config).await?;
     let endpoint =
-        endpoint_from_config(owner, &access).map_err(|reason| invalid_kubeconfig(&config.kubeconfig, reason))?;
+        endpoint_from_config(owner, &access, proxy).map_err(|reason| invalid_kubeconfig(&config.kubeconfig, reason))?;
     // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
     let client = Client::try_from(access).map_err(|error| invalid_kubeconfig(&config.kubeconfig, error.to_string()))?;
@@ -109,20 +109,38 @@ fn invalid_kubeconfig(file: &Path, reason: String) -> AgentError {
     }
 }
 
-async fn read_kubeconfig(config: &KubernetesConfig) -> Result<Config, AgentError> {
+/// Reads the kubeconfig, and chooses the proxy for its server.
+async fn read_kubeconfig(config: &KubernetesConfig) -> Result<(Config, Option<ForwardProxy>), AgentError> {
     let invalid = |error: kube::config::KubeconfigError| invalid_kubeconfig(&config.kubeconfig, error.to_string());
     let kubeconfig = Kubeconfig::read_from(&config.kubeconfig).map_err(invalid)?;
     let options = KubeConfigOptions {
         context: config.context.clone(),
         ..KubeConfigOptions::default()
     };
-    Config::from_custom_kubeconfig(kubeconfig, &options)
+    let proxy_url = proxy_url(&kubeconfig, config.context.as_ref());
+    let mut access = Config::from_custom_kubeconfig(kubeconfig, &options)
         .await
-        .map_err(invalid)
+        .map_err(invalid)?;
+    let proxy = ForwardProxy::select(&access.cluster_url, proxy_url.as_deref(), |name| {
+        std::env::var(name).ok()
+    })
+    .map_err(|reason| invalid_kubeconfig(&config.kubeconfig, reason))?;
+    // Overrule kube's own choice, so that both clients take the same route.
+    access.proxy_url = proxy.as_ref().and_then(|proxy| proxy.url().parse().ok());
+    Ok((access, proxy))
+}
+
+/// Returns the `proxy-url` of the cluster that `context`, or else the current context, refers to.
+fn proxy_url(kubeconfig: &Kubeconfig, context: Option<&String>) -> Option<String> {
+    let name = context.or(kubeconfig.current_context.as_ref())?;
+    let context = kubeconfig.contexts.iter().find(|context| context.name == *name)?;
+    let name = &context.context.as_ref()?.cluster;
+    let cluster = kubeconfig.clusters.iter().find(|cluster| cluster.name == *name)?;
+    cluster.cluster.as_ref()?.proxy_url.clone()
 }
 
 /// Builds the endpoint of the API server that `config` describes. The error is a human-readable message.
-fn endpoint_from_config(owner: &str, config: &Config) -> Result<ApiEndpoint, String> {
+fn endpoint_from_config(owner: &str, config: &Config, proxy: Option<ForwardProxy>) -> Result<ApiEndpoint, String> {
     let url = &config.cluster_url;
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
     if url.scheme_str() != Some("https") || host.is_empty() || !matches!(url.path(), "" | "/") {
@@ -130,8 +148,8 @@ fn endpoint_from_config(owner: &str, config: &Config) -> Result<ApiEndpoint, Str
             "the server URL {url} must be https://host:port, without a path"
         ));
     }
-    if config.accept_invalid_certs || config.proxy_url.is_some() {
-        return Err("insecure-skip-tls-verify and proxy-url are not supported".to_owned());
+    if config.accept_invalid_certs {
+        return Err("insecure-skip-tls-verify is not supported".to_owned());
     }
     let roots = config.root_cert.as_ref().filter(|roots| !roots.is_empty());
     let roots = roots.ok_or("the cluster has no certificate-authority")?;
@@ -143,6 +161,7 @@ fn endpoint_from_config(owner: &str, config: &Config) -> Result<ApiEndpoint, Str
         tls: client_tls(owner, roots, identity).map_err(|error| error.to_string())?,
         display_name: owner.to_owned(),
         address: (host, url.port_u16().unwrap_or(DEFAULT_HTTPS_PORT)),
+        proxy,
         token,
     })
 }
@@ -204,8 +223,9 @@ mod tests {
             kubeconfig,
             context: None,
         };
-        let access = read_kubeconfig(&config).await.unwrap();
-        endpoint_from_config("it", &access).err()
+        let (access, proxy) = read_kubeconfig(&config).await.unwrap();
+        let error = endpoint_from_config("it", &access, proxy).err();
+        error.or_else(|| Client::try_from(access).err().map(|error| error.to_string()))
     }
 
     #[tokio::test]
@@ -215,6 +235,8 @@ mod tests {
         let token = "token: abc";
         assert_eq!(endpoint_error("https://api.example.com", &ca, token).await, None);
         assert_eq!(endpoint_error("https://[::1]:6443", &ca, token).await, None);
+        let proxied = format!("{ca}, proxy-url: 'http://proxy:3128'");
+        assert_eq!(endpoint_error("https://api.example.com", &proxied, token).await, None);
         for (server, cluster, user, expected) in [
             ("http://api:80", ca.as_str(), token, "must be https"),
             ("https://api:6443/k8s/x", &ca, token, "without a path"),

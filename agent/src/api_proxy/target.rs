@@ -4,6 +4,7 @@
 //! so watches never block short requests. (An HTTP/2 connection would carry 100 streams, and request 101 would wait for
 //! a watch to end.) On loopback, a new connection costs a TLS handshake of about a millisecond.
 
+use super::forward_proxy::ForwardProxy;
 use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
@@ -93,6 +94,8 @@ pub struct ApiEndpoint {
     pub display_name: String,
     /// Host name or IP address, and port.
     pub address: (String, u16),
+    /// HTTP proxy through which the server is reached, if any.
+    pub proxy: Option<ForwardProxy>,
     /// Name that the server certificate must have.
     pub server_name: ServerName<'static>,
     /// Trusted CAs and an optional client certificate.
@@ -116,6 +119,7 @@ pub struct ApiTarget {
     tenant: String,
     display_name: String,
     address: (String, u16),
+    proxy: Option<ForwardProxy>,
     host: HeaderValue,
     server_name: ServerName<'static>,
     tls: parking_lot::Mutex<TlsConnector>,
@@ -225,6 +229,7 @@ impl ApiTarget {
         let target = |identity| {
             let endpoint = ApiEndpoint {
                 address: (address.ip().to_string(), address.port()),
+                proxy: None,
                 server_name: ServerName::from(address.ip()),
                 tls: client_tls(&display_name, load_certs(&pki.ca.cert).map_err(keys())?, identity)?,
                 token: None,
@@ -252,6 +257,7 @@ impl ApiTarget {
         let ApiEndpoint {
             display_name,
             address,
+            proxy,
             server_name,
             tls,
             token,
@@ -264,6 +270,7 @@ impl ApiTarget {
             tenant: tenant.to_owned(),
             display_name,
             address,
+            proxy,
             host,
             server_name,
             tls: TlsConnector::from(Arc::new(tls)).into(),
@@ -462,7 +469,10 @@ impl ApiTarget {
     }
 
     async fn dial(&self) -> io::Result<TlsStream<TcpStream>> {
-        let stream = TcpStream::connect((self.address.0.as_str(), self.address.1)).await?;
+        let stream = match &self.proxy {
+            Some(proxy) => proxy.connect().await?,
+            None => TcpStream::connect((self.address.0.as_str(), self.address.1)).await?,
+        };
         stream.set_nodelay(true)?;
         let tls = self.tls.lock().clone();
         tls.connect(self.server_name.clone(), stream).await
