@@ -1,6 +1,7 @@
 //! Access to the user's kubeconfig files. They are located and locked as kubectl does it, and replaced atomically.
 
 use super::edit::{self, Changes, Section};
+use super::merge::keep_user_settings;
 use crate::error::{Error, ErrorClass, Result};
 use crate::files;
 use hanse_runtime::clock::SharedClock;
@@ -16,7 +17,7 @@ use std::time::Duration;
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_POLL: Duration = Duration::from_millis(50);
 
-/// The kubeconfig files in use. New entries go to the first one.
+/// The kubeconfig files in use, in order of precedence. There is at least one.
 #[derive(Clone, Debug)]
 pub(crate) struct KubeconfigStore {
     paths: Vec<PathBuf>,
@@ -54,9 +55,14 @@ impl KubeconfigStore {
         Ok(Self { paths, clock })
     }
 
-    /// Returns the file that receives new entries.
+    /// Returns the file that receives new entries. As with kubectl, it is the first that exists, or else the last.
     pub(crate) fn primary_path(&self) -> &Path {
-        &self.paths[0]
+        &self.paths[self.primary_index()]
+    }
+
+    fn primary_index(&self) -> usize {
+        let first_existing = self.paths.iter().position(|path| path.is_file());
+        first_existing.unwrap_or(self.paths.len().saturating_sub(1))
     }
 
     /// Loads and merges the files as kubectl does: the first file that defines an entry wins.
@@ -100,11 +106,21 @@ impl KubeconfigStore {
     /// Applies the changes that `plan` returns, each to the file that contains the entry. All files stay locked from
     /// the read to the write.
     pub(crate) async fn change(&self, plan: impl Fn(&Value) -> Changes) -> Result<Changes> {
+        let primary = self.primary_index();
+        // Lock in sorted order, as kubectl does, so that two writers with different lists cannot deadlock.
+        let mut lockable: Vec<&PathBuf> = self.paths.iter().filter(|path| path.is_file()).collect();
+        lockable.push(&self.paths[primary]);
+        lockable.sort_by_key(|path| path.as_os_str());
+        lockable.dedup();
         let mut locks = Vec::new();
-        for path in &self.paths {
+        for path in lockable {
+            if path.exists() && !path.is_file() {
+                return Err(Self::invalid_file(path, "it is not a regular file"));
+            }
             locks.push(self.lock(path).await?);
         }
-        let changes = plan(&self.load()?);
+        let config = self.load()?;
+        let changes = keep_user_settings(&config, plan(&config));
         if changes.is_empty() {
             return Ok(changes);
         }
@@ -116,7 +132,7 @@ impl KubeconfigStore {
         }
         let values: Vec<&Value> = texts.iter().map(|(_, _, value)| value).collect();
         let mut writes = Vec::new();
-        for ((path, text, _), part) in texts.iter().zip(distribute(&values, &changes)) {
+        for ((path, text, _), part) in texts.iter().zip(distribute(&values, primary, &changes)) {
             if !part.is_empty() {
                 writes.push((
                     path,
@@ -125,9 +141,7 @@ impl KubeconfigStore {
             }
         }
         for (path, text) in writes {
-            // Write to the target of a symlink, so that the link is preserved.
-            let target = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
-            files::write(&target, text.as_bytes(), files::PRIVATE)?;
+            files::write(&link_target(path), text.as_bytes(), files::PRIVATE)?;
         }
         drop(locks);
         Ok(changes)
@@ -162,6 +176,13 @@ impl KubeconfigStore {
     }
 }
 
+/// Returns the file that `path` refers to, even if it does not exist yet, so that a write preserves a symlink.
+fn link_target(path: &Path) -> PathBuf {
+    std::fs::canonicalize(path)
+        .or_else(|_| std::fs::read_link(path).map(|target| path.with_file_name("").join(target)))
+        .unwrap_or_else(|_| path.to_owned())
+}
+
 /// Splits a value of `$KUBECONFIG` into paths. Each file is returned once, because it cannot be locked twice.
 fn distinct_paths(list: &OsStr) -> Vec<PathBuf> {
     let mut seen = HashSet::new();
@@ -174,14 +195,14 @@ fn distinct_paths(list: &OsStr) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Splits `changes` by file. Each change goes to the file that has the entry, or else to the first file.
-fn distribute(configs: &[&Value], changes: &Changes) -> Vec<Changes> {
+/// Splits `changes` by file. Each change goes to the file that has the entry, or else to the `primary` file.
+fn distribute(configs: &[&Value], primary: usize, changes: &Changes) -> Vec<Changes> {
     let mut parts = vec![Changes::default(); configs.len()];
     for change in &changes.set {
         let owner = configs
             .iter()
             .position(|c| edit::entry(c, change.0, &change.1).is_some())
-            .unwrap_or(0);
+            .unwrap_or(primary);
         parts[owner].set.push(change.clone());
     }
     for change in &changes.remove {
@@ -192,7 +213,9 @@ fn distribute(configs: &[&Value], changes: &Changes) -> Vec<Changes> {
         }
     }
     if let Some(current) = &changes.current {
-        let owner = configs.iter().position(|c| edit::current(c).is_some()).unwrap_or(0);
+        // As with kubectl, the current context is set in the primary file, and unset in the file that sets it.
+        let setter = configs.iter().position(|c| edit::current(c).is_some());
+        let owner = setter.filter(|_| current.is_empty()).unwrap_or(primary);
         parts[owner].current = Some(current.clone());
     }
     parts
@@ -258,13 +281,26 @@ mod tests {
             .change(|_| changes.clone())
             .await
             .unwrap();
-        assert_eq!(std::fs::read_to_string(&a).unwrap(), "apiVersion: v1\nkind: Config\n");
+        let primary = std::fs::read_to_string(&a).unwrap();
+        assert!(!primary.contains("token") && primary.contains("current-context: \"y\""));
         let text = std::fs::read_to_string(&b).unwrap();
         assert!(
-            text.contains("token: t") && text.contains("current-context: \"y\""),
+            text.contains("token: t") && text.contains("current-context: x"),
             "{text}"
         );
         assert!(std::fs::symlink_metadata(&link).unwrap().is_symlink());
+    }
+
+    #[tokio::test]
+    async fn dangling_link_is_followed_and_a_device_is_never_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink("target", &link).unwrap();
+        let null = PathBuf::from("/dev/null");
+        store(vec![null.clone(), link]).change(|_| token("u")).await.unwrap();
+        assert!(dir.path().join("target").is_file());
+        let error = store(vec![null]).change(|_| Changes::default()).await.unwrap_err();
+        assert!(error.to_string().contains("not a regular file"), "{error}");
     }
 
     #[tokio::test]

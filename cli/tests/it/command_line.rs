@@ -6,7 +6,7 @@ const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projec
 const TENANTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
 
 /// Starts a fake server with the project `default` and its ready tenant cluster `demo`.
-fn server() -> Server {
+pub(crate) fn server() -> Server {
     Server::start(|method, path, body| {
         let path = path.split('?').next().unwrap();
         let tenant = r#"{"metadata":{"name":"demo","namespace":"p-default"},"status":{"phase":"Ready"}}"#;

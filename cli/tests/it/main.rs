@@ -8,10 +8,12 @@
 )]
 
 mod command_line;
+mod conventions;
 mod login;
 #[path = "../../../gateway/tests/it/oidc_browser.rs"]
 mod oidc_browser;
 mod store;
+mod store_kubeadm;
 mod store_listeners;
 mod store_members;
 mod support;
