@@ -112,7 +112,17 @@ pub(crate) async fn create(management: &ManagementClient, kind: &KindName, name:
     let body = json!({
         "apiVersion": kind.api_version(), "kind": kind.kind, "metadata": { "name": name }, "spec": spec,
     });
-    management.create::<Value>(kind, None, &body).await.map(|_| ())
+    let Err(error) = management.create::<Value>(kind, None, &body).await else {
+        return Ok(());
+    };
+    if error.kind() == ErrorClass::Conflict
+        && let Ok(Some(existing)) = management.get::<Value>(kind, None, name).await
+        && !text(&existing, "/metadata/deletionTimestamp").is_empty()
+    {
+        let message = format!("{} {name} is being deleted", kind.kind.to_lowercase());
+        return Err(Error::new(ErrorClass::Conflict, message).with_hint("wait for that to finish, or use another name"));
+    }
+    Err(error)
 }
 
 /// Reads an object, applies `edit` and writes it back, retrying on conflict.

@@ -84,6 +84,18 @@ pub(crate) async fn require(management: &ManagementClient, project: &str, tenant
     }))
 }
 
+/// Fails if the tenant cluster is being deleted.
+pub(crate) fn require_not_terminating(vci: &Value) -> Result<()> {
+    if phase(vci) != "Terminating" {
+        return Ok(());
+    }
+    let name = text(vci, "/metadata/name");
+    let error = Error::new(ErrorClass::Conflict, format!("tenant cluster {name} is being deleted"));
+    Err(error.with_hint(format!(
+        "wait for that with `hanse delete {name} --wait`, or use another name"
+    )))
+}
+
 /// Waits until the tenant's API server is ready through the gateway, and shows progress in `step`.
 pub(crate) async fn wait_ready(
     management: &ManagementClient,
@@ -96,16 +108,12 @@ pub(crate) async fn wait_ready(
     let deadline = clock.mono() + timeout;
     loop {
         let vci = require(management, project, tenant).await?;
+        require_not_terminating(&vci)?;
         match phase(&vci) {
             "Failed" => {
                 let message = format!("tenant cluster {tenant} failed: {}", waiting_for(&vci));
                 return Err(Error::failed(message)
                     .with_hint(format!("run `hanse get {tenant} --project {project}` for details")));
-            }
-            "Terminating" => {
-                let message = format!("tenant cluster {tenant} is being deleted");
-                return Err(Error::new(ErrorClass::Conflict, message)
-                    .with_hint("wait for the deletion to finish, or choose another name"));
             }
             "Ready" => {
                 let target = ContextTarget::Tenant {

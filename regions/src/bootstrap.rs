@@ -128,6 +128,9 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
             if new {
                 "Default".clone_into(&mut project.spec.display_name);
                 project.spec.allowed_clusters = vec![AllowedCluster { name: "*".to_owned() }];
+                // Members could not create any tenant cluster if a project without templates required one.
+                let optional = serde_json::json!({ "disabled": true });
+                project.spec.other.insert("requireTemplate".to_owned(), optional);
             }
         })
         .await?;

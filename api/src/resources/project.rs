@@ -105,6 +105,10 @@ fn extend_spec_schema(schema: &mut Schema) {
                 "access",
                 "Access list: the verbs that users and teams may use on the object.",
             ),
+            (
+                "requireTemplate",
+                "With `disabled: true`, members may create tenant clusters without a template.",
+            ),
         ],
     );
     add_ignored_fields(
@@ -118,10 +122,6 @@ fn extend_spec_schema(schema: &mut Schema) {
             (
                 "defaultNodeProfile",
                 "Node profile for tenant clusters that do not specify one.",
-            ),
-            (
-                "requireTemplate",
-                "Requires tenant clusters to be created from a template.",
             ),
             ("requirePreset", "Requires tenant clusters to be created from a preset."),
             (

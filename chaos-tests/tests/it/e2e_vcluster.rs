@@ -317,8 +317,6 @@ fn create_bob(installation: &Installation) -> Result<String> {
     installation.hanse(&["user", "create", "bob", "--email", "bob@example.com"])?;
     installation.hanse(&["team", "create", "devs", "--users", "bob"])?;
     installation.hanse(&["members", "add", "--team", "devs", "--role", "user"])?;
-    let free = r#"{"spec":{"requireTemplate":{"disabled":true}}}"#;
-    installation.kubectl(MANAGEMENT, &["patch", "project", "default", "--type=merge", "-p", free])?;
     let members = installation.hanse(&["members", "list"])?;
     ensure!(
         members.contains("Team") && members.contains("devs") && members.contains("user"),

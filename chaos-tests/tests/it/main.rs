@@ -23,6 +23,7 @@ mod histories;
 mod interrupted_up;
 mod linearizability;
 mod read_your_writes;
+mod readme_tour;
 mod region_loss;
 mod removed_server;
 mod restore_intents;

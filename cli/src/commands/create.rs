@@ -130,24 +130,37 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
     let created = management
         .create(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), &body)
         .await;
-    created.map_err(|error| match error.kind() {
-        ErrorClass::Conflict if error.to_string().contains("already exists") => {
-            let message = format!(
-                "tenant cluster {:?} already exists in project {:?}",
-                new_tenant.name, new_tenant.project
-            );
-            let name = &new_tenant.name;
-            Error::new(ErrorClass::Conflict, message).with_hint(format!(
-                "choose another name, connect to it with `hanse connect {name}`, or delete it with `hanse delete \
-                 {name}`"
-            ))
+    match created {
+        Err(error) if error.kind() == ErrorClass::Conflict && error.to_string().contains("already exists") => {
+            Err(name_taken(management, new_tenant).await)
         }
-        _ => error,
-    })
+        created => created,
+    }
 }
 
+/// Builds the error for a name that another tenant cluster has.
+async fn name_taken(management: &ManagementClient, NewTenant { name, project, .. }: &NewTenant) -> Error {
+    // The caller may not be allowed to read the other tenant cluster.
+    let existing = tenant::require(management, project, name).await.unwrap_or_default();
+    if let Err(error) = tenant::require_not_terminating(&existing) {
+        return error;
+    }
+    let message = format!("tenant cluster {name:?} already exists in project {project:?}");
+    Error::new(ErrorClass::Conflict, message).with_hint(format!(
+        "choose another name, connect to it with `hanse connect {name}`, or delete it with `hanse delete {name}`"
+    ))
+}
+
+/// Checks that a region or cluster exists. If the caller may not list them, the check is left to the server.
 async fn require_named(management: &ManagementClient, kind: &KindName, noun: &str, name: &str) -> Result<()> {
-    let all: Vec<Value> = management.list(kind, None).await?;
+    let all: Vec<Value> = match management.list(kind, None).await {
+        Err(error) if error.kind() == ErrorClass::Denied => return Ok(()),
+        listed => listed?,
+    };
+    // A filtered list is empty for a member who can use the objects but cannot see them.
+    if all.is_empty() {
+        return Ok(());
+    }
     if all.iter().any(|o| objects::name(o) == name) {
         return Ok(());
     }

@@ -81,7 +81,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
         ProjectCommand::Create { name, display_name } => {
             check_label(&name)
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
-            let mut spec = json!({ "allowedClusters": [{ "name": "*" }] });
+            let mut spec = json!({ "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true } });
             if let Some(text) = display_name {
                 spec["displayName"] = text.into();
             }

@@ -104,7 +104,7 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
     let summary = offline::verify(&args.file, passphrase.as_ref()).map_err(backup_error)?;
     step.done("the backup is complete");
     let management = app.management()?;
-    tenant::require(&management, project, name).await?;
+    tenant::require_not_terminating(&tenant::require(&management, project, name).await?)?;
     let path = format!("/restore?project={project}&name={name}");
     // The tenant cluster exists, so a 404 means that the server lacks this endpoint.
     let target: Value = management.fetch(&path).await.map_err(|error| match error.kind() {

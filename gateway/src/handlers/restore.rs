@@ -19,6 +19,7 @@ use hanse_api::name::{check_label, project_namespace};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::{Body, Response};
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::object::is_terminating;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_audit::context::AuditContext;
@@ -77,6 +78,7 @@ async fn restore(
         }
     };
     let tenant = tenant_key_space_id(&state, project, name).await?;
+    reject_if_terminating(&state, project, name).await?;
     match *request.method() {
         Method::GET => return Ok(response::json(StatusCode::OK, &json!({ "tenant": tenant }))),
         Method::POST => {}
@@ -90,6 +92,7 @@ async fn restore(
         .stage_restore(&tenant, file)
         .await
         .map_err(receive_error)?;
+    reject_if_terminating(&state, project, name).await?;
     let restore = RestoreTask {
         state: Arc::clone(&state),
         audit_context,
@@ -115,6 +118,19 @@ async fn restore(
     let stream = futures::stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed();
     *response.body_mut() = into_body(state, AuthorizedStream { stream, grant, permit });
     Ok(response)
+}
+
+/// Rejects the restore of a tenant cluster that is being deleted, whose data would be removed again.
+async fn reject_if_terminating(state: &GatewayState, project: &str, name: &str) -> Result<(), Box<Status>> {
+    let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
+    let stored = state.deps.objects.get(&key).await;
+    let stored = stored.map_err(|error| registry_error(&error))?;
+    let instance = stored.and_then(|stored| serde_json::from_slice::<Value>(&stored.value).ok());
+    if instance.is_some_and(|instance| is_terminating(&instance)) {
+        let message = format!("tenant cluster {name} is being deleted, so it cannot be restored");
+        return Err(Box::new(Status::new(Reason::Conflict, message)));
+    }
+    Ok(())
 }
 
 fn receive_error(error: BackupError) -> Box<Status> {

@@ -93,7 +93,10 @@ async fn project_that_requires_templates_rejects_tenants_without_one() {
     fixture.put(&PROJECTS, "", "default", spec).await;
     let rejected = fixture.bob().post(VCIS, &named("a")).await.fails(403);
     assert!(
-        rejected["message"].as_str().unwrap().contains("restricted"),
+        rejected["message"]
+            .as_str()
+            .unwrap()
+            .contains("spec.requireTemplate.disabled"),
         "{rejected}"
     );
     fixture.admin().post(VCIS, &named("a")).await.ok();

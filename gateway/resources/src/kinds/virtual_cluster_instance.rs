@@ -185,7 +185,8 @@ impl KindHooks for VirtualClusterInstances {
             let namespace = object::meta_str(new, "namespace");
             authz_context
                 .require("create", kind, Some("restricted"), (namespace, None))
-                .await?;
+                .await
+                .map_err(explain_required_template)?;
         }
         admit_grants(authz_context, kind, old, new).await
     }
@@ -237,6 +238,14 @@ impl KindHooks for VirtualClusterInstances {
             status.entry("online").or_insert(false.into());
         }
     }
+}
+
+/// Adds the remedy to the denial of a tenant cluster that has no template.
+fn explain_required_template(mut status: Box<Status>) -> Box<Status> {
+    status.message.push_str(
+        "; the project requires a template, unless an administrator sets its spec.requireTemplate.disabled to true",
+    );
+    status
 }
 
 fn spec_mut(object: &mut Value) -> &mut Value {
