@@ -7,7 +7,7 @@ use http_body_util::BodyExt as _;
 use std::fs;
 use std::time::Duration;
 
-const BLOCK: u8 = 83;
+const BLOCK: u8 = 84;
 const PROJECTS: &str = "/apis/management.loft.sh/v1/projects";
 /// Guard against a hung test.
 const TIMEOUT: Duration = Duration::from_secs(120);
