@@ -83,6 +83,8 @@ struct RoleRule {
 pub struct ObjectAccess {
     /// Owner of the object.
     pub owner: Owner,
+    /// True if the object has an `owner` field that names no one, as it does after its owner was deleted.
+    pub is_orphaned: bool,
     entries: Vec<AccessEntry>,
     rules: Vec<RoleRule>,
     default_role: String,
@@ -116,8 +118,10 @@ impl ObjectAccess {
         rules.extend(parse_list::<RoleRule>(
             template_access.and_then(|access| access.get("rules")),
         ));
+        let owner: Owner = parse_or_default(field("owner"));
         Self {
-            owner: parse_or_default(field("owner")),
+            is_orphaned: owner == Owner::default() && field("owner").is_some_and(|value| !value.is_null()),
+            owner,
             entries: parse_list(field("access")),
             rules,
             default_role: parse_or_default(template_access.and_then(|access| access.get("defaultClusterRole"))),

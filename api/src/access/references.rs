@@ -60,7 +60,7 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
         return Cleanup::Keep;
     };
-    let mut changed = remove_owner(spec, one, name);
+    let mut changed = remove_owner(kind, spec, one, name);
     for list in RULE_LISTS {
         changed |= remove_from_rules(spec.pointer_mut(list), many, name);
     }
@@ -87,7 +87,9 @@ fn remove_items(list: Option<&mut Value>, matches: impl Fn(&Value) -> bool) -> b
     })
 }
 
-fn remove_owner(spec: &mut Value, field: &str, name: &str) -> bool {
+/// Removes `name` as the owner. An object in a project keeps an empty `owner`, so that what the deleted owner shared
+/// with non-members ends ([`super::ObjectAccess::is_orphaned`]).
+fn remove_owner(kind: &KindName, spec: &mut Value, field: &str, name: &str) -> bool {
     if spec["owner"][field] != name {
         return false;
     }
@@ -95,7 +97,8 @@ fn remove_owner(spec: &mut Value, field: &str, name: &str) -> bool {
         owner.remove(field);
         owner.is_empty()
     });
-    if let Some(spec) = spec.as_object_mut().filter(|_| is_last) {
+    let is_in_project = [VIRTUAL_CLUSTER_INSTANCES, PROJECT_SECRETS].contains(kind);
+    if let Some(spec) = spec.as_object_mut().filter(|_| is_last && !is_in_project) {
         spec.remove("owner");
     }
     true

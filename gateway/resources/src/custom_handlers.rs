@@ -104,10 +104,6 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         return Err(method_not_allowed());
     }
     let body = body::read(request.headers, request.body, request.body_limit).await?;
-    if info.verb == "create" {
-        // A client can delay its body until its key is revoked, or until its user's name belongs to another user.
-        context.authenticator.revalidate(identity).await?;
-    }
     let special_request = SpecialRequest {
         info,
         body: &body,

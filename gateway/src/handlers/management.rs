@@ -85,27 +85,24 @@ async fn serve_api(
     let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
     let context = audited.as_ref().unwrap_or(&state.context);
     let work = async {
+        let (body, current) = receive_body(&state, &audit, &identity, &head.headers, body).await?;
         let api = ApiRequest {
             method: &head.method,
             info: &info,
             query: &query,
             headers: &head.headers,
-            body: capture_body(&state, &audit, &head.headers, body).await?,
+            body,
             body_limit: state.deps.limits.body,
-            principal: &principal,
+            principal: current.as_ref().unwrap_or(&principal),
             terminator,
         };
-        dispatch(
-            &state,
-            context,
-            ManagementRequest {
-                api,
-                uri: &head.uri,
-                identity: &identity,
-                source: audit.source,
-            },
-        )
-        .await
+        let request = ManagementRequest {
+            api,
+            uri: &head.uri,
+            identity: &identity,
+            source: audit.source,
+        };
+        dispatch(&state, context, request).await
     };
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
@@ -182,21 +179,27 @@ fn logs_target(method: &Method, path: &str) -> Option<(String, String)> {
     Some((project.to_owned(), info.name))
 }
 
-/// Returns the request body, and captures it for the audit event if the policy requires that.
-async fn capture_body(
+/// Reads the request body, and captures it for the audit event if the policy requires that.
+///
+/// If there is a body, this also returns the caller's current principal. The request must be authorized only now:
+/// a client could otherwise hold back a write that restores its access until that access has been revoked.
+async fn receive_body(
     state: &GatewayState,
     audit_context: &AuditContext,
+    identity: &Identity,
     headers: &HeaderMap,
     body: Body,
-) -> Result<Body, Box<Status>> {
-    let Some(max_bytes) = audit_context.body_limit(&state.deps.audit_policy) else {
-        return Ok(body);
-    };
+) -> Result<(Body, Option<Principal>), Box<Status>> {
+    if http_body::Body::is_end_stream(&body) {
+        return Ok((body, None));
+    }
     let bytes = body::read(headers, body, state.deps.limits.body).await?;
-    if !bytes.is_empty() {
+    let max_bytes = audit_context.body_limit(&state.deps.audit_policy);
+    if let Some(max_bytes) = max_bytes.filter(|_| !bytes.is_empty()) {
         audit_context.set_request_body(decode_for_audit(headers, &bytes, max_bytes), max_bytes);
     }
-    Ok(body::full(bytes))
+    let principal = Box::pin(state.context.authorizer.current_principal(identity)).await?;
+    Ok((body::full(bytes), Some(principal)))
 }
 
 /// Returns a builder for the future that ends a watch early. The future holds the watch's stream permit.

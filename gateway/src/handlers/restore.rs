@@ -92,6 +92,9 @@ async fn restore(
         .stage_restore(&tenant, file)
         .await
         .map_err(receive_error)?;
+    if !is_admin(&state.context.authorizer.current_principal(&identity).await?) {
+        return Err(forbidden(&principal, "create", &Target::Path(PATH)));
+    }
     reject_if_terminating(&state, project, name).await?;
     let restore = RestoreTask {
         state: Arc::clone(&state),

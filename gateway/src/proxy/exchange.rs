@@ -1,17 +1,16 @@
 //! Proxies ordinary (non-upgrade) requests: sends them, retries where it is safe, and streams the response.
 
-use super::UpstreamRequest;
 use super::headers::{response_headers, sandbox};
 use super::redirect::rewrite_location;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
+use super::{Upstream, UpstreamRequest};
 use crate::state::{GatewayState, StreamPermit};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::authorization::EndReason;
 use hanse_apiserver::body::{Body, Response};
-use hanse_apiserver::request_info::RequestInfo;
-use hanse_auth::authz::long_running::Grant;
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::TunnelError;
 use http::header::CONTENT_LENGTH;
@@ -56,7 +55,7 @@ pub(super) async fn serve(
     };
     let (mut head, response_body) = response.into_parts();
     check_response(&outgoing, head.status, &mut head.headers)?;
-    let end = is_long_running.then(|| stream_end(&state, outgoing.grant.as_ref(), &outgoing.info));
+    let end = is_long_running.then(|| stream_end(&state, &outgoing));
     Ok(build_response(
         head.status,
         head.headers,
@@ -187,18 +186,16 @@ pub(super) fn check_response(
 ///
 /// Loss of authorization aborts the stream. A drain ends watches cleanly at once, and aborts other streams after a
 /// grace period.
-pub(super) fn stream_end(
-    state: &Arc<GatewayState>,
-    grant: Option<&Grant>,
-    info: &RequestInfo,
-) -> BoxFuture<'static, StreamEnd> {
-    let (state, grant) = (Arc::clone(state), grant.cloned());
-    let watch = info.verb == "watch";
+pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) -> BoxFuture<'static, StreamEnd> {
+    let (state, grant, upstream) = (Arc::clone(state), outgoing.grant.clone(), outgoing.upstream.clone());
+    let watch = outgoing.info.verb == "watch";
     async move {
         let revoked = async {
-            match grant {
-                Some(grant) => state.context.authorizer.revoked(grant).await,
-                None => std::future::pending().await,
+            let authorizer = &state.context.authorizer;
+            match (grant, upstream) {
+                (Some(grant), _) => authorizer.revoked(grant).await,
+                (None, Upstream::Tenant { project, name }) => authorizer.tenant_token_revoked(&project, &name).await,
+                (None, Upstream::Cluster { .. } | Upstream::Logs { .. }) => EndReason::Terminated,
             }
         };
         tokio::select! {

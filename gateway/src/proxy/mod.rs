@@ -88,6 +88,7 @@ struct UpstreamRequest {
     cluster: String,
     head: RequestHead,
     info: RequestInfo,
+    upstream: Upstream,
     /// Description of the upstream, for error messages.
     upstream_name: String,
     /// Path at which the gateway serves the upstream's root, if it is an API server.
@@ -229,6 +230,7 @@ async fn send(
         head,
         upstream_name: describe(&admitted.upstream),
         prefix: path_prefix(&admitted.upstream),
+        upstream: admitted.upstream,
         info,
         grant: admitted.grant,
         permit: Some(admitted.seat),

@@ -64,6 +64,7 @@ async fn serve(
     let seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
+    state.context.authorizer.authorize_tenant_token(&project, &name).await?;
     let admitted = AdmittedRequest {
         protocol: upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?,
         info: parse_request(&rest, &request)?,

@@ -57,7 +57,7 @@ pub(super) async fn serve(
                 );
                 return Err(Box::new(Status::new(Reason::BadGateway, message)));
             }
-            let end = stream_end(&state, outgoing.grant.as_ref(), &outgoing.info);
+            let end = stream_end(&state, &outgoing);
             spawn_splice(&state, client, io, end, stream_permit);
             Ok(switching_protocols(response.headers(), protocol))
         }

@@ -1,15 +1,17 @@
 //! Tests that credentials and references follow an identity and not its name, that a derived credential never exceeds
 //! its parent, and that removing a member removes their access.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, until};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, soon, until};
 use crate::oidc::{login_key, start_with_provider, whoami};
 use crate::oidc_fixture::OffsetClock;
+use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::{Oidc, access_key};
 use hanse_runtime::pki::sha256_hex;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const OWN: &str = "/kubernetes/management/apis/management.loft.sh/v1/ownedaccesskeys";
 const KEYS: &str = "/kubernetes/management/apis/storage.loft.sh/v1/accesskeys";
@@ -461,4 +463,79 @@ async fn tenant_credentials_reach_only_their_tenant() {
     .await;
     project.get(&format!("{API}/users/admin")).await.ok();
     project.get(&format!("{API}/users/bob")).await.fails(403);
+}
+
+/// Starts a merge patch, awaits `meanwhile` once the server asks for the body, and then sends it. Returns the status.
+async fn delayed_patch(client: &Client, path: &str, patch: &Value, meanwhile: impl Future<Output = ()>) -> u16 {
+    let (mut stream, token) = (client.tls(b"http/1.1").await, client.token.clone().unwrap());
+    let body = patch.to_string();
+    let head = format!(
+        "PATCH {path} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\nexpect: 100-continue\r\n\
+         content-type: application/merge-patch+json\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    stream.write_all(head.as_bytes()).await.unwrap();
+    let mut interim = [0_u8; 25];
+    soon(stream.read_exact(&mut interim)).await.unwrap();
+    assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+    meanwhile.await;
+    stream.write_all(body.as_bytes()).await.unwrap();
+    let mut status = [0_u8; 12];
+    soon(stream.read_exact(&mut status)).await.unwrap();
+    String::from_utf8_lossy(&status[9..]).parse().unwrap()
+}
+
+#[tokio::test]
+async fn write_is_authorized_when_its_body_has_arrived() {
+    let fixture = Fixture::start().await;
+    let (bob, project) = (fixture.bob(), format!("{API}/projects/default"));
+    let members = json!([{ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" }]);
+    let rejoin = json!({ "spec": { "members": members } });
+    fixture.admin().merge(&project, &rejoin).await.ok();
+    assert_eq!(delayed_patch(&bob, &project, &rejoin, async {}).await, 200);
+    let removal = set_members(&fixture, &[]);
+    assert_eq!(delayed_patch(&bob, &project, &rejoin, removal).await, 403);
+
+    let (user, groups) = (format!("{API}/users/bob"), [GROUP_ADMINS]);
+    let restore = json!({ "spec": { "groups": groups, "disabled": false } });
+    for (spec, code) in [(json!({}), 403), (json!({ "groups": groups, "disabled": true }), 401)] {
+        fixture.user("bob", &groups).await;
+        let demotion = fixture.put(&USERS, "", "bob", spec);
+        assert_eq!(delayed_patch(&bob, &user, &restore, demotion).await, code);
+    }
+}
+
+#[tokio::test]
+async fn shares_with_non_members_need_an_owner_that_exists() {
+    let fixture = Fixture::start().await;
+    let (admin, bob, version) = (fixture.admin(), fixture.bob(), format!("{DEMO}/version"));
+    fixture.user("eve", &[]).await;
+    set_members(&fixture, &[("User", "eve")]).await;
+    let access = json!([{ "users": ["*"], "verbs": ["*"] }]);
+    put_demo(&fixture, json!({ "owner": { "user": "eve" }, "access": access })).await;
+    assert_eq!(bob.get(&version).await.code, 200);
+    admin.delete(&format!("{API}/users/eve")).await.ok();
+    bob.get(&version).await.fails(403);
+    let adopt = json!({ "spec": { "owner": { "user": "admin" } } });
+    admin.merge(&format!("{VCIS}/demo"), &adopt).await.ok();
+    assert_eq!(bob.get(&version).await.code, 200);
+    // A team's key can make its own user name the owner.
+    for user in ["loft:team:ops", "nobody"] {
+        put_demo(&fixture, json!({ "owner": { "user": user }, "access": access })).await;
+        bob.get(&version).await.fails(403);
+    }
+}
+
+#[tokio::test]
+async fn taking_over_a_team_key_does_not_adopt_its_children() {
+    let (fixture, _) = start().await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    let bob = log_in(&fixture, "bob").await;
+    let robot = create_key(&bob, OWN, "robot", json!({ "team": "ops" })).await;
+    let child = create_key(&robot, OWN, "child", json!({})).await;
+    let (admin, rotate) = (fixture.admin(), format!("{KEYS}/robot/rotate"));
+    let robot = holder(&admin, &admin.post(&rotate, &json!({})).await.ok()["spec"]["key"]);
+    assert!(is_valid(&child).await);
+    fixture.put(&USERS, "", "bob", json!({ "disabled": true })).await;
+    assert!(is_valid(&robot).await && !is_valid(&child).await);
 }

@@ -30,7 +30,7 @@ fn not_dialed() -> TunnelError {
 }
 
 /// Makes the agent respond with a streaming body, and returns the sender that feeds it.
-fn streaming_response(fixture: &Fixture) -> mpsc::Sender<Result<&'static str, TunnelError>> {
+pub fn streaming_response(fixture: &Fixture) -> mpsc::Sender<Result<&'static str, TunnelError>> {
     let (sender, receiver) = mpsc::channel::<Result<&'static str, TunnelError>>(8);
     let receiver = parking_lot::Mutex::new(Some(receiver));
     fixture.agent.respond(move |_, _| {

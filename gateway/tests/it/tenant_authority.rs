@@ -2,6 +2,7 @@
 
 use crate::fixture::{API, CLUSTER, DEMO, Fixture, TENANT, plain};
 use crate::proxy_audit::event;
+use crate::proxy_streams::streaming_response;
 use aws_lc_rs::digest::{SHA256, digest};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
@@ -86,6 +87,24 @@ async fn other_tokens_get_one_401_and_never_reach_a_cluster() {
         assert_eq!(valid.get(path).await.fails(401), expected);
     }
     assert_eq!(fixture.agent.count(), 0);
+}
+
+#[tokio::test]
+async fn own_tokens_work_only_while_the_owner_belongs_to_the_project() {
+    let (fixture, key) = with_keys().await;
+    let client = fixture.client(Some(token(&key, &key, &json!({ "sub": ACCOUNT }))));
+    let pods = format!("{DEMO}/api/v1/pods");
+    fixture.add_viewer("bob").await;
+    let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "bob" } });
+    fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
+    let _feed = streaming_response(&fixture);
+    let mut watch = client.watch(&format!("{pods}?watch=1")).await;
+    fixture.agent.respond(|_, _| plain(200, "ok"));
+    assert_eq!(client.get(&pods).await.code, 200);
+    // This replaces Bob as the only member.
+    fixture.add_viewer("admin").await;
+    assert_eq!(watch.next().await, None);
+    client.get(&pods).await.fails(403);
 }
 
 /// Makes Bob a viewer of a tenant cluster that allows everything, except for impersonating anything named `no`.

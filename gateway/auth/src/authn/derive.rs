@@ -6,7 +6,7 @@
 use super::binding::MAX_CHAIN_LEN;
 use super::{Credential, Identity};
 use hanse_api::Timestamp;
-use hanse_api::resources::KeyReference;
+use hanse_api::resources::{KeyCreator, KeyReference};
 use hanse_api::status::{Reason, Status};
 use std::time::Duration;
 
@@ -20,6 +20,8 @@ pub(super) struct Lineage {
     pub(super) owner_uid: String,
     /// The key, its parent, and so on.
     pub(super) chain: Vec<KeyReference>,
+    /// Creator of the key, unless that is its owner.
+    pub(super) creator: Option<KeyCreator>,
     /// Time of the login, if the key is its direct result.
     pub(super) logged_in: Option<Timestamp>,
     /// True if the caller presented a secret that rotation has replaced.
@@ -52,6 +54,11 @@ impl Identity {
     /// Returns the UID of the user or team that the caller's access key belongs to.
     pub fn owner_uid(&self) -> &str {
         &self.lineage.owner_uid
+    }
+
+    /// Returns the creator of the caller's access key, unless that is its owner.
+    pub const fn creator(&self) -> Option<&KeyCreator> {
+        self.lineage.creator.as_ref()
     }
 
     /// Returns true if the caller logged in less than [`RECENT_LOGIN`] ago.

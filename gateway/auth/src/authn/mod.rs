@@ -323,7 +323,7 @@ impl Authenticator {
             Reason::Unauthorized => unauthorized(&error.message),
             _ => error,
         })?;
-        let is_login = key.spec.binding.is_some_and(|binding| binding.login);
+        let is_login = key.spec.binding.as_ref().is_some_and(|binding| binding.login);
         Ok(Identity {
             principal: valid.principal,
             key: stored.name.clone(),
@@ -332,6 +332,7 @@ impl Authenticator {
             lineage: Lineage {
                 owner_uid: valid.owner_uid,
                 chain: valid.chain,
+                creator: key.spec.binding.and_then(|binding| binding.creator),
                 logged_in: key.metadata.creation_timestamp.filter(|_| is_login),
                 is_previous_secret: secret_expiry.is_some(),
             },

@@ -141,6 +141,21 @@ impl Authorizer {
         })
     }
 
+    /// Authenticates a caller again, and returns the principal that their request to the gateway itself runs as now.
+    ///
+    /// Call it after receiving a request body, which a client can hold back until it has lost its access.
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 if the credential is no longer valid, 403 if its impersonation is no longer allowed, 503 if the
+    /// replica is too old, or an error from the store.
+    pub async fn current_principal(&self, identity: &Identity) -> Result<Principal, Box<Status>> {
+        self.authenticator.freshness().check().await?;
+        let mut current = self.authenticator.revalidate(identity).await?;
+        current.impersonation.clone_from(&identity.impersonation);
+        self.effective_principal(&current, None).await
+    }
+
     /// Completes when `grant` is no longer valid, or when the replica has become too old to tell.
     pub async fn revoked(&self, mut grant: Grant) -> EndReason {
         let mut changes = self.permission_changes();

@@ -5,18 +5,20 @@
 //! - `cluster_access`: access to tenant and connected clusters, and the identity that their API servers see.
 //! - `long_running`: authorizes proxied requests, and re-authorizes any request for as long as it runs.
 //! - `object_filter`: lists and watches that show only what the caller may get.
+//! - `tenant_tokens`: whether a tenant cluster's own service account tokens may reach it.
 
 mod cluster_access;
 mod impersonation;
 pub mod long_running;
 mod object_filter;
 pub mod roles;
+mod tenant_tokens;
 
 pub use impersonation::record_original_user;
 
 use crate::authn::Authenticator;
 use crate::permission_changes::PermissionChanges;
-use crate::rbac_cache::RbacCache;
+use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::subject_index::SubjectIndex;
 use hanse_api::access::{Action, Decision, GROUP_ADMINS, Principal, Target, decide};
 use hanse_api::status::{Reason, Status};
@@ -34,6 +36,8 @@ pub struct Authorizer {
     /// Revalidates credentials and resolves impersonated users.
     authenticator: Authenticator,
     changes: PermissionChanges,
+    /// Whether each tenant cluster's own tokens may reach it.
+    tenant_tokens: LookupCache<bool>,
 }
 
 impl Authorizer {
@@ -52,6 +56,7 @@ impl Authorizer {
             subject_index,
             authenticator,
             changes,
+            tenant_tokens: LookupCache::default(),
         }
     }
 

@@ -10,7 +10,6 @@ use hanse_api::kinds::{
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::resources::{Project, ProjectSpec, User};
-use hanse_api::status::Reason;
 use hanse_state::objects::ObjectKey;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -67,23 +66,11 @@ impl<'a> RoleCache<'a> {
         if Subject::first_match(&object, self.principal).is_none() || self.membership(project).await.is_member() {
             return object;
         }
-        let Owner { user, team } = object.owner.clone();
-        let owners = [
-            Owner {
-                user,
-                ..Owner::default()
-            },
-            Owner {
-                team,
-                ..Owner::default()
-            },
-        ];
-        for owner in owners.iter().filter(|owner| **owner != Owner::default()) {
-            if !belongs_to_project(self.authorizer, owner, project).await {
-                return ObjectAccess::default();
-            }
+        if owner_belongs_to_project(self.authorizer, &object, project).await {
+            object
+        } else {
+            ObjectAccess::default()
         }
-        object
     }
 
     /// Returns the global roles of the user and of the user's teams.
@@ -139,12 +126,32 @@ async fn management_roles(authorizer: &Authorizer, principal: &Principal) -> Vec
     rbac.management_roles(&user.map(|user| user.spec.cluster_roles).unwrap_or_default(), principal)
 }
 
-/// Returns false if a user or team has no place in `project`, as a member or through a management role. One that does
-/// not exist was not removed from the project, and counts as belonging to it.
+/// Returns true if the user and the team that own an object of `project` belong to that project, or if the object has
+/// never had an owner.
+pub(super) async fn owner_belongs_to_project(authorizer: &Authorizer, object: &ObjectAccess, project: &str) -> bool {
+    let Owner { user, team } = object.owner.clone();
+    let owners = [
+        Owner {
+            user,
+            ..Owner::default()
+        },
+        Owner {
+            team,
+            ..Owner::default()
+        },
+    ];
+    for owner in &owners {
+        if *owner != Owner::default() && !belongs_to_project(authorizer, owner, project).await {
+            return false;
+        }
+    }
+    !object.is_orphaned
+}
+
+/// Returns true if a user or team exists and has a place in `project`, as a member or through a management role.
 async fn belongs_to_project(authorizer: &Authorizer, subject: &Owner, project: &str) -> bool {
-    let principal = match authorizer.rbac.principal_of(subject).await {
-        Ok(principal) => principal,
-        Err(error) => return error.reason == Reason::NotFound,
+    let Ok(principal) = authorizer.rbac.principal_of(subject).await else {
+        return false;
     };
     let mut roles = RoleCache::new(authorizer, &principal);
     if principal.is_in(GROUP_ADMINS) || roles.membership(project).await.is_member() {
@@ -196,7 +203,7 @@ pub const KINDS_WITH_ACCESS_RULES: [&KindName; 6] = [
 /// [`Membership`] instead.
 ///
 /// Falls back to a linearizable read, because the object may just have been created through another server.
-async fn load_object_access(authorizer: &Authorizer, target: &Target<'_>) -> Option<ObjectAccess> {
+pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<'_>) -> Option<ObjectAccess> {
     let key = match *target {
         Target::Tenant { project, name } => {
             ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name)

@@ -13,7 +13,10 @@ use hanse_auth::authn::binding::{MAX_SCOPE_OBJECTS, stored_uid};
 use hanse_state::objects::{ObjectError, ObjectKey};
 use std::collections::BTreeMap;
 
-/// Returns the caller as the creator of a key for `owner`, or `None` if the caller is that owner.
+/// Returns the creator of a key that the caller makes for `owner`.
+///
+/// If the caller authenticates as that owner, it is the creator of the caller's own key, if any. A member's second team
+/// key thus ends with their membership even after another member has taken over the first.
 pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<KeyCreator> {
     let name = &caller.principal.user;
     let (user, team) = match name.strip_prefix(GROUP_TEAM_PREFIX) {
@@ -21,7 +24,12 @@ pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<KeyCreator> {
         None => (name.clone(), String::new()),
     };
     let uid = caller.owner_uid().to_owned();
-    Some(KeyCreator { user, team, uid }).filter(|creator| creator.subject() != *owner)
+    let creator = KeyCreator { user, team, uid };
+    if creator.subject() == *owner {
+        caller.creator().cloned()
+    } else {
+        Some(creator)
+    }
 }
 
 /// Returns the UIDs of the objects that a scope names. `kind` identifies the request in errors.
