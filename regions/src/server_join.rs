@@ -219,7 +219,7 @@ async fn is_revoked(objects: &Objects, key_sha256: &str) -> Result<bool, JoinErr
 ///
 /// Returns an error if the object cannot be read or the deletion cannot be committed.
 pub async fn withdraw(objects: &Objects, name: &str, id: u64) -> Result<(), JoinError> {
-    delete_server(objects, name, id, false).await
+    delete_server(objects, name, id, None).await
 }
 
 /// Deletes the `Server` object of a removed member and revokes its key.
@@ -227,8 +227,9 @@ pub async fn withdraw(objects: &Objects, name: &str, id: u64) -> Result<(), Join
 /// # Errors
 ///
 /// Returns an error if the object cannot be read or the deletion cannot be committed.
-pub async fn retire(objects: &Objects, name: &str, id: u64) -> Result<(), JoinError> {
-    delete_server(objects, name, id, true).await
+pub async fn retire(objects: &Objects, rng: &dyn Rng, name: &str, id: u64) -> Result<(), JoinError> {
+    let uid = rng.uuid();
+    delete_server(objects, name, id, Some(uid.as_str())).await
 }
 
 /// Updates the ID of a server that rejoined under a new one. Its key stays valid, because it is the same server on the
@@ -263,14 +264,15 @@ pub async fn update_rejoined_id(objects: &Objects, name: &str, old: u64, new: u6
     Err(JoinError::Contended)
 }
 
-/// Returns the operation that revokes a server's key.
-fn revoke_key_op(server: &Server) -> Result<Op, JoinError> {
+/// Returns the operation that revokes a server's key. Logins rely on `uid` as a value that this server cannot know.
+fn revoke_key_op(server: &Server, uid: &str) -> Result<Op, JoinError> {
     let hash = &server.spec.key_sha256;
     let revoked = RevokedKey {
         api_version: REVOKED_KEYS.api_version(),
         kind: REVOKED_KEYS.kind.to_owned(),
         metadata: ObjectMeta {
             name: hash.clone(),
+            uid: uid.to_owned(),
             ..ObjectMeta::default()
         },
         spec: RevokedKeySpec {
@@ -284,7 +286,8 @@ fn revoke_key_op(server: &Server) -> Result<Op, JoinError> {
     Ok(Op::Create { key, value })
 }
 
-async fn delete_server(objects: &Objects, name: &str, id: u64, revoke_key: bool) -> Result<(), JoinError> {
+/// Deletes a `Server` object. With `revocation_uid`, it also revokes the key.
+async fn delete_server(objects: &Objects, name: &str, id: u64, revocation_uid: Option<&str>) -> Result<(), JoinError> {
     let key = ObjectRef::cluster_scoped(name).key(SERVERS);
     for _ in 0..MAX_ATTEMPTS {
         let Some(stored) = objects.get(&key).await.map_err(JoinError::Management)? else {
@@ -300,8 +303,11 @@ async fn delete_server(objects: &Objects, name: &str, id: u64, revoke_key: bool)
         }];
         // Objects written by older versions do not record the key.
         let hash = &server.spec.key_sha256;
-        if revoke_key && !hash.is_empty() && !is_revoked(objects, hash).await? {
-            ops.push(revoke_key_op(&server)?);
+        if let Some(uid) = revocation_uid
+            && !hash.is_empty()
+            && !is_revoked(objects, hash).await?
+        {
+            ops.push(revoke_key_op(&server, uid)?);
         }
         match objects.commit(ops).await {
             Ok(_) => return Ok(()),
@@ -628,7 +634,7 @@ mod tests {
             let server: Server = serde_json::from_slice(&stored.value).unwrap();
             assert_eq!(server.spec.id, now, "{old} to {new}");
         }
-        retire(&objects, "us-1", 5).await.unwrap();
+        retire(&objects, &SeededRng::new(2), "us-1", 5).await.unwrap();
         let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
         assert!(
             revoked.items.is_empty(),
@@ -651,14 +657,17 @@ mod tests {
         withdraw(&objects, "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, Vec::<String>::new());
         let spec = join(&objects, (&token, &csr, "us-1"), &members, START).await.unwrap();
-        retire(&objects, "us-1", 4).await.unwrap();
+        retire(&objects, &SeededRng::new(2), "us-1", 4).await.unwrap();
         assert_eq!(
             revoked().await,
             Vec::<String>::new(),
             "retiring another ID must not revoke the key"
         );
-        retire(&objects, "us-1", 5).await.unwrap();
+        retire(&objects, &SeededRng::new(2), "us-1", 5).await.unwrap();
         assert_eq!(revoked().await, [spec.key_sha256]);
+        let list = objects.list(&REVOKED_KEYS, None, Page::default()).await.unwrap();
+        let record: RevokedKey = serde_json::from_slice(&list.items[0].value).unwrap();
+        assert_eq!(record.metadata.uid, SeededRng::new(2).uuid());
         let fresh = issue(&objects, "b", "us").await;
         let rejected = join(&objects, (&fresh, &csr, "us-2"), &members, START).await;
         assert!(matches!(rejected, Err(JoinError::KeyRevoked)), "{rejected:?}");

@@ -10,6 +10,7 @@ use hanse_gateway::MembershipError;
 use hanse_regions::server_join::{retire, update_rejoined_id};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::rng::{Rng, SharedRng};
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{Objects, Page, StoredObject};
 use hanse_state::{Store as _, StoreError};
@@ -36,7 +37,13 @@ pub(crate) fn member_role(membership: &ClusterMembership, id: NodeId) -> MemberR
 ///
 /// A server that removes itself can no longer write afterwards. The remaining leader then deletes the object in
 /// [`run_server_cleanup`].
-pub(crate) async fn remove(node: &Node, objects: &Objects, name: &str, id: NodeId) -> Result<(), MembershipError> {
+pub(crate) async fn remove(
+    node: &Node,
+    objects: &Objects,
+    rng: &dyn Rng,
+    name: &str,
+    id: NodeId,
+) -> Result<(), MembershipError> {
     // The Server object may still have the ID from before a rejoin.
     if let Err(error) = node.catch_up().await {
         tracing::debug!(
@@ -54,7 +61,7 @@ pub(crate) async fn remove(node: &Node, objects: &Objects, name: &str, id: NodeI
     if id == node.id() {
         return Ok(());
     }
-    let retired = retire(objects, name, id).await;
+    let retired = retire(objects, rng, name, id).await;
     retired.map_err(|error| {
         tracing::warn!(
             name,
@@ -124,6 +131,7 @@ pub(crate) async fn run_server_cleanup(
     node: Node,
     objects: Objects,
     clock: SharedClock,
+    rng: SharedRng,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
     let leadership = node.leadership(GroupId::MANAGEMENT);
@@ -164,7 +172,7 @@ pub(crate) async fn run_server_cleanup(
             if !node.is_fully_removed(id).await {
                 continue;
             }
-            if let Err(error) = retire(&objects, &name, id).await {
+            if let Err(error) = retire(&objects, rng.as_ref(), &name, id).await {
                 tracing::debug!(name, %error, "cannot delete the entry of a removed server yet");
             }
         }

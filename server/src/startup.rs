@@ -350,6 +350,7 @@ async fn serve(
         cluster_status: Arc::new(LiveStatus {
             node: node.clone(),
             objects: objects.clone(),
+            rng: Arc::clone(&context.rng),
             agents_ready: await_agents(node, Arc::clone(&hub) as _, &context.clock, &context.supervisor),
         }),
         backups: backups(config, context, &secrets.sealer, (node, engine))?,
@@ -580,7 +581,8 @@ fn spawn_membership_tasks(context: &ProcessContext, node: &Node, objects: &Objec
     let stop = |kind: TaskKind| context.supervisor.shutdown_token().phase(kind.phase());
     let clock = || Arc::clone(&context.clock);
     let kind = TaskKind::BestEffort;
-    let sweep = membership::run_server_cleanup(node.clone(), objects.clone(), clock(), stop(kind));
+    let rng = Arc::clone(&context.rng);
+    let sweep = membership::run_server_cleanup(node.clone(), objects.clone(), clock(), rng, stop(kind));
     spawn(kind, "server cleanup", Box::pin(sweep));
     let progress = membership::log_join_progress(node.clone(), clock(), stop(kind));
     spawn(kind, "join progress", Box::pin(progress));

@@ -9,6 +9,7 @@ use hanse_consensus::{ClusterMembership, MemberStatus, Node};
 use hanse_gateway::{ClusterStatus, MembershipError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
+use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{Objects, Page};
 use hanse_tunnel::AgentHub;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub struct LiveStatus {
     pub node: Node,
     /// The registry.
     pub objects: Objects,
+    /// Source of randomness.
+    pub rng: SharedRng,
     /// Cancelled once this server no longer waits for agents. See [`crate::readiness`].
     pub agents_ready: CancellationToken,
 }
@@ -73,7 +76,7 @@ impl ClusterStatus for LiveStatus {
     }
 
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {
-        membership::remove(&self.node, objects, name, id).await
+        membership::remove(&self.node, objects, self.rng.as_ref(), name, id).await
     }
 
     async fn update_peer_address(&self, id: u64, address: &str) -> Result<(), MembershipError> {

@@ -205,6 +205,9 @@ pub(crate) struct CliLoginCode {
     pub(crate) session: String,
     /// PKCE challenge: SHA-256 of the client's verifier, in base64url.
     pub(crate) challenge: String,
+    /// Value of `LoginHandler::removal_secret` at the login.
+    #[serde(default)]
+    pub(crate) removal_secret: String,
     /// Expiry time.
     pub(crate) expires: Timestamp,
 }
@@ -250,6 +253,9 @@ pub(crate) struct DeviceConfirmation {
     pub(crate) session: String,
     /// User code that the device shows.
     pub(crate) code: String,
+    /// Value of `LoginHandler::removal_secret` at the login.
+    #[serde(default)]
+    pub(crate) removal_secret: String,
     /// Expiry time.
     pub(crate) expires: Timestamp,
 }

@@ -2,7 +2,7 @@
 
 use crate::fixture::{API, Client, Fixture};
 use crate::oidc_fixture::{BoundGateway, Browser, Page, RealProvider, SECRET, authority, leaf, parameter, settings};
-use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, LOGIN_GRANTS, SPENT_LOGINS, TEAMS, USERS};
+use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, LOGIN_GRANTS, REVOKED_KEYS, SPENT_LOGINS, TEAMS, USERS};
 use hanse_gateway::{Gateway, tls_config};
 use hanse_runtime::pki::{load_certs, load_key};
 use hanse_runtime::supervisor::TaskKind;
@@ -447,6 +447,31 @@ async fn login_code_is_single_use_and_bound_to_its_verifier() {
     fixture.admin().merge(&format!("{API}/users/ann"), &patch).await.ok();
     let gone = exchange(&code, &verifier).await.fails(403);
     assert!(gone["message"].as_str().unwrap().contains("disabled"), "{gone}");
+}
+
+#[tokio::test]
+async fn logins_that_a_removed_server_could_have_sealed_are_rejected() {
+    let (fixture, _provider, mut browser, url) = start_with_provider(&json!({}), true).await;
+    let (verifier, challenge) = verifier();
+    let anonymous = fixture.client(None);
+    let exchange = async |page: &Page| {
+        let body = json!({ "code": page.between("<code>", "</code>"), "verifier": verifier });
+        anonymous.post("/auth/exchange", &body).await
+    };
+    let login = format!("{url}/login?challenge={challenge}");
+    for server in ["us-1", "ap-1"] {
+        let code = browser.log_in(&login, "corp", "ann-1").await;
+        let device = format!("{url}/login?device=BCDFG-HJKLM");
+        let page = browser.log_in(&device, "corp", "ann-1").await;
+        let form = format!("confirmation={}", page.between("name=\"confirmation\" value=\"", "\""));
+        let revoked = json!({ "server": server, "id": 2 });
+        fixture.put(&REVOKED_KEYS, "", server, revoked).await;
+        exchange(&code).await.fails(403);
+        let confirmed = browser.post(&format!("{url}/auth/device/confirm"), &form).await;
+        assert_login_failed(&confirmed, 403, "a server was removed");
+    }
+    let code = browser.log_in(&login, "corp", "ann-1").await;
+    exchange(&code).await.ok();
 }
 
 #[tokio::test]

@@ -1,8 +1,13 @@
 //! Tests of short-lived scoped tokens that are derived from access keys.
 
 use crate::fixture::{API, DEMO, Fixture, until};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_gateway::access_key;
+use hanse_runtime::pki::sha256_hex;
+use hanse_runtime::rng::SeededRng;
+use hanse_runtime::seal::Sealer;
 use serde_json::{Value, json};
 
 const TOKENS: &str = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
@@ -72,4 +77,25 @@ async fn token_requires_a_scope_and_cannot_exceed_its_owner() {
     let token = created["status"]["token"].as_str().unwrap().to_owned();
     let bearer = fixture.client(Some(token));
     bearer.get(&format!("{DEMO}/api/v1/pods")).await.fails(403);
+}
+
+#[tokio::test]
+async fn token_cannot_be_forged_from_the_seal_key_and_the_store() {
+    let sealer = Sealer::from_key(&[7; 32]).unwrap();
+    let fixture = Fixture::with(|deps| deps.sealer = sealer.clone()).await;
+    let hash = sha256_hex(b"admin-secret");
+    for (key, code) in [
+        (json!("admin"), 401),
+        (json!({ "id": "admin", "secret": hash }), 401),
+        (json!({ "id": "admin", "secret": "admin-secret" }), 200),
+    ] {
+        let payload = json!({
+            "key": key, "secret_sha256": hash, "expires": "2999-01-01T00:00:00Z",
+            "scope": { "projects": [{ "project": "*" }] },
+        });
+        let plain = payload.to_string();
+        let sealed = sealer.seal(&SeededRng::new(1), plain.as_bytes(), b"hanse scoped token");
+        let bearer = fixture.client(Some(format!("hst1.{}", URL_SAFE_NO_PAD.encode(sealed.unwrap()))));
+        assert_eq!(bearer.get(&format!("{DEMO}/api/v1/pods")).await.code, code, "{key}");
+    }
 }

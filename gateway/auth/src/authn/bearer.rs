@@ -4,6 +4,7 @@
 //! be accepted by accident.
 
 use http::header::{AUTHORIZATION, HeaderMap};
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// Prefix of every access key, so that secret scanners can find leaked keys.
@@ -18,7 +19,7 @@ const MAX_SECRET_LEN: usize = 128;
 const MAX_ID_TOKEN_LEN: usize = 16 * 1024;
 
 /// An access key as the caller presented it. `Debug` shows only the public ID.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PresentedKey {
     /// Public ID, which is the name of the AccessKey object.
     pub(crate) id: String,

@@ -60,8 +60,8 @@ pub const RESET_KEY_TYPE: &str = "Reset";
 /// The credential that a caller presented, kept for later revalidation.
 #[derive(Clone, Debug)]
 enum Credential {
-    /// Hash of the presented access key secret, used to detect a rotation.
-    AccessKey(String),
+    /// An access key. Its secret is used to detect a rotation and to derive tokens.
+    AccessKey(PresentedKey),
     /// A token derived from an access key.
     Scoped(Box<ScopedToken>),
     /// The user described by an ID token. The token cannot be rotated and simply expires.
@@ -165,9 +165,7 @@ impl Authenticator {
     async fn authenticate_scoped_token(&self, sealed: &str) -> Result<Identity, Box<Status>> {
         let token: Option<ScopedToken> = open(&self.sealer, self.clock.wall(), sealed);
         let token = token.ok_or_else(|| unauthorized("invalid or expired scoped token"))?;
-        let owner = self
-            .authenticate_key_hash(&token.key, token.secret_sha256.clone())
-            .await?;
+        let owner = self.authenticate_key(&token.key).await?;
         self.narrow(&token, owner).await
     }
 
@@ -178,7 +176,7 @@ impl Authenticator {
         // The token may come from a server that has applied more. The lookup makes this one catch up.
         if scope.is_none()
             && self
-                .get_from_leader(&ObjectKey::new(&ACCESS_KEYS, "", &token.key))
+                .get_from_leader(&ObjectKey::new(&ACCESS_KEYS, "", &token.key.id))
                 .await?
                 .is_some()
         {
@@ -201,12 +199,7 @@ impl Authenticator {
     }
 
     async fn authenticate_key(&self, presented: &PresentedKey) -> Result<Identity, Box<Status>> {
-        self.authenticate_key_hash(&presented.id, sha256_hex(presented.secret.as_bytes()))
-            .await
-    }
-
-    /// Authenticates the access key `id` by the hash of the presented secret.
-    async fn authenticate_key_hash(&self, id: &str, hash: String) -> Result<Identity, Box<Status>> {
+        let (id, hash) = (presented.id.as_str(), sha256_hex(presented.secret.as_bytes()));
         let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
         let now = self.clock.wall();
         let state = self.rbac.version();
@@ -216,7 +209,7 @@ impl Authenticator {
             None => {
                 let key = self.get_stored(&ACCESS_KEYS, id).await?;
                 let key = key.ok_or_else(|| unauthorized("unknown access key"))?;
-                let identity = self.identity_from_key(&key, hash).await?;
+                let identity = self.identity_from_key(&key, presented).await?;
                 // A key with an idle timeout is not cached, because each use moves its expiry.
                 if !identity.has_idle_timeout {
                     self.cache.put(cache_key, state, identity.clone());
@@ -239,16 +232,16 @@ impl Authenticator {
     ///
     /// Returns 401 if its key or user is no longer valid, or an error from the store.
     pub async fn revalidate(&self, identity: &Identity) -> Result<Identity, Box<Status>> {
-        let (hash, token) = match &identity.credential {
-            Credential::AccessKey(hash) => (hash, None),
-            Credential::Scoped(token) => (&token.secret_sha256, Some(token)),
+        let (presented, token) = match &identity.credential {
+            Credential::AccessKey(presented) => (presented, None),
+            Credential::Scoped(token) => (&token.key, Some(token)),
             Credential::IdToken(external_user) => {
                 return self.identity_from_claims(external_user, identity.expires).await;
             }
         };
         let key = self.get_stored(&ACCESS_KEYS, &identity.key).await?;
         let key = key.ok_or_else(|| unauthorized("the access key was deleted"))?;
-        let owner = self.identity_from_key(&key, hash.clone()).await?;
+        let owner = self.identity_from_key(&key, presented).await?;
         match token {
             Some(token) => self.narrow(token, owner).await,
             None => Ok(owner),
@@ -309,8 +302,13 @@ impl Authenticator {
         })
     }
 
-    /// Validates a stored key against the hash of the presented secret, and resolves its owner.
-    async fn identity_from_key(&self, stored: &StoredObject, secret_hash: String) -> Result<Identity, Box<Status>> {
+    /// Validates a stored key against the presented secret, and resolves its owner.
+    async fn identity_from_key(
+        &self,
+        stored: &StoredObject,
+        presented: &PresentedKey,
+    ) -> Result<Identity, Box<Status>> {
+        let secret_hash = sha256_hex(presented.secret.as_bytes());
         let now = self.clock.wall();
         let key: AccessKey = decode(&ACCESS_KEYS, stored)?;
         let Some(secret_expiry) = secret_validity(&secret_hash, &key.spec, now) else {
@@ -328,7 +326,7 @@ impl Authenticator {
             principal: valid.principal,
             key: stored.name.clone(),
             kind: key.spec.kind,
-            credential: Credential::AccessKey(secret_hash),
+            credential: Credential::AccessKey(presented.clone()),
             lineage: Lineage {
                 owner_uid: valid.owner_uid,
                 chain: valid.chain,

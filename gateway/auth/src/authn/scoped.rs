@@ -3,7 +3,7 @@
 //! They are sealed and never stored. Authenticating one validates its parent key, so the token ends with that key and
 //! with its owner's permissions.
 
-use super::{Credential, Identity};
+use super::{Credential, Identity, PresentedKey};
 use crate::sealed::Sealed;
 use hanse_api::Timestamp;
 use hanse_api::access::Scope;
@@ -14,10 +14,9 @@ use std::time::Duration;
 /// Payload of a scoped token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScopedToken {
-    /// Name of the parent AccessKey.
-    pub(super) key: String,
-    /// Hash of the secret that created the token, so that rotating the key invalidates its tokens.
-    pub(super) secret_sha256: String,
+    /// The access key that created the token, so that rotating the key invalidates its tokens. The hash of its secret
+    /// would prove nothing: a removed server has that hash and the seal key.
+    pub(super) key: PresentedKey,
     /// Scope of the token. It is never unrestricted.
     pub(super) scope: Scope,
     /// UIDs of the objects that the scope names.
@@ -48,12 +47,11 @@ impl ScopedToken {
         scope_uids: BTreeMap<String, String>,
         expires: Timestamp,
     ) -> Option<Self> {
-        let Credential::AccessKey(hash) = &caller.credential else {
+        let Credential::AccessKey(key) = &caller.credential else {
             return None;
         };
         caller.principal.scope.may_derive(&scope).then(|| Self {
-            key: caller.key.clone(),
-            secret_sha256: hash.clone(),
+            key: key.clone(),
             scope,
             scope_uids,
             expires: caller.expires.map_or(expires, |end| end.min(expires)),

@@ -247,7 +247,7 @@ impl LoginHandler<'_> {
             };
             self.redirect_with_code(*request, logged_in, proof).await
         } else {
-            self.finish_login(attempt.action, logged_in, key)
+            self.finish_login(attempt.action, logged_in, key).await
         }
     }
 
@@ -280,12 +280,13 @@ impl LoginHandler<'_> {
     }
 
     /// Performs any post-login action other than the redirect to an OIDC client.
-    pub(crate) fn finish_login(
+    pub(crate) async fn finish_login(
         &self,
         action: PostLoginAction,
         logged_in: AuthenticatedUser,
         key: Option<String>,
     ) -> Result<Response, LoginError> {
+        let removal_secret = self.removal_secret().await?;
         let (rng, sealer) = (self.backend.rng.as_ref(), &self.oidc.sealer);
         let now = self.backend.clock.wall();
         match action {
@@ -307,6 +308,7 @@ impl LoginHandler<'_> {
                     uid: logged_in.uid,
                     session: logged_in.session,
                     challenge,
+                    removal_secret,
                     expires: now.plus(CliLoginCode::TTL),
                 };
                 let code = seal(sealer, rng, &grant).ok_or_else(sealing_failed)?;
@@ -326,6 +328,7 @@ impl LoginHandler<'_> {
                     uid: logged_in.uid,
                     session: logged_in.session,
                     code: code.clone(),
+                    removal_secret,
                     expires: now.plus(DeviceConfirmation::TTL),
                 };
                 let sealed = seal(sealer, rng, &confirmation).ok_or_else(sealing_failed)?;

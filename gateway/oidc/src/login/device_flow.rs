@@ -14,7 +14,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hanse_api::kinds::LOGIN_GRANTS;
+use hanse_api::kinds::{LOGIN_GRANTS, REVOKED_KEYS};
 use hanse_api::resources::{LoginGrant, LoginGrantSpec};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::{new_meta, stored_json};
@@ -103,6 +103,24 @@ impl LoginHandler<'_> {
         }
     }
 
+    /// Returns a value that no removed server knows, or an empty one if none was removed.
+    ///
+    /// A removed server keeps the seal key, so a seal alone does not prove that a user has logged in. The record that
+    /// revokes its key has a random UID, and is written after it has stopped receiving the log.
+    pub(crate) async fn removal_secret(&self) -> Result<String, LoginError> {
+        let revoked = self.backend.objects.list(&REVOKED_KEYS, None, Page::default()).await;
+        let revoked = revoked.map_err(|e| registry_error(&e))?;
+        let latest = revoked.items.iter().max_by_key(|stored| stored.created);
+        Ok(latest.map(|stored| sha256_hex(&stored.value)).unwrap_or_default())
+    }
+
+    /// Rejects a sealed login that a removed server could have made.
+    async fn check_removal_secret(&self, presented: &str) -> Result<(), LoginError> {
+        let current = self.removal_secret().await?;
+        verify_slices_are_equal(presented.as_bytes(), current.as_bytes())
+            .map_err(|_| rejected("a server was removed during this login; log in again"))
+    }
+
     /// Exchanges a code for an access key. Only the client with the matching verifier can do so.
     async fn exchange(&self, code: &str, verifier: &str) -> Result<Response, LoginError> {
         let now = self.backend.clock.wall();
@@ -115,6 +133,7 @@ impl LoginHandler<'_> {
         let grant: CliLoginCode = open(&self.oidc.sealer, now, code).ok_or_else(invalid)?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, verifier.as_bytes()));
         verify_slices_are_equal(challenge.as_bytes(), grant.challenge.as_bytes()).map_err(|_| invalid())?;
+        self.check_removal_secret(&grant.removal_secret).await?;
         let token = OneTimeToken {
             id: &grant.id,
             expires: grant.expires,
@@ -217,6 +236,7 @@ impl LoginHandler<'_> {
             .non_empty("confirmation")
             .and_then(|sealed| open(&self.oidc.sealer, now, sealed))
             .ok_or_else(|| rejected("this confirmation has expired; log in again"))?;
+        self.check_removal_secret(&confirmation.removal_secret).await?;
         let logged_in = AuthenticatedUser {
             user: confirmation.user.clone(),
             uid: confirmation.uid.clone(),

@@ -148,7 +148,7 @@ impl LoginHandler<'_> {
                 };
                 self.redirect_with_code(*request, logged_in, auth_details).await?
             }
-            action => self.finish_login(action, logged_in, key)?,
+            action => self.finish_login(action, logged_in, key).await?,
         })
     }
 
