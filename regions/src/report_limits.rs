@@ -32,6 +32,9 @@ pub enum InvalidReport {
     /// The report refers to an intent that was never issued. After a restore, this lasts until the next intent arrives.
     #[error("it refers to an intent that this installation has not issued")]
     UnknownIntent,
+    /// The time of the report is before the Unix epoch.
+    #[error("its time is before 1970")]
+    Time,
 }
 
 /// What the servers have assigned to a cluster.
@@ -73,6 +76,10 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
 pub(crate) fn admit(mut report: AgentReport, assignment: &Assignment) -> Result<ObservationSpec, InvalidReport> {
     if !assignment.has_issued(report.intent_epoch, report.intent_revision) {
         return Err(InvalidReport::UnknownIntent);
+    }
+    // The earliest times that can be parsed cannot be stored in a form that parses again.
+    if report.observed_at.as_millis() < 0 {
+        return Err(InvalidReport::Time);
     }
     report
         .tenants
@@ -214,6 +221,16 @@ mod tests {
             let expected = (!accepted).then_some(InvalidReport::UnknownIntent);
             assert_eq!(admit(report, &assignment(0)).err(), expected);
         }
+    }
+
+    #[test]
+    fn time_that_could_not_be_read_back_is_rejected() {
+        let report = AgentReport {
+            observed_at: hanse_api::Timestamp::from_millis(-377_705_023_201_500),
+            ..AgentReport::default()
+        };
+        assert!(serde_json::from_value::<AgentReport>(serde_json::to_value(&report).unwrap()).is_err());
+        assert_eq!(admit(report, &assignment(0)).err(), Some(InvalidReport::Time));
     }
 
     #[test]

@@ -11,7 +11,8 @@
 //! **Guarantees.** An intent is written when its content changes, and once by each new holder of the lease. Its epoch
 //! is the highest fencing token that has written it, so it never decreases, even if the cluster moves to a region with
 //! an older lease. After a restore, the first token exceeds all earlier ones. The restored intent therefore replaces
-//! whatever the agent has received since the backup, while intents from before the restore remain stale.
+//! whatever the agent has received since the backup, while intents from before the restore remain stale. The first
+//! epoch is at least the revision of the `Cluster`, so it also exceeds those of a deleted cluster with the same name.
 //!
 //! **Assumptions.** A `TenantStore` exists only for a tenant cluster that has the `hanse.dev/tenant` finalizer.
 //!
@@ -135,7 +136,8 @@ impl Reconciler for IntentCompiler {
         let roles = role_definitions(cache, (&tenants, &cluster_roles), &before.roles);
         let Some(old) = stored else {
             let spec = IntentSpec {
-                epoch: 0,
+                // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
+                epoch: cache.clusters.get_by_name(key).map_or(0, |cluster| cluster.revision),
                 tenants,
                 roles,
                 cluster_roles,
@@ -391,6 +393,23 @@ mod tests {
         };
         fixture.put(INTENTS, &name, &new_intent("eu", spec, START));
         assert_eq!(written(&fixture, "eu"), None);
+    }
+
+    #[test]
+    fn recreated_cluster_starts_above_the_epoch_of_its_predecessor() {
+        let mut fixture = Fixture::new();
+        let lease = serde_json::json!({ "metadata": { "name": "us" }, "spec": { "holder": "us-1" } });
+        let old_epoch = fixture.put(
+            hanse_api::kinds::REGION_LEASES,
+            &ObjectRef::cluster_scoped("us"),
+            &lease,
+        );
+        fixture.cluster("moved", "eu", true);
+        let plan = intents("eu").plan(&fixture.cache, &"moved".to_owned(), START);
+        let Step::Write { intent, .. } = &plan.steps[0].step else {
+            panic!("{:?}", plan.steps);
+        };
+        assert!(intent.spec.epoch > old_epoch);
     }
 
     fn template(fixture: &mut Fixture, name: &str, spec: serde_json::Value) {
