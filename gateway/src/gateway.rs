@@ -63,9 +63,13 @@ impl Gateway {
         deps.supervisor
             .spawn(TaskKind::Controller, "flow control", adjust_limit);
         let recorder = start_audit(&deps);
+        let limiter = Arc::new(Limiter::new(&deps, context.authorizer.rbac().clone()));
+        let abort_stalled = Arc::clone(&limiter).abort_stalled_responses(shutdown.phase(Phase::Controllers));
+        deps.supervisor
+            .spawn(TaskKind::Controller, "stalled responses", abort_stalled);
         let state = GatewayState {
             service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
-            limiter: Arc::new(Limiter::new(&deps, context.authorizer.rbac().clone())),
+            limiter,
             context,
             hosts: LookupCache::default(),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),

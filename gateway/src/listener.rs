@@ -3,6 +3,7 @@
 
 use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
+use crate::limits::{Connection, Connections};
 use crate::middleware::ClientAddress;
 use crate::router::router;
 use crate::state::GatewayState;
@@ -77,12 +78,9 @@ pub(crate) async fn serve(
 ) -> Result<(), GatewayError> {
     let (acceptor, router) = (TlsAcceptor::from(tls), router(&state));
     let permits = Arc::new(Semaphore::new(state.deps.limits.connections));
+    let connections = Connections::default();
     let mut failures = 0;
     loop {
-        // Accept only below the connection limit. Further connections wait in the kernel's backlog.
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
-            return Ok(());
-        };
         let accepted = tokio::select! {
             () = state.shutdown.cancelled() => return Ok(()),
             accepted = listener.accept() => accepted,
@@ -98,6 +96,14 @@ pub(crate) async fn serve(
             }
         };
         failures = 0;
+        // Waiting for a connection to end would let one client lock out all others.
+        if permits.available_permits() == 0 {
+            connections.close_one();
+        }
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
+            return Ok(());
+        };
+        let slot = connections.add();
         let (task_state, acceptor, router) = (Arc::clone(&state), acceptor.clone(), router.clone());
         state
             .deps
@@ -111,12 +117,18 @@ pub(crate) async fn serve(
                     router,
                     acceptor,
                     stream,
-                    (peer.ip(), lane_connection.clone()),
+                    (peer.ip(), lane_connection.clone(), Arc::clone(&slot.connection)),
                 );
+                let close = slot.close.clone();
+                let serving = async move {
+                    let result = close.run_until_cancelled(Box::pin(serving)).await;
+                    result.unwrap_or_else(|| Err("the server has reached its connection limit".to_owned()))
+                };
                 if let Err(error) = lane_connection.run(serving).await {
                     // Peers may disconnect at any time, so this is not a server error.
                     tracing::debug!(%peer, error, "connection closed with an error");
                 }
+                drop(slot);
                 Ok(())
             });
     }
@@ -127,7 +139,7 @@ async fn serve_connection(
     router: Router,
     acceptor: TlsAcceptor,
     mut stream: TcpStream,
-    (peer, lane_connection): (IpAddr, ConnectionAccount),
+    (peer, lane_connection, connection): (IpAddr, ConnectionAccount, Arc<Connection>),
 ) -> Result<(), String> {
     stream.set_nodelay(true).map_err(|e| e.to_string())?;
     let handshake = timeout(state.deps.clock.as_ref(), state.deps.limits.handshake, async {
@@ -139,6 +151,7 @@ async fn serve_connection(
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         let client = trusted.request_client(peer, request.headers());
         request.extensions_mut().insert(account.clone());
+        request.extensions_mut().insert(Arc::clone(&connection));
         request.extensions_mut().insert(ClientAddress(client));
         router.clone().oneshot(request)
     });

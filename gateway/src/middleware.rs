@@ -13,7 +13,7 @@
 //! 9. In the handler: apply flow control between users (docs/design/0020-flow-control.md).
 //! 10. In the handler: authorize and serve the request. Short requests have a timeout.
 
-use crate::limits::{Account, QuotaHook};
+use crate::limits::{Account, Connection, QuotaHook};
 use crate::route::{Resolver, Route};
 use crate::state::{GatewayState, InFlightPermit};
 use axum::extract::{FromRequestParts, Request, State};
@@ -194,6 +194,7 @@ pub(crate) async fn login(
         return Ok(next.run(request).await);
     };
     let mut request = request.map(request_body);
+    let _login = state.limiter.reserve_login(audit.source)?;
     let _in_flight = take::<InFlightPermit>(request.extensions_mut())?.outside_reserve(&state.limiter)?;
     let result = serve_login(&state, oidc, request, login_route.clone(), Arc::clone(&audit)).await;
     Ok(count_rejected_login(&state, &audit, &login_route, result)?.into_response())
@@ -216,6 +217,9 @@ pub(crate) async fn authenticate(
     let audited_as = principal.as_ref().unwrap_or(&identity.principal);
     audit.set_user(&identity.principal, &identity.key, audited_as);
     let account = state.limiter.account(&identity, audited_as, request.version()).await?;
+    if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
+        connection.set_holder(&account.name);
+    }
     let in_flight = admit_account(&state, &account, &audit, in_flight)?;
     let principal = principal?;
     request.extensions_mut().insert(Authenticated {

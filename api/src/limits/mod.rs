@@ -139,6 +139,8 @@ const fn project(name: &'static str, default: u64) -> Limit {
 pub const STREAMS: Limit = identity("streams", 500);
 /// Bytes of one identity's request bodies that a server buffers at once.
 pub const REQUEST_BYTES: Limit = identity("request-bytes", 32 * MIB).within(4 * MIB, 1 << 40);
+/// Bytes of responses that a server holds for one identity, because its clients have not read them yet.
+pub const RESPONSE_BYTES: Limit = identity("response-bytes", 256 * MIB).within(MIB, 1 << 40);
 /// Audit events that one identity causes per minute and server. This is the default request rate of client-go.
 pub const AUDIT_EVENTS_PER_MINUTE: Limit = identity("audit-events-per-minute", 300).within(1, 1 << 30);
 /// Logins of one user per minute and server. Token refreshes of OIDC clients have the same limit, separately.
@@ -147,7 +149,11 @@ pub const LOGINS_PER_MINUTE: Limit = identity("logins-per-minute", 30).within(1,
 pub const MAX_OBJECT_SIZE: Limit = identity("max-object-size", 256 << 10);
 /// The limits of the identity that the service accounts of a project's tenant clusters share at the gateway. They have
 /// the names and defaults of a user's limits, and are read through those.
-const SERVICE_ACCOUNT_LIMITS: [Limit; 2] = [
+const SERVICE_ACCOUNT_LIMITS: [Limit; 3] = [
+    Limit {
+        scope: LimitScope::Project,
+        ..RESPONSE_BYTES
+    },
     Limit {
         scope: LimitScope::Project,
         ..STREAMS
@@ -170,6 +176,7 @@ pub fn all() -> impl Iterator<Item = Limit> {
         MAX_OBJECT_SIZE,
         STREAMS,
         REQUEST_BYTES,
+        RESPONSE_BYTES,
         AUDIT_EVENTS_PER_MINUTE,
         LOGINS_PER_MINUTE,
         CLUSTER_TENANTS,

@@ -11,6 +11,8 @@ use std::time::Duration;
 const BURST_MINUTES: u128 = 5;
 /// Cost of one event. In this unit, a rate of one event per minute repays 1 per nanosecond.
 const EVENT_COST: u128 = 60_000_000_000;
+/// Bytes of written objects that cost as much as one event. Every version of an object is kept until it is compacted.
+pub(crate) const BYTES_PER_EVENT: usize = 64 << 10;
 
 /// How a request may draw on a budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,11 @@ impl EventBudget {
     /// Pays for one event.
     pub fn spend(&self) {
         self.0.lock().level += EVENT_COST;
+    }
+
+    /// Pays for `bytes` of written objects.
+    pub(crate) fn spend_bytes(&self, bytes: usize) {
+        self.0.lock().level += EVENT_COST * bytes as u128 / BYTES_PER_EVENT as u128;
     }
 
     /// Returns the seconds until another event fits at a rate of `per_minute`, or `None` if it fits now.

@@ -5,6 +5,7 @@
 //!   forget to audit a write.
 //! - `recorder` records requests that change nothing: denials, failed logins, sessions and sensitive reads.
 //! - `proxied` records writes and sessions inside clusters, in batches and within a budget for each caller.
+//! - `event_class` says which of those a flood must not hide.
 //! - `aggregator` combines repeated denials.
 //! - `retention` removes the oldest events by count and age.
 //! - `budget` limits the rate at which one identity causes events.
@@ -17,6 +18,7 @@
 pub mod aggregator;
 pub mod budget;
 pub mod context;
+pub mod event_class;
 pub mod policy;
 pub mod proxied;
 pub mod recorder;

@@ -32,7 +32,7 @@ pub struct AuditSettings {
     /// Maximum size in bytes of a request or response body that is recorded in an event.
     pub max_body_bytes: usize,
     /// Events per minute that one user, or the service accounts of one project, may cause on one server with
-    /// requests inside clusters. See [`crate::proxied`].
+    /// ordinary writes inside clusters. See [`crate::proxied`].
     pub proxied_events_per_minute: u32,
     /// Policy rules. The first matching rule applies.
     #[serde(rename = "rule", skip_serializing_if = "Vec::is_empty")]

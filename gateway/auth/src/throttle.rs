@@ -239,7 +239,7 @@ impl PasswordThrottle {
 
 /// Returns the rate limiting key for an address. IPv6 addresses are grouped by /64, because one client usually controls
 /// the whole prefix.
-fn network(address: IpAddr) -> IpAddr {
+pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(v4) => v4.into(),
         IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & (u128::MAX << 64)).into(),

@@ -79,6 +79,8 @@ async fn serve_api(
         .acquire_seat(&state.management_flow, &account.name, cost, in_flight)
         .await?;
     let _buffered = state.limiter.reserve_body(&account, &body, state.deps.limits.body)?;
+    let _list = state.limiter.list_permit(&account, &info.verb).await;
+    state.limiter.check_unread_responses(&account)?;
     // Marking an object for deletion makes it larger, but must work at any usage.
     let quota = QuotaHook::for_account(&state.limiter, &account).filter(|_| head.method != Method::DELETE);
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
@@ -111,7 +113,9 @@ async fn serve_api(
         // The request is authorized, and no part of the response has been sent yet.
         state.audit_request_start(&audit).await?;
     }
-    Ok(state.gzip.compress(&head.headers, response))
+    let buffered = http_body::Body::size_hint(response.body()).lower();
+    let response = state.gzip.compress(&head.headers, response);
+    Ok(state.limiter.track_response(&account, "", response, buffered))
 }
 
 /// Returns the query with `resourceVersion=0`, if the request is a linearizable read and this server has lost contact

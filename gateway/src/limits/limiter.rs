@@ -1,31 +1,45 @@
 //! What each identity uses of this server: streams, buffered bodies and the rate of audit events. Also keeps a reserve
 //! of the server's capacity for administrators.
 
+use super::responses::{CHECK_INTERVAL, Delivery, Responses};
 use crate::deps::GatewayDeps;
 use hanse_api::access::{GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, TEAMS, USERS};
-use hanse_api::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, STREAMS};
+use hanse_api::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, RESPONSE_BYTES, STREAMS};
 use hanse_api::status::{Reason, Status};
+use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::registry_error;
 use hanse_audit::budget::{EventBudget, Priority};
 use hanse_audit::context::AuditContext;
 use hanse_audit::policy::AuditPolicy;
 use hanse_auth::authn::Identity;
 use hanse_auth::rbac_cache::{LookupCache, RbacCache};
+use hanse_auth::throttle::network;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounterVec, counter_vec, register};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use hanse_tunnel::TunnelIo;
 use http::Version;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
 
 /// One in this many requests, streams and connections of a server is reserved for administrators.
 const RESERVE_DIVISOR: usize = 10;
 /// Maximum bytes of request bodies that a server buffers for all callers other than administrators.
 const SHARED_REQUEST_BYTES: u64 = 512 << 20;
+/// Requests to the login endpoints, which need no credentials, may be one in this many requests of a server.
+const LOGIN_SHARE_DIVISOR: usize = 4;
+/// Maximum number of such requests in flight from one address.
+const MAX_LOGINS_PER_ADDRESS: u64 = 50;
+/// Maximum number of lists that a server builds for one account at once. Their size is known only afterwards.
+const MAX_CONCURRENT_LISTS: usize = 16;
 /// Audit events per minute that all unauthenticated clients together may cause in full detail.
 const ANONYMOUS_EVENTS_PER_MINUTE: u64 = 300;
 /// Maximum number of keys that are read to find the creator of a team's key. No valid key has more ancestors.
@@ -37,7 +51,7 @@ const MIN_SWEEP_THRESHOLD: usize = 1024;
 
 /// An amount that is in use.
 #[derive(Default)]
-struct Pool(Arc<AtomicU64>);
+pub(super) struct Pool(Arc<AtomicU64>);
 
 /// A part of a [`Pool`]. It is returned on drop.
 pub(crate) struct Reservation {
@@ -56,8 +70,34 @@ impl Pool {
         })
     }
 
+    /// Reserves an amount that is already in use, whatever the total.
+    pub(super) fn add(&self, amount: u64) -> Reservation {
+        self.0.fetch_add(amount, Ordering::SeqCst);
+        Reservation {
+            used: Arc::clone(&self.0),
+            amount,
+        }
+    }
+
+    pub(super) fn used(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+
     fn is_empty(&self) -> bool {
-        self.0.load(Ordering::SeqCst) == 0
+        self.used() == 0
+    }
+}
+
+impl Reservation {
+    /// Moves `amount` to a new reservation. Whatever this one lacks is added to the pool.
+    pub(super) fn split_off(&mut self, amount: u64) -> Self {
+        let moved = amount.min(self.amount);
+        self.amount -= moved;
+        self.used.fetch_add(amount - moved, Ordering::SeqCst);
+        Self {
+            used: Arc::clone(&self.used),
+            amount,
+        }
     }
 }
 
@@ -86,11 +126,22 @@ impl SharedPool {
     }
 }
 
+/// Permits for building lists.
+struct ListPermits(Arc<Semaphore>);
+
+impl Default for ListPermits {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_CONCURRENT_LISTS)))
+    }
+}
+
 /// What is in use under one name on this server.
 #[derive(Default)]
 pub(super) struct ServerUsage {
     streams: Pool,
     request_bytes: Pool,
+    response_bytes: Pool,
+    lists: ListPermits,
     pub(super) events: Arc<EventBudget>,
     /// Orders this server's writes to one quota, which would otherwise fail each other's preconditions.
     pub(super) writer: Arc<tokio::sync::Mutex<()>>,
@@ -153,6 +204,8 @@ pub(crate) struct Limiter {
     streams: SharedPool,
     connections: SharedPool,
     request_bytes: SharedPool,
+    logins: SharedPool,
+    responses: Responses,
     anonymous_events: Arc<EventBudget>,
     rejections: IntCounterVec,
 }
@@ -171,6 +224,8 @@ impl Limiter {
             streams: SharedPool::without_reserve(deps.limits.streams),
             connections: SharedPool::without_reserve(deps.limits.connections),
             request_bytes: SharedPool::new(SHARED_REQUEST_BYTES),
+            logins: SharedPool::new(deps.limits.requests.div_ceil(LOGIN_SHARE_DIVISOR) as u64),
+            responses: Responses::default(),
             anonymous_events: Arc::default(),
             rejections: register(&deps.metrics, rejections),
         }
@@ -264,6 +319,7 @@ impl Limiter {
                 is_referenced
                     || !usage.streams.is_empty()
                     || !usage.request_bytes.is_empty()
+                    || !usage.response_bytes.is_empty()
                     || !usage.events.is_unused(now)
             });
             table.sweep_threshold = MIN_SWEEP_THRESHOLD.max(table.entries.len() * 2);
@@ -297,6 +353,18 @@ impl Limiter {
     /// Reserves a short request of a caller other than an administrator, or fails with 429.
     pub(crate) fn reserve_request(&self) -> Result<Reservation, Box<Status>> {
         self.reserve_shared(&self.requests, 1)
+    }
+
+    /// Reserves a request to a login endpoint, or fails with 429. Anyone can keep such a request open by withholding
+    /// its body.
+    pub(crate) fn reserve_login(&self, source: IpAddr) -> Result<[Reservation; 2], Box<Status>> {
+        let usage = self.usage(&format!("address/{}", network(source)));
+        let own = usage.streams.reserve(1, MAX_LOGINS_PER_ADDRESS).map_err(|_| {
+            self.count_rejection("logins-in-flight");
+            let message = "too many login requests from this address are in progress; try again later";
+            Box::new(Status::new(Reason::TooManyRequests, message).retry_after(1))
+        })?;
+        Ok([own, self.reserve_shared(&self.logins, 1)?])
     }
 
     /// Reserves a long-running request, or fails with 429.
@@ -334,6 +402,69 @@ impl Limiter {
             self.throttled(&account.name, &REQUEST_BYTES, &usage, 1)
         })?;
         Ok(vec![own, self.reserve_shared(&self.request_bytes, bytes)?])
+    }
+
+    /// Waits until the account may build another list, if the request has one of the verbs that do.
+    pub(crate) async fn list_permit(&self, account: &Account, verb: &str) -> Option<OwnedSemaphorePermit> {
+        let is_list = matches!(verb, "list" | "watch" | "deletecollection");
+        let (_, usage) = account.limited.as_ref().filter(|_| is_list)?;
+        Arc::clone(&usage.lists.0).acquire_owned().await.ok()
+    }
+
+    /// Fails with 429 if the account's unread responses have reached their limit.
+    pub(crate) fn check_unread_responses(&self, account: &Account) -> Result<(), Box<Status>> {
+        let Some((limits, usage)) = &account.limited else {
+            return Ok(());
+        };
+        let (used, max) = (usage.response_bytes.used(), limits.get(&RESPONSE_BYTES));
+        if used < max {
+            return Ok(());
+        }
+        let usage = format!("has {used} of {max} allowed bytes of unread responses");
+        Err(self.throttled(&account.name, &RESPONSE_BYTES, &usage, 1))
+    }
+
+    /// Counts a response against the account until it is read. `buffered` bytes of it are in memory. `source` is the
+    /// connected cluster that sends it, or empty.
+    pub(crate) fn track_response(
+        &self,
+        account: &Account,
+        source: &str,
+        response: Response,
+        buffered: u64,
+    ) -> Response {
+        let Some((_, usage)) = &account.limited else {
+            return response;
+        };
+        let memory = usage.response_bytes.add(buffered);
+        response.map(|body| self.responses.track_body(&account.name, source, body, memory))
+    }
+
+    /// Like [`Self::track_response`], for an upgraded connection.
+    pub(crate) fn track_upgrade(
+        &self,
+        account: &Account,
+        source: &str,
+        io: TunnelIo,
+    ) -> (TunnelIo, Option<Arc<Delivery>>) {
+        if !account.is_limited() {
+            return (io, None);
+        }
+        let (io, delivery) = self.responses.track_upgrade(&account.name, source, io);
+        (io, Some(delivery))
+    }
+
+    /// Aborts the responses of accounts that leave too many unread, until `stop` is cancelled.
+    pub(crate) async fn abort_stalled_responses(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                () = self.clock.sleep(CHECK_INTERVAL) => {}
+            }
+            for _ in 0..self.responses.abort_stalled() {
+                self.count_rejection("stalled-responses");
+            }
+        }
     }
 
     /// Makes the account pay for the audit events of a request. Fails with 429 if it would cause one and cannot pay.

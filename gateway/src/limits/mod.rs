@@ -2,10 +2,15 @@
 //!
 //! - `limiter`: what an identity uses of this server, and the reserve for administrators.
 //! - `quota`: the commit hook that enforces quotas on stored objects; `charges`: its records of usage per identity.
+//! - `responses`: responses that clients have not read yet; `connections`: who holds the connections.
 
 mod charges;
+mod connections;
 mod limiter;
 mod quota;
+mod responses;
 
+pub(crate) use connections::{Connection, Connections};
 pub(crate) use limiter::{Account, Limiter, Reservation};
 pub(crate) use quota::QuotaHook;
+pub(crate) use responses::Delivery;

@@ -27,6 +27,7 @@ pub(super) async fn serve(
     mut outgoing: UpstreamRequest,
     body: Body,
 ) -> Result<Response, Box<Status>> {
+    state.limiter.check_unread_responses(&outgoing.account)?;
     let is_long_running = outgoing.info.long_running();
     let stream_permit = if is_long_running {
         Some(state.acquire_stream_permit(&outgoing.account)?)
@@ -56,13 +57,10 @@ pub(super) async fn serve(
     let (mut head, response_body) = response.into_parts();
     check_response(&outgoing, head.status, &mut head.headers)?;
     let end = is_long_running.then(|| stream_end(&state, &outgoing));
-    Ok(build_response(
-        head.status,
-        head.headers,
-        response_body,
-        end,
-        stream_permit,
-    ))
+    let response = build_response(head.status, head.headers, response_body, end, stream_permit);
+    Ok(state
+        .limiter
+        .track_response(&outgoing.account, &outgoing.cluster, response, 0))
 }
 
 /// Sends the request, and retries until it is accepted or a retry is no longer allowed.

@@ -5,6 +5,7 @@
 //! has not signed gets the same 401 as on any other path.
 
 use super::{AdmittedRequest, Upstream, bad_request, dispatch, parse_request, upgrade};
+use crate::limits::Connection;
 use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
 use crate::route::Route;
 use crate::state::GatewayState;
@@ -54,6 +55,9 @@ async fn serve(
     let account = state.limiter.service_accounts(&project, request.version()).await?;
     if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
         connection.set_caller(&account.name);
+    }
+    if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
+        connection.set_holder(&account.name);
     }
     let impersonation = parse_headers(request.headers())?;
     let audited_as = impersonation

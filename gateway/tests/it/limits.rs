@@ -6,6 +6,7 @@ use hanse_api::kinds::{CHARGES, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
 use hanse_gateway::{GatewayDeps, Oidc, access_key};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::{ObjectKey, Op, Page};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -328,6 +329,81 @@ async fn audit_events_are_rate_limited_but_reads_and_deletions_continue() {
     // Reading secrets is audited too.
     bob.get(SECRETS).await.fails(429);
     eve(&fixture).post(OWN_KEYS, &named("other")).await.ok();
+}
+
+#[tokio::test]
+async fn rewriting_a_large_lease_is_rate_limited() {
+    let fixture = start(|_| {}).await;
+    set_limit(&fixture, "users/bob", "audit-events-per-minute", "1").await;
+    let leases = "/kubernetes/management/apis/coordination.k8s.io/v1/namespaces/p-default/leases";
+    let (bob, path) = (fixture.bob(), format!("{leases}/l"));
+    bob.post(leases, &named("l")).await.ok();
+    for n in 0..20 {
+        bob.merge(&path, &annotation("n", n.to_string())).await.ok();
+    }
+    let mut codes = Vec::new();
+    for n in 0..8 {
+        let large = annotation("n", n.to_string().repeat(200_000));
+        codes.push(bob.merge(&path, &large).await.code.as_u16());
+    }
+    assert_eq!((codes[0], codes[7]), (200, 429));
+}
+
+#[tokio::test]
+async fn unread_responses_are_limited_per_identity() {
+    let fixture = start(|_| {}).await;
+    set_limit(&fixture, "users/bob", "response-bytes", "1Mi").await;
+    for name in ["a", "b", "c"] {
+        let map = json!({ "metadata": { "name": name }, "data": { "a": "x".repeat(900_000) } });
+        fixture.admin().post(MAPS, &map).await.ok();
+    }
+    let bob = fixture.bob();
+    let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(1024_u32);
+    let (mut sender, connection) = builder.handshake(TokioIo::new(bob.tls(b"h2").await)).await.unwrap();
+    tokio::spawn(connection);
+    let mut request = bob.request("GET", &format!("https://gateway{MAPS}"), &[], "");
+    request.headers_mut().remove("host");
+    let unread = soon(sender.send_request(request)).await.unwrap();
+    assert_eq!(unread.status(), 200);
+    assert_fails(&bob.get(TENANTS).await, 429, "response-bytes");
+    eve(&fixture).get(TENANTS).await.ok();
+    drop(unread);
+    until("the response is released", async || bob.get(TENANTS).await.code == 200).await;
+}
+
+#[tokio::test]
+async fn idle_anonymous_connections_do_not_lock_out_users() {
+    let fixture = start(|deps| deps.limits.connections = 8).await;
+    let mut watch = fixture.bob().watch(&format!("{MAPS}?watch=true")).await;
+    let (anonymous, mut idle) = (fixture.client(None), Vec::new());
+    for _ in 0..16 {
+        idle.push(soon(anonymous.tls(b"h2")).await);
+    }
+    soon(fixture.admin().post(MAPS, &named("a"))).await.ok();
+    assert_eq!(watch.brief().await, "ADDED a");
+}
+
+#[tokio::test]
+async fn slow_login_requests_do_not_lock_out_users() {
+    let fixture = start(|deps| {
+        let (url, ttl) = ("https://hanse.example", Duration::from_secs(3600));
+        let oidc = Oidc::new(Vec::new(), deps.sealer.clone(), url, ttl, &SystemClock::shared()).unwrap();
+        deps.oidc = Some(Arc::new(oidc.with_passwords(true)));
+        deps.limits.requests = 10;
+    })
+    .await;
+    let head = "POST /auth/password/login HTTP/1.1\r\nhost: a\r\ncontent-type: application/json\r\n\
+                expect: 100-continue\r\ncontent-length: 100\r\n\r\n";
+    let (mut held, mut status) = (Vec::new(), [0; 12]);
+    for _ in 0..9 {
+        let mut stream = fixture.client(None).tls(b"http/1.1").await;
+        stream.write_all(head.as_bytes()).await.unwrap();
+        soon(stream.read_exact(&mut status)).await.unwrap();
+        held.push(stream);
+    }
+    assert_eq!(&status, b"HTTP/1.1 429");
+    fixture.bob().get(TENANTS).await.ok();
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain, soon, until};
 use futures::StreamExt as _;
-use hanse_api::kinds::{AUDIT_EVENTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{AUDIT_EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::secret_sync::SecretSyncRequest;
 use hanse_gateway::{AuditSettings, Gateway, GatewayDeps};
 use hanse_runtime::metrics::Registry;
@@ -37,6 +37,17 @@ pub async fn event(fixture: &Fixture, filter: impl Fn(&Value) -> bool) -> Value 
 async fn with_settings(settings: Value) -> Fixture {
     let settings: AuditSettings = serde_json::from_value(settings).unwrap();
     Fixture::with(|deps| deps.audit_policy = settings.policy()).await
+}
+
+/// Makes `bob` an administrator of the default project, who may cause `rate` audit events per minute.
+async fn bob_with_rate(fixture: &Fixture, rate: &str) -> Client {
+    let member = json!({ "kind": "User", "name": "bob", "clusterRole": "loft-management-project-admin" });
+    fixture
+        .put(&PROJECTS, "", "default", json!({ "members": [member] }))
+        .await;
+    let limit = json!({ "metadata": { "annotations": { "limits.hanse.dev/audit-events-per-minute": rate } } });
+    fixture.admin().merge(&format!("{API}/users/bob"), &limit).await.ok();
+    fixture.bob()
 }
 
 async fn create(client: &Client, path: &str) -> u16 {
@@ -91,17 +102,21 @@ async fn write_is_audited_even_if_the_client_disconnects() {
 #[tokio::test]
 async fn flood_of_writes_is_summarized_and_cannot_hide_a_grant() {
     let fixture = with_settings(json!({ "proxied_events_per_minute": 1 })).await;
-    let admin = fixture.admin();
+    let bob = bob_with_rate(&fixture, "1").await;
     for _ in 0..60 {
-        assert_eq!(create(&admin, CONFIG_MAPS).await, 200);
+        assert_eq!(create(&bob, CONFIG_MAPS).await, 200);
     }
     let mut granted = 0;
-    while create(&admin, BINDINGS).await != 429 {
+    while create(&bob, BINDINGS).await != 429 {
         granted += 1;
         assert!(granted < 20, "grants were never throttled");
     }
     assert!(granted >= 5 && fixture.agent.count() == 60 + granted);
-    let of = async |resource: &str| events(&fixture, |event| event["objectRef"]["resource"] == resource).await;
+    let of = async |resource: &str| {
+        let is_served =
+            |event: &Value| event["objectRef"]["resource"] == resource && event["responseStatus"]["code"] == 200;
+        events(&fixture, is_served).await
+    };
     let count = |event: &Value| {
         let count = event["annotations"]["hanse.dev/count"].as_str();
         count.map_or(1, |count| count.parse::<usize>().unwrap())
@@ -112,6 +127,17 @@ async fn flood_of_writes_is_summarized_and_cannot_hide_a_grant() {
     })
     .await;
     assert!(of("configmaps").await.len() < 20);
+}
+
+#[tokio::test]
+async fn secret_reads_and_grants_are_limited_only_by_the_rate_of_the_identity() {
+    let fixture = with_settings(json!({ "proxied_events_per_minute": 1 })).await;
+    for client in [bob_with_rate(&fixture, "300").await, fixture.admin()] {
+        for _ in 0..10 {
+            assert_eq!(client.get(&format!("{DEMO}/api/v1/secrets")).await.code, 200);
+            assert_eq!(create(&client, BINDINGS).await, 200);
+        }
+    }
 }
 
 #[tokio::test]

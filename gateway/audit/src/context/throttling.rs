@@ -2,7 +2,8 @@
 
 use super::{AuditContext, Denial, DenialKey, Destination, is_sensitive};
 use crate::budget::{EventBudget, Priority};
-use crate::policy::{AuditPolicy, AuditStage};
+use crate::event_class::{EventClass, classify};
+use crate::policy::{AuditLevel, AuditPolicy, AuditStage};
 use http::Method;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -33,14 +34,16 @@ impl AuditContext {
     /// allowed.
     pub fn priority(&self, policy: &AuditPolicy) -> Option<Priority> {
         let parsed = self.parse_request();
-        // Writes inside clusters are recorded within a budget of their own.
-        let is_change = matches!(self.destination, Destination::Management { .. })
-            && !matches!(self.method, Method::GET | Method::HEAD);
+        let is_management = matches!(self.destination, Destination::Management { .. });
+        let is_change = is_management && !matches!(self.method, Method::GET | Method::HEAD);
         let stages = [AuditStage::ResponseStarted, AuditStage::ResponseComplete];
-        let has_rule = self
-            .match_rule(policy, &parsed)
-            .is_some_and(|rule| stages.into_iter().any(|stage| rule.records_stage(stage)));
-        if !is_change && !has_rule && !parsed.info.as_ref().is_some_and(is_sensitive) {
+        let rule = self.match_rule(policy, &parsed);
+        let has_rule = rule.is_some_and(|rule| stages.into_iter().any(|stage| rule.records_stage(stage)));
+        // Ordinary writes inside clusters are never rejected. They are summarized instead.
+        let is_protected = !is_management && parsed.info.as_ref().and_then(classify) == Some(EventClass::Protected);
+        let needs_event = (is_protected || parsed.info.as_ref().is_some_and(is_sensitive))
+            && rule.is_none_or(|rule| rule.level > AuditLevel::None);
+        if !is_change && !has_rule && !needs_event {
             return None;
         }
         // These writes are normally not audited, and clients fail without them.
@@ -53,9 +56,16 @@ impl AuditContext {
     }
 
     /// Pays for one event.
-    pub(super) fn spend(&self) {
+    pub(crate) fn spend(&self) {
         if let Some(payer) = self.payer.get() {
             payer.budget.spend();
+        }
+    }
+
+    /// Pays for `bytes` of written objects.
+    pub(super) fn spend_bytes(&self, bytes: usize) {
+        if let Some(payer) = self.payer.get() {
+            payer.budget.spend_bytes(bytes);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::AuditContext;
 use super::event::{self, EventDetails, ObjectReference};
+use crate::budget::BYTES_PER_EVENT;
 use crate::policy::{self, AuditLevel, AuditPolicy, AuditStage};
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::{
@@ -68,6 +69,17 @@ impl AuditWriter {
         }
     }
 
+    /// Pays for the history that `ops` leave in the store, beyond what their events pay for.
+    fn pay_for_history(&self, ops: &[Op]) {
+        for op in ops {
+            if let Op::Create { key, value } | Op::Update { key, value, .. } = op {
+                let is_routine = [EVENTS.plural, "leases"].contains(&key.kind.plural);
+                let covered = if is_routine { 0 } else { BYTES_PER_EVENT };
+                self.context.spend_bytes(value.len().saturating_sub(covered));
+            }
+        }
+    }
+
     /// Adds the bodies that `level` includes to the event of a change: the request body if the request names this
     /// object, and the stored object.
     fn add_bodies(&self, event: &mut Value, level: AuditLevel, op: &Op, is_request_target: bool) {
@@ -102,6 +114,7 @@ impl AuditAuthor for AuditWriter {
         let parsed = self.context.parse_request();
         let is_audited = |op: &&Op| op.is_write() && !UNAUDITED_RESOURCES.contains(&op.key().kind.plural);
         self.record_login_user(ops);
+        self.pay_for_history(ops);
         let rule_level = self
             .context
             .match_rule(&self.policy, &parsed)

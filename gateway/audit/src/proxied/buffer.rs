@@ -1,7 +1,7 @@
 //! Budgets, and the events and summaries that wait to be stored. This module does no I/O; the time is an argument.
 
-use super::EventClass;
 use crate::context::event::serialize_bounded;
+use crate::event_class::EventClass;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +11,7 @@ const BURST: Duration = Duration::from_secs(300);
 /// Number of waiting events at which every budget counts as used up. Only requests in flight can add more.
 const MAX_WAITING_EVENTS: usize = 8192;
 /// Time to wait while [`MAX_WAITING_EVENTS`] events are waiting.
-const FULL_RETRY_DELAY: Duration = Duration::from_secs(4);
+pub(super) const FULL_RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Interval between summaries.
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of distinct summaries per account and interval. Further requests share one more.
@@ -58,9 +58,14 @@ impl EventBuffer {
         }
     }
 
+    /// Returns true if too many events are waiting to be stored.
+    pub(super) fn is_full(&self) -> bool {
+        self.events.len() >= MAX_WAITING_EVENTS
+    }
+
     /// Takes one event from a budget, or returns the time until that is possible.
     pub(super) fn reserve(&mut self, account: &str, class: EventClass, now: Duration) -> Result<(), Duration> {
-        if self.events.len() >= MAX_WAITING_EVENTS {
+        if self.is_full() {
             return Err(FULL_RETRY_DELAY);
         }
         let full_at = self.full_at.entry((account.to_owned(), class)).or_default();
@@ -72,7 +77,7 @@ impl EventBuffer {
         Ok(())
     }
 
-    /// Adds an event, which must have been reserved if it is protected. Returns false if it went into a summary.
+    /// Adds an event, which must have been paid for if it is protected. Returns false if it went into a summary.
     pub(super) fn add(&mut self, account: &str, class: EventClass, event: Value, now: Duration) -> bool {
         if class == EventClass::Protected || self.reserve(account, class, now).is_ok() {
             self.events.push(serialize_bounded(event));

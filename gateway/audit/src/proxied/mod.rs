@@ -1,16 +1,17 @@
 //! Records the writes and sessions that the gateway proxies to tenant clusters and connected clusters.
 //!
 //! A cluster accepts writes much faster than the management group should record them. Events are therefore stored in
-//! batches, and each account has a budget for them. An account is a user, or all service accounts of one
-//! project. What happens beyond the budget depends on the request's [`EventClass`].
+//! batches. An account is a user, or all service accounts of one project. The request's [`EventClass`] determines which
+//! of the account's budgets pays for the event.
 
 mod buffer;
 pub mod created_name;
 
-use crate::context::{AuditContext, is_sensitive};
+use crate::context::AuditContext;
+use crate::event_class::{EventClass, classify};
 use crate::policy::{AuditPolicy, AuditStage};
 use crate::recorder::Recorder;
-use buffer::EventBuffer;
+use buffer::{EventBuffer, FULL_RETRY_DELAY};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_runtime::BoxError;
@@ -23,45 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between two batches. A server that crashes loses the events of this long.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Determines what happens to a request once its account has used up its budget. Each class has its own budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum EventClass {
-    /// The request is served, and counted in a summary event.
-    Ordinary,
-    /// The request gets 429. It grants access, opens a session or reads secrets, so a flood must not hide it.
-    Protected,
-}
-
-/// Returns the class of a request whose response is recorded by default.
-fn classify(info: &RequestInfo) -> Option<EventClass> {
-    // Sessions and requests to applications count as `create`, whatever their method.
-    if info.verbs().iter().all(|verb| is_read(verb)) {
-        return None;
-    }
-    match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
-        // Leases and Events change constantly and grant nothing, and reviews change nothing.
-        ("coordination.k8s.io", "leases", _)
-        | ("" | "events.k8s.io", "events", _)
-        | ("authorization.k8s.io" | "authentication.k8s.io", _, _) => None,
-        (
-            "rbac.authorization.k8s.io"
-            | "certificates.k8s.io"
-            | "admissionregistration.k8s.io"
-            | "apiregistration.k8s.io",
-            _,
-            _,
-        )
-        | ("", "serviceaccounts", _)
-        | ("", "nodes", "proxy")
-        | ("", "pods", "exec" | "attach" | "portforward" | "ephemeralcontainers") => Some(EventClass::Protected),
-        _ => Some(EventClass::Ordinary),
-    }
-}
-
-fn is_read(verb: &str) -> bool {
-    matches!(verb, "get" | "list" | "watch" | "head" | "options")
-}
 
 /// Handle for recording proxied requests. Cheap to clone.
 #[derive(Clone)]
@@ -107,9 +69,12 @@ impl ProxyRecorder {
     ) -> Result<Option<PendingEvent>, Box<Status>> {
         let policy = &self.0.policy;
         let class = classify(info).filter(|_| context.may_record(policy, response_stage(info)));
-        let has_start_event = is_sensitive(info) && context.may_record(policy, AuditStage::RequestReceived);
-        if has_start_event || class == Some(EventClass::Protected) {
-            self.reserve(account).map_err(too_many_requests)?;
+        if class == Some(EventClass::Protected) {
+            if self.0.buffer.lock().is_full() {
+                self.0.throttled.inc();
+                return Err(too_many_requests(FULL_RETRY_DELAY));
+            }
+            context.spend();
         }
         Ok(class.map(|class| self.pending(account, context, class, response_stage(info))))
     }
@@ -123,7 +88,7 @@ impl ProxyRecorder {
         }
     }
 
-    /// Takes one event from the [`EventClass::Protected`] budget of `account`.
+    /// Takes one event from the budget of `account`, for a protected event that no identity pays for.
     ///
     /// # Errors
     ///
@@ -182,8 +147,7 @@ fn response_stage(info: &RequestInfo) -> AuditStage {
 }
 
 fn too_many_requests(wait: Duration) -> Box<Status> {
-    let message = "too many requests that grant access, open sessions or read secrets for the audit log to record; \
-                   try again later, or ask an administrator to raise audit.proxied_events_per_minute";
+    let message = "too many events are waiting for the audit log to record this request; try again later";
     let seconds = u32::try_from(wait.as_secs()).unwrap_or(u32::MAX).saturating_add(1);
     Box::new(Status::new(Reason::TooManyRequests, message).retry_after(seconds))
 }
@@ -224,41 +188,6 @@ impl Drop for PendingEvent {
             .proxy_event(self.stage, self.code, self.name.take(), clock.wall());
         if !buffer.lock().add(&self.account, self.class, event, clock.mono()) {
             self.shared.summarized.inc();
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use hanse_apiserver::query::Query;
-    use hanse_apiserver::request_info;
-
-    #[test]
-    fn writes_and_sessions_are_recorded_and_grants_are_protected() {
-        use EventClass::{Ordinary, Protected};
-        for (method, path, class) in [
-            ("GET", "/api/v1/pods", None),
-            ("HEAD", "/version", None),
-            ("GET", "/apis/rbac.authorization.k8s.io/v1/clusterroles", None),
-            ("PUT", "/apis/coordination.k8s.io/v1/namespaces/a/leases/l", None),
-            ("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", None),
-            ("POST", "/api/v1/namespaces/a/configmaps", Some(Ordinary)),
-            ("DELETE", "/api/v1/namespaces/a/pods", Some(Ordinary)),
-            ("PUT", "/debug/flags/v", Some(Ordinary)),
-            ("PUT", "/apis/example.com/v1/leases/l", Some(Ordinary)),
-            ("GET", "/api/v1/namespaces/a/services/s/proxy/x", Some(Ordinary)),
-            ("GET", "/api/v1/nodes/n/proxy/exec/a/b/c", Some(Protected)),
-            ("GET", "/api/v1/namespaces/a/pods/p/exec", Some(Protected)),
-            ("POST", "/api/v1/namespaces/a/serviceaccounts/s/token", Some(Protected)),
-            (
-                "PATCH",
-                "/apis/rbac.authorization.k8s.io/v1/clusterroles/r",
-                Some(Protected),
-            ),
-        ] {
-            let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
-            assert_eq!(classify(&info), class, "{method} {path}");
         }
     }
 }
