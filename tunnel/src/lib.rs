@@ -9,10 +9,12 @@
 //! - [`mod@enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
+//! - `backlog`: keeps streams that are not being read from blocking their connection.
 //! - [`error`], [`error_code`]: errors, and the codes that report them to the peer.
 //! - [`testing`]: test doubles for other crates.
 
 pub mod assertion;
+mod backlog;
 pub mod dialer;
 pub mod enrol;
 pub mod error;

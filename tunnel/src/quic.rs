@@ -9,6 +9,7 @@
 //! Known cost: if this end resets a stream while a task waits in `stopped`, quinn 0.11.12 retains about 100 bytes until
 //! the connection ends.
 
+use crate::backlog::{BacklogLimits, Backlogs, TrackedRecv};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::{
@@ -41,6 +42,14 @@ const INITIAL_STREAMS: u32 = 4;
 const STREAM_WINDOW: u32 = 4 << 20;
 /// Receive window per connection, in bytes.
 const CONNECTION_WINDOW: u32 = 48 << 20;
+/// Limits on the data of streams that are not being read. Twelve such streams would fill [`CONNECTION_WINDOW`].
+const BACKLOG_LIMITS: BacklogLimits = BacklogLimits {
+    streams: 10,
+    step_bytes: STREAM_WINDOW as usize,
+    total_bytes: 256 << 20,
+};
+/// Interval at which [`BACKLOG_LIMITS`] are applied.
+const BACKLOG_INTERVAL: Duration = Duration::from_millis(250);
 /// Receive window of a connection whose peer is not authenticated, in bytes.
 const UNAUTHENTICATED_WINDOW: u32 = 256 << 10;
 /// Maximum unacknowledged bytes per connection.
@@ -476,6 +485,7 @@ pub(crate) struct Conn {
     peer: Arc<str>,
     allowed: Arc<AtomicU32>,
     in_use: Arc<AtomicU32>,
+    backlogs: Arc<Backlogs<RawRecv>>,
 }
 
 /// Counts a stream that the peer has opened as in use, until this guard is dropped.
@@ -494,6 +504,7 @@ impl Conn {
             peer: peer.into(),
             allowed: Arc::new(AtomicU32::new(allowed)),
             in_use: Arc::default(),
+            backlogs: Arc::new(Backlogs::new()),
         }
     }
 
@@ -536,7 +547,7 @@ impl Conn {
             closed: false,
         };
         send.set_stream_priority(priority);
-        Ok((send, QuicRecv { inner: recv }))
+        Ok((send, self.backlogs.track(RawRecv { inner: recv })))
     }
 
     /// Accepts the next stream that the peer opens. Doubles the stream limit, up to `streams_max`, when more than three
@@ -559,10 +570,21 @@ impl Conn {
                     inner: send,
                     closed: false,
                 },
-                QuicRecv { inner: recv },
+                self.backlogs.track(RawRecv { inner: recv }),
             ),
             guard,
         ))
+    }
+
+    /// Keeps streams that are not being read from blocking the others. Never returns.
+    pub(crate) async fn relieve_backlogs(&self, clock: &dyn Clock) {
+        loop {
+            clock.sleep(BACKLOG_INTERVAL).await;
+            let aborted = self.backlogs.relieve(BACKLOG_LIMITS);
+            if aborted > 0 {
+                tracing::warn!(peer = self.peer(), aborted, "aborted streams that were read too slowly");
+            }
+        }
     }
 
     /// Sets the number of streams that the peer may have open at once.
@@ -670,18 +692,21 @@ impl Drop for QuicSend {
 }
 
 /// Receive half of a QUIC stream.
-pub(crate) struct QuicRecv {
+pub(crate) type QuicRecv = TrackedRecv<RawRecv>;
+
+/// Receive half of a QUIC stream, without its backlog.
+pub(crate) struct RawRecv {
     inner: quinn::RecvStream,
 }
 
-impl AsyncRead for QuicRecv {
+impl AsyncRead for RawRecv {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.inner.poll_read_buf(cx, buf)).map_err(read_error)?;
         Poll::Ready(Ok(()))
     }
 }
 
-impl RecvHalf for QuicRecv {
+impl RecvHalf for RawRecv {
     fn stop(&mut self, code: Code) {
         if self.inner.stop(VarInt::from_u32(code.number())).is_err() {
             tracing::trace!("a stream was closed before it could be stopped");

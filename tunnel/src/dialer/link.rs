@@ -270,7 +270,8 @@ async fn drain_when_removed(dialer: &Inner, link: &Link, removed: &CancellationT
 async fn run_watchdog(dialer: &Inner, link: &Link) {
     match link.protocol {
         Protocol::Store => watchdog::watch(dialer, link).await,
-        Protocol::Control | Protocol::Enrol => std::future::pending().await,
+        Protocol::Control => link.conn.relieve_backlogs(&*dialer.deps.clock).await,
+        Protocol::Enrol => std::future::pending().await,
     }
 }
 

@@ -234,6 +234,7 @@ async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): Contr
             outcome = write_control(hub, session, writer) => outcome,
             outcome = read_control(reader) => outcome,
             outcome = accept(hub, session) => outcome,
+            () = session.conn.relieve_backlogs(&*hub.deps.clock), if session.protocol == Protocol::Control => Ok(()),
         };
         if let Err(error) = outcome {
             session.conn.close(error.code(), &error.to_string());

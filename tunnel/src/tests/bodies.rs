@@ -109,6 +109,28 @@ async fn slow_reader_blocks_only_its_own_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unread_responses_do_not_block_the_connection() {
+    let fixture = Fixture::new();
+    let server = fixture.server("s1");
+    let handler: Handler = Box::new(|_, _| Box::pin(async { Response::new(megabytes(8, Arc::default())) }));
+    let _agent = fixture.agent("eu", &[("s1", server.address)], handler);
+    server.wait_for_agents(&["eu"]).await;
+    // Together, their stream windows exceed the connection's window.
+    let mut unread = Vec::new();
+    for _ in 0..16 {
+        let response = soon("head", server.hub.request("eu", request("/"), empty_body())).await;
+        unread.push(response.unwrap());
+    }
+    for _ in 0..3 {
+        let response = soon("head", server.hub.request("eu", request("/"), empty_body())).await;
+        let body = soon("body", response.unwrap().into_body().collect()).await;
+        assert_eq!(body.unwrap().to_bytes().len(), 8 * MIB);
+    }
+    let late = soon("late body", unread.remove(0).into_body().collect()).await;
+    assert_eq!(late.unwrap().to_bytes().len(), 8 * MIB);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_bodies_are_streamed() {
     let fixture = Fixture::new();
     let server = fixture.server("s1");
