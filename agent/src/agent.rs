@@ -14,7 +14,7 @@ use crate::re_enrolment::ReEnrolment;
 use crate::server_list::KnownServers;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache, logs};
-use crate::tools::{KubeTools, ToolSearch};
+use crate::tools::{KubeTools, ToolSearch, has_portworx_plugin};
 use crate::{cluster_api, egress, identity};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use hanse_tunnel::{
     UpgradeOutcome, Uplink, refuse,
 };
 use rustix::fs::{FlockOperation, flock};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use rustls::pki_types::CertificateDer;
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -182,6 +183,7 @@ impl Agent {
     /// Returns an error if the Kubernetes binaries are missing, the data directory is unusable or locked, enrolment
     /// fails, or the tunnel cannot be started.
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
+        raise_open_file_limit();
         // Check everything local before using the network.
         let tools = ToolSearch::from_env(config.kube_tools.clone()).find()?;
         files::private_dir(&config.data_dir)?;
@@ -279,12 +281,14 @@ impl Agent {
         let targets = Arc::new(Targets::default());
         let info = HostInfo {
             layout,
+            portworx: files::run_blocking(|| has_portworx_plugin(&tools.controller_manager)),
             tools: isolation.share_tools(tools)?,
             address: config.listen_address,
             exec_on_host: config.simulation.exec_on_host,
             root: rustix::process::geteuid().is_root() && !isolation.status().own_user,
             read_only: isolation.status().read_only,
         };
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let host = Arc::new(Host {
             info,
             isolation,
@@ -303,9 +307,7 @@ impl Agent {
             clock: deps.clock.clone(),
             rng: deps.rng.clone(),
             supervisor: deps.supervisor.clone(),
-            startup_permits: Arc::new(Semaphore::new(
-                std::thread::available_parallelism().map_or(1, usize::from),
-            )),
+            startup_permits: Arc::new(Semaphore::new(cpus)),
         });
         let inbox = Arc::new(IntentInbox::default());
         let executor = Executor::new(host.clone(), intent_store, inbox.clone());
@@ -463,4 +465,13 @@ pub async fn stop_all(data_dir: &Path, grace: Duration, clock: &dyn Clock) -> Re
     let stopped = outcomes.into_iter().sum::<Result<usize, AgentError>>()?;
     isolation::release_all(data_dir, clock).await?;
     Ok(stopped)
+}
+
+/// Raises the soft limit on open files to the hard limit. One tenant's connections could use up the usual 1024.
+fn raise_open_file_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "cannot raise the limit on open files");
+    }
 }

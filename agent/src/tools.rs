@@ -3,6 +3,8 @@
 
 use crate::error::AgentError;
 use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 /// Binaries that every tenant needs.
@@ -97,6 +99,18 @@ impl ToolSearch {
         let share = |program: &Path| program.parent().map(|bin| bin.join("../share/hanse/kwok-stages"));
         collect(find, share, "PATH")
     }
+}
+
+/// Returns true if `controller_manager` has the feature gate `InTreePluginPortworxUnregister`, or cannot be read.
+/// Kubernetes 1.36 removed the gate together with the plugin, and rejects it. The program is searched and not run,
+/// because the agent may be root.
+pub(crate) fn has_portworx_plugin(controller_manager: &Path) -> bool {
+    let Ok(file) = File::open(controller_manager) else {
+        return true;
+    };
+    // Splitting at the only `U` of the name is fast, and needs little memory.
+    let mut parts = BufReader::new(file).split(b'U');
+    parts.any(|part| part.ok().is_none_or(|part| part.ends_with(b"InTreePluginPortworx")))
 }
 
 fn find_in_dir(dir: &Path) -> Result<KubeTools, AgentError> {
@@ -212,5 +226,18 @@ mod tests {
         };
         let text = search.find().unwrap_err().to_string();
         assert!(text.starts_with("kube-scheduler not found in"), "{text}");
+    }
+
+    #[test]
+    fn portworx_plugin_is_recognized_by_its_feature_gate() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = dir.path().join("kube-controller-manager");
+        for (content, expected) in [
+            ("Ux InTreePluginPortworxUnregister x", true),
+            ("PortworxVolume U", false),
+        ] {
+            std::fs::write(&program, content).unwrap();
+            assert_eq!(has_portworx_plugin(&program), expected, "{content}");
+        }
     }
 }

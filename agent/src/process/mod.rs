@@ -50,6 +50,8 @@ pub struct ProcessSpec {
     pub stop_rank: u8,
     /// True if the process must be unable to change the file system. It does not start if that cannot be enforced.
     pub read_only: bool,
+    /// The only TCP ports that a `read_only` process may connect to, if the kernel can enforce that.
+    pub connect_ports: Vec<u16>,
 }
 
 impl ProcessSpec {
@@ -69,6 +71,7 @@ impl ProcessSpec {
         add(&self.dir.to_string_lossy());
         add(&self.inputs);
         add(if self.read_only { "read-only" } else { "writable" });
+        self.connect_ports.iter().for_each(|port| add(&port.to_string()));
         sha256_hex(text.as_bytes())
     }
 }

@@ -3,21 +3,28 @@
 //! Running code between `fork` and `exec` requires `unsafe`. Linux keeps `no_new_privs`, capabilities and Landlock
 //! rules per thread, so a short-lived thread restricts itself and then spawns the process.
 
-use landlock::{ABI, AccessFs, PathBeneath, PathFd, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetStatus};
+use landlock::{
+    ABI, AccessFs, AccessNet, NetPort, PathBeneath, PathFd, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetStatus,
+};
 use rustix::thread::{clear_ambient_capability_set, set_no_new_privs};
 use std::io;
 
 /// Newest Landlock version whose write rights are denied. An older kernel denies those that it knows.
 const LANDLOCK_ABI: ABI = ABI::V5;
 
-/// Runs `work` on a thread that cannot gain privileges and, if `read_only` is set, cannot change the file system.
-pub(super) fn run_restricted<T: Send>(read_only: bool, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+/// Runs `work` on a thread that cannot gain privileges and, if `read_only` is set, can neither change the file system
+/// nor connect to TCP ports other than `connect_ports`. Kernels before Linux 6.7 do not restrict ports.
+pub(super) fn run_restricted<T: Send>(
+    read_only: bool,
+    connect_ports: &[u16],
+    work: impl FnOnce() -> io::Result<T> + Send,
+) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, || {
             set_no_new_privs(true)?;
             clear_ambient_capability_set()?;
             if read_only {
-                deny_writes()?;
+                confine(connect_ports)?;
             }
             work()
         })?;
@@ -33,16 +40,23 @@ pub(super) fn run_restricted<T: Send>(read_only: bool, work: impl FnOnce() -> io
 ///
 /// Returns an error if Landlock is unavailable.
 pub fn check_read_only() -> io::Result<()> {
-    run_restricted(true, || Ok(()))
+    run_restricted(true, &[], || Ok(()))
 }
 
-/// Denies creating, changing and removing files. Files that are already open, such as the log, stay writable.
-fn deny_writes() -> io::Result<()> {
+/// Denies creating, changing and removing files, and TCP connections except to `connect_ports`. Files that are already
+/// open, such as the log, stay writable.
+fn confine(connect_ports: &[u16]) -> io::Result<()> {
     let null = PathFd::new("/dev/null").map_err(io::Error::other)?;
     let status = Ruleset::default()
         .handle_access(AccessFs::from_write(LANDLOCK_ABI))
+        .and_then(|rules| rules.handle_access(AccessNet::ConnectTcp))
         .and_then(Ruleset::create)
         .and_then(|rules| rules.add_rule(PathBeneath::new(null, AccessFs::WriteFile)))
+        .and_then(|rules| {
+            connect_ports.iter().try_fold(rules, |rules, port| {
+                rules.add_rule(NetPort::new(*port, AccessNet::ConnectTcp))
+            })
+        })
         .and_then(|rules| rules.restrict_self())
         .map_err(io::Error::other)?;
     if status.ruleset == RulesetStatus::NotEnforced {
@@ -52,4 +66,23 @@ fn deny_writes() -> io::Result<()> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use landlock::{CompatLevel, Compatible};
+    use std::net::{TcpListener, TcpStream};
+
+    #[test]
+    fn only_listed_ports_are_reachable_where_the_kernel_restricts_them() {
+        let strict = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+        let is_supported = strict.handle_access(AccessNet::ConnectTcp).is_ok();
+        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [listed, other] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let reachable = run_restricted(check_read_only().is_ok(), &[listed.port()], || {
+            Ok([listed, other].map(|address| TcpStream::connect(address).is_ok()))
+        });
+        assert_eq!(reachable.unwrap(), [true, !is_supported]);
+    }
 }

@@ -133,7 +133,7 @@ pub fn spawn(
         command.uid(id).gid(id);
     }
     let runtime = tokio::runtime::Handle::current();
-    let spawned = run_restricted(spec.read_only, || {
+    let spawned = run_restricted(spec.read_only, &spec.connect_ports, || {
         let _runtime = runtime.enter();
         command.spawn()
     });

@@ -16,21 +16,35 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 
 /// Number of bytes read at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Interval at which a followed log is polled for new data.
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of concurrent readers.
-const MAX_READERS: usize = 100;
-static READER_PERMITS: Semaphore = Semaphore::const_new(MAX_READERS);
+/// Maximum number of concurrent readers per tenant.
+const MAX_READERS: usize = 20;
+/// The permits of the tenants whose logs are being read.
+static READER_PERMITS: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+
+/// Returns a permit to read a log of `tenant`, unless it has [`MAX_READERS`] readers.
+fn acquire_reader_permit(tenant: &str) -> Option<OwnedSemaphorePermit> {
+    let mut permits = READER_PERMITS.lock();
+    permits.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+    let semaphore = permits
+        .entry(tenant.to_owned())
+        .or_insert_with(|| Arc::new(Semaphore::new(MAX_READERS)));
+    Arc::clone(semaphore).try_acquire_owned().ok()
+}
 
 /// Options parsed from the query string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,8 +104,8 @@ pub(crate) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Resul
     check_tenant(tenant).map_err(|error| reject(Reason::BadRequest, error.to_string()))?;
     let query = head.path_and_query.query().unwrap_or_default();
     let options = LogOptions::from_query(query).map_err(|message| reject(Reason::BadRequest, message))?;
-    let permit = READER_PERMITS.try_acquire().map_err(|_| {
-        let message = format!("the limit of {MAX_READERS} concurrent log readers on this host was reached");
+    let permit = acquire_reader_permit(tenant).ok_or_else(|| {
+        let message = format!("the limit of {MAX_READERS} concurrent log readers of this tenant cluster was reached");
         reject(Reason::TooManyRequests, message)
     })?;
     let path = host.info.layout.tenant(tenant).log();
@@ -168,7 +182,7 @@ struct LogReader {
     offset: u64,
     /// Set in follow mode, where the reader waits for more data at the end of the file.
     follow: Option<SharedClock>,
-    _permit: SemaphorePermit<'static>,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl LogReader {
@@ -274,6 +288,15 @@ mod tests {
         }
     }
 
+    #[test]
+    fn readers_are_limited_per_tenant() {
+        let mut held = Vec::from_iter((0..MAX_READERS).map(|_| acquire_reader_permit("busy").unwrap()));
+        assert!(acquire_reader_permit("busy").is_none());
+        assert!(acquire_reader_permit("other").is_some());
+        held.pop();
+        assert!(acquire_reader_permit("busy").is_some());
+    }
+
     #[tokio::test]
     async fn follower_continues_after_the_log_is_truncated() {
         let dir = tempfile::tempdir().unwrap();
@@ -283,7 +306,7 @@ mod tests {
             file: File::open(&path).unwrap(),
             offset: 0,
             follow: Some(SystemClock::shared()),
-            _permit: READER_PERMITS.try_acquire().unwrap(),
+            _permit: acquire_reader_permit("follower").unwrap(),
         };
         let (frame, reader) = reader.next().await.unwrap().unwrap();
         assert_eq!(frame.into_data().unwrap(), "first\n");

@@ -41,6 +41,9 @@ const CONTROLLERS: &str = "--controllers=*,-persistentvolume-attach-detach-contr
 /// Disables the volume binder. When it reclaims a `hostPath` volume, it deletes the path that the tenant named from the
 /// host on which it runs, so it may run only where it cannot change the file system.
 const NO_VOLUME_BINDER: &str = ",-persistentvolume-binder-controller";
+/// Disables the Portworx volume plugin. To reclaim a volume, it sends HTTP requests to the host and to an address that
+/// the tenant chooses, and follows redirects.
+const NO_PORTWORX: &str = "--feature-gates=InTreePluginPortworxUnregister=true";
 /// Makes Go collect garbage at 1.5 times the live heap instead of twice. This reduced kube-apiserver from 295 MB to 250
 /// MB, without slowing a tenant's startup.
 const GOGC_ENV: (&str, &str) = ("GOGC", "50");
@@ -60,6 +63,8 @@ pub struct HostInfo {
     pub root: bool,
     /// True if the host can keep tenants' processes from changing the file system.
     pub read_only: bool,
+    /// True if kube-controller-manager contains the Portworx volume plugin.
+    pub portworx: bool,
 }
 
 /// Ports of one tenant.
@@ -310,6 +315,10 @@ impl RenderContext<'_> {
             stop_rank: component.stop_rank(),
             // Commands that kwok runs on the host need terminals and files.
             read_only: self.host_info.read_only && !(component == Component::Kwok && self.host_info.exec_on_host),
+            connect_ports: match component {
+                Component::Kwok => vec![self.ports.api, self.ports.pods],
+                Component::ApiServer | Component::ControllerManager | Component::Scheduler => vec![self.ports.api],
+            },
         }
     }
 
@@ -363,7 +372,7 @@ impl RenderContext<'_> {
     }
 
     fn controller_manager(&self) -> ProcessSpec {
-        let args = vec![
+        let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("controller-manager").display()),
             format!("--service-account-private-key-file={}", self.pki_path("sa.key")),
             format!("--root-ca-file={}", self.pki_path("ca.crt")),
@@ -384,6 +393,7 @@ impl RenderContext<'_> {
             ]
             .concat(),
         ];
+        args.extend(self.host_info.portworx.then(|| NO_PORTWORX.to_owned()));
         self.spec(
             Component::ControllerManager,
             &self.host_info.tools.controller_manager,
@@ -460,6 +470,7 @@ mod tests {
             exec_on_host: false,
             root: true,
             read_only: true,
+            portworx: true,
         }
     }
 
@@ -583,6 +594,27 @@ mod tests {
         }
         let unconfined = rendered(|_, host, _| host.read_only = false);
         assert!(args(&unconfined, Component::ControllerManager).contains(NO_VOLUME_BINDER));
+    }
+
+    #[test]
+    fn processes_connect_only_to_their_own_tenant() {
+        let base = rendered(|_, _, _| {});
+        for (component, spec) in &base.specs {
+            let expected = if *component == Component::Kwok {
+                vec![20_001, 20_000]
+            } else {
+                vec![20_001]
+            };
+            assert_eq!(spec.connect_ports, expected, "{}", spec.name);
+        }
+        let has_gate = |r: &RenderedTenant| {
+            r.specs[&Component::ControllerManager]
+                .args
+                .join(" ")
+                .contains(NO_PORTWORX)
+        };
+        assert!(has_gate(&base));
+        assert!(!has_gate(&rendered(|_, host, _| host.portworx = false)));
     }
 
     #[test]

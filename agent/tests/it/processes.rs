@@ -43,6 +43,7 @@ impl Fixture {
             ports: vec![1],
             stop_rank: 0,
             read_only: false,
+            connect_ports: Vec::new(),
         }
     }
 
