@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS, KindName, PROJECTS,
-    REGION_LEASES, REGIONS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::resources::{
-    AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, Server,
-    TenantStore, VirtualClusterInstance,
+    AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, RevokedKey,
+    Server, TenantStore, VirtualClusterInstance,
 };
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
 use crate::observation::{OBSERVATIONS, Observation};
 
 /// All kinds that are cached.
-const CACHED_KINDS: [KindName; 12] = [
+const CACHED_KINDS: [KindName; 13] = [
     PROJECTS,
     CLUSTERS,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -34,6 +34,7 @@ const CACHED_KINDS: [KindName; 12] = [
     AGENT_KEYS,
     CLUSTER_ROLE_TEMPLATES,
     CLUSTER_ACCESSES,
+    REVOKED_KEYS,
 ];
 
 /// Session state of an agent on this server.
@@ -58,7 +59,7 @@ pub enum Change {
     Store(ObjectRef, Vec<String>),
     /// A region.
     Region(String),
-    /// A server.
+    /// A server by its name, or the revoked key of a removed server by its hash.
     Server(String),
     /// The intent of a cluster.
     Intent(String),
@@ -99,6 +100,8 @@ pub struct ManagementCache {
     pub roles: KindCache<ClusterRoleTemplate>,
     /// Grants of access to connected clusters.
     pub accesses: KindCache<ClusterAccess>,
+    /// Keys of removed servers.
+    pub revoked_keys: KindCache<RevokedKey>,
     by_tenant: BTreeMap<String, ObjectRef>,
     by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
     sessions: BTreeMap<String, SessionState>,
@@ -133,6 +136,7 @@ impl ManagementCache {
             p if p == AGENT_KEYS.plural => self.agent_keys.put(kind, raw),
             p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.put(kind, raw),
             p if p == CLUSTER_ACCESSES.plural => self.accesses.put(kind, raw),
+            p if p == REVOKED_KEYS.plural => self.revoked_keys.put(kind, raw),
             p if p == TENANT_STORES.plural => {
                 let mut clusters = self.unindex(&raw.object_ref);
                 self.stores.put(kind, raw);
@@ -159,6 +163,7 @@ impl ManagementCache {
             p if p == AGENT_KEYS.plural => self.agent_keys.delete(object_ref),
             p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.delete(object_ref),
             p if p == CLUSTER_ACCESSES.plural => self.accesses.delete(object_ref),
+            p if p == REVOKED_KEYS.plural => self.revoked_keys.delete(object_ref),
             p if p == TENANT_STORES.plural => {
                 let clusters = self.unindex(object_ref);
                 self.stores.delete(object_ref);
@@ -197,6 +202,7 @@ impl ManagementCache {
             p if p == AGENT_KEYS.plural => self.agent_keys.object_refs(),
             p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.object_refs(),
             p if p == CLUSTER_ACCESSES.plural => self.accesses.object_refs(),
+            p if p == REVOKED_KEYS.plural => self.revoked_keys.object_refs(),
             p if p == TENANT_STORES.plural => self.stores.object_refs(),
             _ => Vec::new(),
         }
@@ -354,7 +360,7 @@ fn change(kind: KindName, object_ref: &ObjectRef, name: String) -> Option<Change
         p if p == CLUSTERS.plural || p == AGENT_KEYS.plural => Change::Cluster(name),
         p if p == VIRTUAL_CLUSTER_INSTANCES.plural => Change::Tenant(object_ref.clone()),
         p if p == REGIONS.plural => Change::Region(name),
-        p if p == SERVERS.plural => Change::Server(name),
+        p if p == SERVERS.plural || p == REVOKED_KEYS.plural => Change::Server(name),
         p if p == INTENTS.plural => Change::Intent(name),
         p if p == REGION_LEASES.plural => Change::Lease(name),
         p if p == CLUSTER_ROLE_TEMPLATES.plural || p == CLUSTER_ACCESSES.plural => Change::Role(name),

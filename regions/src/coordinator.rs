@@ -26,7 +26,7 @@ use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
 use crate::controllers::{
-    AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, Placement, TenantLifecycle,
+    AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, TenantLifecycle,
 };
 use hanse_controller::lease::{
     HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide,
@@ -300,6 +300,7 @@ impl Coordinators {
             let graph = collector.new_graph();
             statuses.extend([
                 spawner.spawn(Placement),
+                spawner.spawn(KeyRotation),
                 spawner.spawn_with_own_cache(collector, graph),
                 spawner.spawn_with_own_cache(Expiry, NoCache),
             ]);

@@ -20,6 +20,7 @@ use hanse_tunnel::AgentHub;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::ManagementCache;
+use crate::controllers::key_rotation::{key_version, total_key_version};
 use crate::key_audit::KeyAudit;
 use crate::tenant_pki;
 
@@ -158,6 +159,10 @@ impl IntentSender {
 /// Returns the intent of `cluster` with its sealed keys, or `None` if any of them is not cached yet.
 fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent> {
     let intent = cache.intents.get_by_name(cluster)?.clone();
+    // An agent accepts each revision once, so it would keep an old key that is sent with this one.
+    if total_key_version(cache, &intent.object.spec.tenants) < key_version(&intent.object.metadata) {
+        return None;
+    }
     let keys = intent
         .object
         .spec
@@ -189,9 +194,10 @@ fn unseal_tenants(sealer: &Sealer, sealed: &SealedIntent) -> Result<Vec<TenantIn
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::controllers::key_rotation::set_key_version;
     use crate::testing::simulation::Agent;
     use crate::testing::{Fixture, START, objects, tenant_ref, vci};
-    use hanse_api::kinds::TENANT_STORES;
+    use hanse_api::kinds::{INTENTS, TENANT_STORES};
     use hanse_runtime::clock::SystemClock;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::{SeededRng, SystemRng};
@@ -258,5 +264,26 @@ mod tests {
             revision,
             "a new session must receive the intent again"
         );
+    }
+
+    #[test]
+    fn intent_is_held_back_until_its_replaced_key_is_cached() {
+        let mut fixture = Fixture::new();
+        fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
+        let mut intent = fixture.cache.intents.get_by_name("eu").unwrap().object.as_ref().clone();
+        set_key_version(&mut intent.metadata, 1);
+        fixture.put(INTENTS, &hanse_controller::ObjectRef::cluster_scoped("eu"), &intent);
+        assert!(sealed_intent(&fixture.cache, "eu").is_none());
+        let mut store = fixture
+            .cache
+            .stores
+            .get(&tenant_ref("a"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
+        set_key_version(&mut store.metadata, 1);
+        fixture.put(TENANT_STORES, &tenant_ref("a"), &store);
+        assert!(sealed_intent(&fixture.cache, "eu").is_some());
     }
 }

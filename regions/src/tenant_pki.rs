@@ -1,7 +1,7 @@
 //! Keys and certificates of a tenant's control plane.
 //!
-//! They are generated once, at placement, and stored sealed in the management group. Any region can therefore host the
-//! tenant without copying files.
+//! They are generated at placement, and stored sealed in the management group. Any region can therefore host the
+//! tenant without copying files. Only the service account key is replaced later, when an administrator asks.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -2,6 +2,7 @@
 //!
 //! Under tenant writes, an installation grows from one server to three and then shrinks to one of the new servers. The
 //! agent and the load balancer must reconnect after a restart, although none of their configured servers is left.
+//! A service account token must survive the removals, and become invalid after `hanse server rotate-keys`.
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::Installation;
@@ -54,6 +55,42 @@ fn wait_for_agent_sessions(installation: &Installation, expected: &[&str]) -> Re
     Ok(())
 }
 
+/// Waits until the tenant issues a service account token that works through the gateway, and returns it.
+fn working_token(installation: &Installation, context: &str) -> Result<String> {
+    let mut token = String::new();
+    installation.wait_until("a working service account token", 2 * TIMEOUT, || {
+        let output = installation.kubectl(context, &["create", "token", "default"])?;
+        output.trim().clone_into(&mut token);
+        installation.kubectl(context, &["--token", token.as_str(), "get", "--raw", "/api"])?;
+        Ok(())
+    })?;
+    Ok(token)
+}
+
+/// Waits until `token` gets 401.
+fn wait_for_unauthorized(installation: &Installation, context: &str, token: &str) -> Result<()> {
+    installation.wait_until("the rejection of the old token", TIMEOUT, || {
+        let args = ["--token", token, "get", "--raw", "/api"];
+        let output = installation.kubectl_command(context, &args).output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(error.contains("You must be logged in"), "not a 401: {error}");
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Checks that `rotate-keys` covers both removals once, and that only new tokens work afterwards.
+fn check_key_rotation(installation: &Installation, context: &str, old_token: &str) -> Result<()> {
+    for expected in ["2 removed servers", "nothing to do"] {
+        let output = installation.hanse(&["server", "rotate-keys"])?;
+        ensure!(output.contains(expected), "expected {expected:?}: {output}");
+    }
+    wait_for_unauthorized(installation, context, old_token)?;
+    working_token(installation, context)?;
+    // The old token must stay invalid once the API server has the new key.
+    wait_for_unauthorized(installation, context, old_token)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() -> Result<()> {
     let installation = Installation::up_with_regions(BLOCK, &["eu"])?;
@@ -65,10 +102,15 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
     let mut ap = JoiningServer::new(&installation, "ap-1", (BLOCK, 3), "ap");
     join_under_load(&installation, &mut load, (&mut ap, "ap"), &["ap-1", "eu-1", "us-1"]).await?;
     wait_for_agent_sessions(&installation, &["ap-1", "eu-1", "us-1"])?;
+    let token = working_token(&installation, &context)?;
     for (removed, remaining) in [("eu-1", &["ap-1", "us-1"][..]), ("us-1", &["ap-1"])] {
         installation.hanse(&["server", "remove", removed, "--wait"])?;
         wait_for_voters(&installation, remaining)?;
         load.wait_for_acks(ACKS_PER_PHASE).await?;
+        installation.wait_until("the acceptance of the old token", TIMEOUT, || {
+            installation.kubectl(&context, &["--token", token.as_str(), "get", "--raw", "/api"])?;
+            Ok(())
+        })?;
     }
     wait_for_agent_sessions(&installation, &["ap-1"])?;
     println!("tries that failed meanwhile: {:?}", load.failures());
@@ -89,6 +131,8 @@ async fn agent_and_load_balancer_follow_membership_changes_across_a_restart() ->
     load.wait_for_acks(ACKS_PER_PHASE).await?;
     let written = load.stop().await?;
     check_no_lost_writes("tenant writes", &written, &config_map_names(&client).await?)?;
+    // The rotation restarts the API server, so it follows the end of the load.
+    check_key_rotation(&installation, &context, &token)?;
     drop((_load_balancer, _agent));
     ap.stop(&installation)?;
     installation.finish()

@@ -130,6 +130,9 @@ pub(crate) struct AuthorizationCode {
     pub(crate) verified_email: String,
     /// Time at which the user authenticated at the provider, if reported.
     pub(crate) auth_time: Option<Timestamp>,
+    /// Value of `LoginHandler::removal_secret` at the login.
+    #[serde(default)]
+    pub(crate) removal_secret: String,
     /// Expiry time.
     pub(crate) expires: Timestamp,
 }

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS, TEAMS};
+use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS, REVOKED_KEYS, TEAMS};
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::Page as Objects;
 use http_body_util::Full;
@@ -652,6 +652,36 @@ async fn signing_keys_rotate_and_are_published_before_use() {
     issuer.keys().await;
     let stored = issuer.fixture.objects.list(&OIDC_KEYS, None, Objects::default()).await;
     assert!(stored.unwrap().items.len() <= 4);
+}
+
+#[tokio::test]
+async fn signing_keys_are_replaced_after_a_server_is_removed() {
+    let mut issuer = Issuer::start().await;
+    let tokens = issuer.tokens().await;
+    issuer.clock.advance(30 * DAY);
+    let before = issuer.keys().await;
+    assert_eq!(before.len(), 3);
+    let revoked = json!({ "server": "us-1", "id": 2 });
+    issuer.fixture.put(&REVOKED_KEYS, "", "us-1", revoked).await;
+    let after = issuer.keys().await;
+    assert!(
+        after.len() == 2 && after.iter().all(|kid| !before.contains(kid)),
+        "{after:?}"
+    );
+    assert_eq!(issuer.keys().await, after);
+    let (status, tokens) = issuer.refresh(&tokens).await;
+    assert_eq!(status, 200, "{tokens}");
+    assert_eq!(text(&jwt_part(text(&tokens, "id_token"), 0), "kid"), after[0].as_str());
+}
+
+#[tokio::test]
+async fn code_that_a_removed_server_could_have_sealed_is_rejected() {
+    let mut issuer = Issuer::start().await;
+    let code = issuer.code().await;
+    let revoked = json!({ "server": "us-1", "id": 2 });
+    issuer.fixture.put(&REVOKED_KEYS, "", "us-1", revoked).await;
+    assert_oauth_error(issuer.token(&code_form(&code)).await, 400, "invalid_grant");
+    issuer.tokens().await;
 }
 
 /// Covers the few routes that are public when identity providers are configured. All others still require credentials

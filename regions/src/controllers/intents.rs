@@ -8,11 +8,14 @@
 //! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for
 //! management roles.
 //!
-//! **Guarantees.** An intent is written when its content changes, and once by each new holder of the lease. Its epoch
-//! is the highest fencing token that has written it, so it never decreases, even if the cluster moves to a region with
-//! an older lease. After a restore, the first token exceeds all earlier ones. The restored intent therefore replaces
-//! whatever the agent has received since the backup, while intents from before the restore remain stale. The first
-//! epoch is at least the revision of the `Cluster`, so it also exceeds those of a deleted cluster with the same name.
+//! **Guarantees.** An intent is written when its content or a tenant's key changes, and once by each new holder of the
+//! lease.
+//!
+//! Its epoch is the highest fencing token that has written it, so it never decreases, even if the cluster moves to a
+//! region with an older lease. After a restore, the first token exceeds all earlier ones. The restored intent therefore
+//! replaces whatever the agent has received since the backup, while intents from before the restore remain stale. The
+//! first epoch is at least the revision of the `Cluster`, so it also exceeds those of a deleted cluster with the same
+//! name.
 //!
 //! **Assumptions.** A `TenantStore` exists only for a tenant cluster that has the `hanse.dev/tenant` finalizer.
 //!
@@ -33,6 +36,7 @@ use hanse_state::objects::Op;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::{Change, ManagementCache};
+use crate::controllers::key_rotation::{key_version, set_key_version, total_key_version};
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -134,6 +138,7 @@ impl Reconciler for IntentCompiler {
         let tenants = desired_tenants(cache, key, &before.tenants);
         let cluster_roles = cluster_roles(cache, key, &before.cluster_roles);
         let roles = role_definitions(cache, (&tenants, &cluster_roles), &before.roles);
+        let keys = total_key_version(cache, &tenants);
         let Some(old) = stored else {
             let spec = IntentSpec {
                 // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
@@ -142,7 +147,8 @@ impl Reconciler for IntentCompiler {
                 roles,
                 cluster_roles,
             };
-            let intent = Box::new(new_intent(key, spec, now));
+            let mut intent = Box::new(new_intent(key, spec, now));
+            set_key_version(&mut intent.metadata, keys);
             return Plan::one(
                 "its cluster has no intent yet",
                 Step::Write {
@@ -155,6 +161,7 @@ impl Reconciler for IntentCompiler {
         let lease = cache.leases.get_by_name(self.scope.lease_name());
         let has_current_epoch = lease.is_none_or(|lease| lease.revision <= before.epoch);
         if has_current_epoch
+            && key_version(&old.object.metadata) == keys
             && (&before.tenants, &before.roles, &before.cluster_roles) == (&tenants, &roles, &cluster_roles)
         {
             return Plan::converged();
@@ -165,6 +172,7 @@ impl Reconciler for IntentCompiler {
         intent.spec.roles = roles;
         intent.spec.cluster_roles = cluster_roles;
         intent.metadata.generation += 1;
+        set_key_version(&mut intent.metadata, keys);
         Plan::one(
             reason,
             Step::Write {
@@ -549,5 +557,30 @@ mod tests {
                 ..
             }]
         ));
+    }
+
+    #[test]
+    fn replaced_key_causes_one_new_intent() {
+        let (mut fixture, key) = (Fixture::new(), "eu".to_owned());
+        let compiler = IntentCompiler {
+            scope: Scope::Region(key.clone()),
+        };
+        fixture.tenant(&vci("a")).store("a", "eu").intent("eu", &["a"]);
+        let mut store = fixture
+            .cache
+            .stores
+            .get(&tenant_ref("a"))
+            .unwrap()
+            .object
+            .as_ref()
+            .clone();
+        set_key_version(&mut store.metadata, 1);
+        fixture.put(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"), &store);
+        let Step::Write { intent, .. } = compiler.plan(&fixture.cache, &key, START).steps.remove(0).step else {
+            panic!("expected a write");
+        };
+        assert_eq!(key_version(&intent.metadata), 1);
+        fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
+        assert!(compiler.plan(&fixture.cache, &key, START).steps.is_empty());
     }
 }

@@ -4,6 +4,7 @@ pub mod agent_health;
 pub mod expiry;
 pub mod garbage_collector;
 pub mod intents;
+pub mod key_rotation;
 pub mod placement;
 pub mod tenant_lifecycle;
 
@@ -11,5 +12,6 @@ pub use agent_health::AgentHealth;
 pub use expiry::Expiry;
 pub use garbage_collector::{ApiServer, GarbageCollector};
 pub use intents::IntentCompiler;
+pub use key_rotation::KeyRotation;
 pub use placement::Placement;
 pub use tenant_lifecycle::TenantLifecycle;

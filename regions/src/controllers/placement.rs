@@ -31,6 +31,7 @@ use hanse_state::objects::Op;
 use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition, RECONCILED, SCHEDULED};
 use crate::controllers::agent_health::AGENT_REVOKED;
+use crate::controllers::key_rotation::{read_key_version, set_key_version};
 use crate::observation::MAX_TENANTS;
 use crate::tenant_events::update_tenant;
 use crate::tenant_pki;
@@ -140,7 +141,9 @@ impl Reconciler for Placement {
                     .set_fence(id, FIRST_EPOCH)
                     .await
                     .map_err(StepError::TenantStore)?;
-                let store = tenant_store(ctx, object_ref, id, &cluster.0)?;
+                let version = read_key_version(ctx).await?;
+                let mut store = tenant_store(ctx, object_ref, id, &cluster.0)?;
+                set_key_version(&mut store.metadata, version);
                 let extra_ops = vec![
                     Op::Create {
                         key: object_ref.key(TENANT_STORES),

@@ -80,6 +80,8 @@ pub(crate) enum ServerCommand {
     LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
     Remove(RemoveArgs),
+    /// Replace the tenant keys that removed servers know (restarts tenants' API servers and invalidates their tokens)
+    RotateKeys,
 }
 
 #[derive(Debug, Subcommand)]
@@ -120,6 +122,9 @@ pub(crate) struct RemoveArgs {
     /// Keep retrying until the server is removed
     #[arg(long)]
     pub(crate) wait: bool,
+    /// Also replace the tenant keys that it knows (restarts tenants' API servers and invalidates their tokens)
+    #[arg(long)]
+    pub(crate) rotate_keys: bool,
     #[command(flatten)]
     pub(crate) timeout: TimeoutArgs,
 }
@@ -157,6 +162,7 @@ async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<Pat
         } => update_peer_address(app, name_or_id, peer_address).await.map(|()| None),
         ServerCommand::LeaderPreference(args) => set_leader_preference(app, args).await.map(|()| None),
         ServerCommand::Remove(args) => remove(app, args).await.map(|()| None),
+        ServerCommand::RotateKeys => rotate_keys(app).await.map(|()| None),
     }
 }
 
@@ -357,7 +363,57 @@ async fn remove(app: &App, args: &RemoveArgs) -> Result<()> {
         app.clock.sleep(POLL_INTERVAL).await;
     }
     step.done("no longer a member; its process exits by itself");
-    app.output.line(&format!("{name} removed"))
+    app.output.line(&format!("{name} removed"))?;
+    if args.rotate_keys {
+        let outcome = rotate_keys_after_removal(app, &name, args.timeout.timeout).await;
+        return outcome.map_err(|error| error.with_hint("run `hanse server rotate-keys` to replace the keys"));
+    }
+    app.output.note(
+        "if the machine's disk is not destroyed, run `hanse server rotate-keys`, which restarts tenants' API servers",
+    );
+    Ok(())
+}
+
+/// Requests new tenant keys once the `Server` object is gone, because only then is its key revoked. Transient errors
+/// are retried, because a request may still reach the removed server.
+async fn rotate_keys_after_removal(app: &App, name: &str, timeout: Duration) -> Result<()> {
+    let management = app.management()?;
+    let deadline = app.clock.mono() + timeout;
+    loop {
+        let servers: Result<Vec<Value>> = management.list(&SERVERS, None).await;
+        let outcome = match servers {
+            Ok(servers) if servers.iter().any(|server| objects::name(server) == name) => None,
+            Ok(_) => Some(rotate_keys(app).await),
+            Err(error) => Some(Err(error)),
+        };
+        let is_late = app.clock.mono() >= deadline;
+        match outcome {
+            Some(Err(error)) if !is_late && error.kind().retryable() => {}
+            Some(outcome) => return outcome,
+            None if is_late => return Err(Error::new(ErrorClass::TimedOut, format!("{name} is still listed"))),
+            None => {}
+        }
+        app.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Requests new service account signing keys for all tenant clusters, if a removed server knows the current ones.
+async fn rotate_keys(app: &App) -> Result<()> {
+    let management = app.management()?;
+    let path = format!("{}/keyrotation", api_path(&SERVERS, None, Some("removed")));
+    let rotation: Value = management.parse(&management.post(path, &json!({ "spec": {} })).await?)?;
+    let servers = match rotation["status"]["removedServers"].as_u64().unwrap_or_default() {
+        0 => {
+            return app
+                .output
+                .line("nothing to do: no server was removed since the last key rotation");
+        }
+        1 => "1 removed server".to_owned(),
+        count => format!("{count} removed servers"),
+    };
+    app.output
+        .note("tenants' API servers now restart; issue new service account tokens afterwards");
+    app.output.line(&format!("key rotation started for {servers}"))
 }
 
 #[cfg(test)]

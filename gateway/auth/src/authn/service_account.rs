@@ -12,11 +12,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
-use hanse_api::kinds::TENANT_STORES;
+use hanse_api::kinds::{REVOKED_KEYS, TENANT_STORES};
+use hanse_api::meta::ObjectMeta;
 use hanse_api::name::{check_label, check_subdomain, project_namespace};
-use hanse_api::resources::TenantStore;
+use hanse_api::resources::{RevokedKey, TenantStore};
 use hanse_apiserver::backend::Backend;
-use hanse_state::objects::ObjectKey;
+use hanse_state::objects::{ObjectKey, Page, StoredObject};
 use http::HeaderMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -24,6 +25,12 @@ use std::sync::Arc;
 
 /// Seconds for which kube-apiserver still accepts an expired token.
 const LEEWAY_SECONDS: i64 = 60;
+/// Annotation of a `RevokedKey`: an administrator has asked to replace the tenant keys that its server knew. The
+/// `key_rotation` controller reads it too.
+pub const ANNOTATION_ROTATE_KEYS: &str = "hanse.dev/rotate-keys";
+/// Annotation of a `TenantStore`: the number of `RevokedKey` objects that had [`ANNOTATION_ROTATE_KEYS`] when its key
+/// was generated. The `key_rotation` controller writes it.
+const ANNOTATION_KEY_VERSION: &str = "hanse.dev/key-version";
 
 /// A request with an unexpired token that its tenant cluster has signed.
 #[derive(Clone, Debug)]
@@ -106,7 +113,17 @@ impl ServiceAccountVerifier {
         }
         let object_key = ObjectKey::new(&TENANT_STORES, &project_namespace(project), name);
         let stored = self.backend.objects.get_local(&object_key).await.ok()??;
-        let spec = serde_json::from_slice::<TenantStore>(&stored.value).ok()?.spec;
+        let store = serde_json::from_slice::<TenantStore>(&stored.value).ok()?;
+        let page = Page {
+            local: true,
+            ..Page::default()
+        };
+        let revoked = self.backend.objects.list(&REVOKED_KEYS, None, page).await.ok()?;
+        let required = revoked.items.iter().filter(|stored| is_marked(stored)).count();
+        if is_outdated(&store.metadata, required) {
+            return None;
+        }
+        let spec = store.spec;
         let sealed = STANDARD.decode(&spec.sealed_pki).ok()?;
         let plain = self.backend.sealer.open(&sealed, spec.tenant.as_bytes()).ok()?;
         let pem = serde_json::from_slice::<PublicPki>(&plain).ok()?.service_account.cert;
@@ -121,6 +138,18 @@ impl ServiceAccountVerifier {
         self.keys.put(cache_key, version, Arc::clone(&key));
         Some(key)
     }
+}
+
+/// Returns true if a stored `RevokedKey` has [`ANNOTATION_ROTATE_KEYS`].
+fn is_marked(stored: &StoredObject) -> bool {
+    serde_json::from_slice::<RevokedKey>(&stored.value)
+        .is_ok_and(|key| key.metadata.annotations.contains_key(ANNOTATION_ROTATE_KEYS))
+}
+
+/// Returns true if the key version of the `TenantStore` with this metadata is lower than `required`.
+fn is_outdated(meta: &ObjectMeta, required: usize) -> bool {
+    let version = meta.annotations.get(ANNOTATION_KEY_VERSION);
+    version.and_then(|text| text.parse::<usize>().ok()).unwrap_or(0) < required
 }
 
 /// Returns the account that `token` names, if `key` has signed it and it has not expired.
@@ -157,4 +186,25 @@ fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {
 pub fn split_user_name(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     (check_label(namespace).is_ok() && check_subdomain(name).is_ok()).then_some((namespace, name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_must_be_newer_than_every_rotation_request() {
+        for (version, required, rejected) in [
+            (None, 0, false),
+            (None, 1, true),
+            (Some("1"), 1, false),
+            (Some("1"), 2, true),
+            (Some("x"), 1, true),
+        ] {
+            let mut meta = ObjectMeta::default();
+            meta.annotations
+                .extend(version.map(|text: &str| (ANNOTATION_KEY_VERSION.to_owned(), text.to_owned())));
+            assert_eq!(is_outdated(&meta, required), rejected, "{version:?} {required}");
+        }
+    }
 }

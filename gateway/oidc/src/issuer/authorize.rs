@@ -262,6 +262,7 @@ impl LoginHandler<'_> {
             uid: logged_in.uid,
             session: logged_in.session,
             verified_email: details.verified_email,
+            removal_secret: self.removal_secret().await?,
             expires: now.plus(AuthorizationCode::TTL),
         };
         let sealed = seal(&self.oidc.sealer, rng, &code).ok_or_else(sealing_failed)?;

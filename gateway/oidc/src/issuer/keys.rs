@@ -3,6 +3,8 @@
 //! There is one key per rotation period, named after the period's number, so servers need no coordination: any server
 //! creates a missing key, and the first write wins. A key is published for one period before and one period after the
 //! period in which it signs.
+//!
+//! A removed server knows the keys that were created before its removal, so they are treated as absent.
 
 use crate::config::Oidc;
 use crate::error::sealing_failed;
@@ -14,13 +16,13 @@ use aws_lc_rs::signature::{KeyPair as _, RSA_PKCS1_SHA256};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::Timestamp;
-use hanse_api::kinds::OIDC_KEYS;
+use hanse_api::kinds::{OIDC_KEYS, REVOKED_KEYS};
 use hanse_api::resources::{OidcKey, OidcKeySpec};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
 use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
-use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Page};
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
@@ -50,11 +52,25 @@ fn unusable_key_error(name: &str) -> Box<Status> {
     Box::new(Status::new(Reason::InternalError, reason))
 }
 
+/// Returns the revision at which the key of a removed server was last revoked, or 0 if no server was removed.
+async fn latest_removal(backend: &Backend) -> Result<i64, Box<Status>> {
+    let page = Page {
+        local: true,
+        ..Page::default()
+    };
+    let revoked = backend.objects.list(&REVOKED_KEYS, None, page).await;
+    let revoked = revoked.map_err(|e| registry_error(&e))?;
+    Ok(revoked.items.iter().map(|stored| stored.created).max().unwrap_or(0))
+}
+
 async fn get_local_key(backend: &Backend, period: i64) -> Result<Option<OidcKey>, Box<Status>> {
     let key = object_key(period);
     let Some(stored) = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))? else {
         return Ok(None);
     };
+    if stored.created <= latest_removal(backend).await? {
+        return Ok(None);
+    }
     hanse_api::json::from_slice(&stored.value)
         .map(Some)
         .map_err(|_| unusable_key_error(&key.name))
@@ -70,7 +86,19 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
     let key = object_key(target_period);
     for _ in 0..MAX_ATTEMPTS {
         if let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? {
-            return hanse_api::json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
+            if stored.created > latest_removal(backend).await? {
+                return hanse_api::json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
+            }
+            // An update would keep the creation revision.
+            let delete = Op::Delete {
+                key: key.clone(),
+                expected: stored.revision,
+            };
+            match backend.objects.commit(vec![delete]).await {
+                Ok(_) => {}
+                Err(ObjectError::PreconditionFailed { .. }) => continue,
+                Err(error) => return Err(registry_error(&error)),
+            }
         }
         let new_key = generate_key(backend, oidc, &key.name).await?;
         let mut ops = vec![Op::Create {

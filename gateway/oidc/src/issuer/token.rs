@@ -188,6 +188,7 @@ impl LoginHandler<'_> {
         let requester = (client.metadata.name.as_str(), client.metadata.uid.as_str());
         let code = code.filter(|code| code_matches(code, requester, redirect, verifier));
         let code = code.ok_or_else(OAuthError::invalid_grant)?;
+        self.check_removal_secret(&code.removal_secret).await?;
         let (name, grant) = self.grant_for_code(&code, client);
         let logged_in = AuthenticatedUser {
             user: code.user.clone(),
@@ -378,6 +379,7 @@ mod tests {
             session: String::new(),
             verified_email: String::new(),
             auth_time: None,
+            removal_secret: String::new(),
             expires: Timestamp::from_millis(1),
         };
         assert!(code_matches(&code(CHALLENGE), ("c", "u"), "https://a/cb", VERIFIER));

@@ -115,7 +115,7 @@ impl LoginHandler<'_> {
     }
 
     /// Rejects a sealed login that a removed server could have made.
-    async fn check_removal_secret(&self, presented: &str) -> Result<(), LoginError> {
+    pub(crate) async fn check_removal_secret(&self, presented: &str) -> Result<(), LoginError> {
         let current = self.removal_secret().await?;
         verify_slices_are_equal(presented.as_bytes(), current.as_bytes())
             .map_err(|_| rejected("a server was removed during this login; log in again"))

@@ -37,12 +37,21 @@ impl Kind for Servers {
     }
 
     fn subresources(&self) -> &'static [Subresource] {
-        &[Subresource {
-            name: "move",
-            kind: "ServerMove",
-            verbs: &["create"],
-            description: "Changes the peer address (`spec.raft`) at which other members reach the server. For administrators.",
-        }]
+        &[
+            Subresource {
+                name: "move",
+                kind: "ServerMove",
+                verbs: &["create"],
+                description: "Changes the peer address (`spec.raft`) at which other members reach the server. For administrators.",
+            },
+            Subresource {
+                name: "keyrotation",
+                kind: "ServerKeyRotation",
+                verbs: &["create"],
+                description: "Replaces the service account signing keys that removed servers know, which restarts the API \
+                          servers of all tenant clusters. The name must be `removed`. For administrators.",
+            },
+        ]
     }
 
     fn has_status(&self) -> bool {

@@ -1,24 +1,30 @@
-//! Administrative subresources of regions and servers: join tokens and peer address changes. Removing a server is part
-//! of the Server kind.
+//! Administrative subresources of regions and servers: join tokens, peer address changes and key rotation. Removing a
+//! server is part of the Server kind.
 
 use crate::cluster_status::MembershipError;
 use crate::context::Context;
 use crate::kinds::access_key::create::{create_join_token, invalid};
 use hanse_api::access::Principal;
-use hanse_api::kinds::SERVERS;
-use hanse_api::resources::Server;
+use hanse_api::kinds::{REVOKED_KEYS, SERVERS};
+use hanse_api::resources::{RevokedKey, Server};
 use hanse_api::status::{Reason, Status};
-use hanse_apiserver::backend::get_typed;
+use hanse_apiserver::backend::{get_typed, stored_json};
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
 use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authn::service_account::ANNOTATION_ROTATE_KEYS;
 use hanse_auth::authz::is_admin;
-use hanse_state::objects::ObjectError;
+use hanse_state::objects::{ObjectError, ObjectKey, Op, Page};
 use serde_json::{Value, json};
+
+/// Name in the path of a key rotation, which applies to all removed servers.
+const REMOVED_SERVERS: &str = "removed";
+/// Maximum number of `RevokedKey` objects that one transaction marks. Any others follow in further transactions.
+const MAX_MARKS_PER_COMMIT: usize = 64;
 
 /// Returns true if this module handles the request.
 pub(crate) fn handles(info: &RequestInfo) -> bool {
     let resource = (info.resource.as_str(), info.subresource.as_str());
-    let is_handled = matches!(resource, ("regions", "jointoken") | ("servers", "move"));
+    let is_handled = matches!(resource, ("regions", "jointoken") | ("servers", "move" | "keyrotation"));
     is_handled && info.group == SERVERS.group && info.version == SERVERS.version && !info.name.is_empty()
 }
 
@@ -39,8 +45,9 @@ pub(crate) async fn serve(
         );
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
-    match info.resource.as_str() {
-        "regions" => create_join_token(context, principal, &info.name, request).await,
+    match info.subresource.as_str() {
+        "keyrotation" => rotate_keys(context, principal, &info.name).await,
+        "jointoken" => create_join_token(context, principal, &info.name, request).await,
         _ => update_peer_address(context, principal, &info.name, request).await,
     }
 }
@@ -80,6 +87,57 @@ async fn update_peer_address(
         "apiVersion": SERVERS.api_version(),
         "metadata": { "name": name },
         "status": { "address": address },
+    }))
+}
+
+/// Marks every `RevokedKey` that is not marked yet, so that the `key_rotation` controller replaces the tenants' keys.
+async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Result<Value, Box<Status>> {
+    if name != REMOVED_SERVERS {
+        let message = format!("a key rotation applies to all removed servers; use the name {REMOVED_SERVERS:?}");
+        return Err(Box::new(Status::new(Reason::NotFound, message)));
+    }
+    let objects = &context.backend.objects;
+    let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await;
+    let revoked = revoked.map_err(|error| registry_error(&error))?;
+    let mut ops = Vec::new();
+    for stored in &revoked.items {
+        let mut key: RevokedKey = serde_json::from_slice(&stored.value).map_err(|_| {
+            let message = format!("the revoked key {:?} cannot be read", stored.name);
+            Box::new(Status::new(Reason::InternalError, message))
+        })?;
+        let annotations = &mut key.metadata.annotations;
+        if annotations
+            .insert(ANNOTATION_ROTATE_KEYS.to_owned(), "true".to_owned())
+            .is_none()
+        {
+            ops.push(Op::Update {
+                key: ObjectKey::new(&REVOKED_KEYS, "", stored.name.as_str()),
+                value: stored_json(&key)?,
+                expected: stored.revision,
+            });
+        }
+    }
+    let count = ops.len();
+    if count > 0 && !objects.is_dry_run() {
+        // Changes of revoked keys have no audit events of their own.
+        objects.record_start().await.map_err(|error| registry_error(&error))?;
+        for chunk in ops.chunks(MAX_MARKS_PER_COMMIT) {
+            objects
+                .commit(chunk.to_vec())
+                .await
+                .map_err(|error| registry_error(&error))?;
+        }
+        tracing::info!(
+            user = principal.user,
+            removed_servers = count,
+            "requested new tenant keys"
+        );
+    }
+    Ok(json!({
+        "kind": "ServerKeyRotation",
+        "apiVersion": SERVERS.api_version(),
+        "metadata": { "name": name },
+        "status": { "removedServers": count },
     }))
 }
 
