@@ -16,7 +16,14 @@ const NAMESPACE: &str = "/api/v1/namespaces/default";
 const WHOAMI: &str = "POST /apis/authentication.k8s.io/v1/selfsubjectreviews\n\n\
                       {\"apiVersion\":\"authentication.k8s.io/v1\",\"kind\":\"SelfSubjectReview\"}";
 /// Response headers that differ between any two responses, or that only frame the body.
-const VOLATILE_HEADERS: [&str; 5] = ["audit-id", "date", "content-length", "transfer-encoding", "connection"];
+const VOLATILE_HEADERS: [&str; 6] = [
+    "audit-id",
+    "date",
+    "last-modified",
+    "content-length",
+    "transfer-encoding",
+    "connection",
+];
 /// Fields that differ between any two responses, or between two objects that were created alike.
 const VOLATILE_FIELDS: [&str; 4] = ["resourceVersion", "uid", "creationTimestamp", "time"];
 
@@ -66,7 +73,7 @@ const REQUESTS: &[(u16, &str)] = &[
     ),
     (200, "DELETE ~/configmaps/OWN"),
     (404, "GET ~/configmaps/OWN"),
-    (405, "DELETE /api/v1/componentstatuses/x"),
+    (405, "DELETE /api/v1/namespaces/default/status"),
     (406, "GET ~/serviceaccounts/root\naccept: text/html"),
     (
         200,

@@ -20,7 +20,7 @@ pub(crate) struct LoadBalancerConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) servers_file: Option<PathBuf>,
     /// Tells the gateways each client's address with the PROXY protocol.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) proxy_protocol: bool,
     /// Address from which clients' connections reach the gateways. It lets a gateway trust the load balancer without
     /// trusting other clients on the same host.

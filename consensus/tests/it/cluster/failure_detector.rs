@@ -59,14 +59,16 @@ async fn second_candidate_waits_after_granting_a_pre_vote() {
 #[tokio::test]
 async fn failover_is_fast_behind_a_load_balancer_and_skips_a_lagging_voter() {
     let mut cluster = Cluster::start_linked(3, without_election_timeouts()).await;
+    // A follower notices the leader's death only if the leader had connected to it.
+    wait_until_idle(&cluster).await;
     let leader = cluster.leader(TENANTS).await;
     let lagging = leader % 3 + 1;
     cluster.links[&(leader, lagging)].cut(true);
-    cluster.put(leader, "k", "v").await.unwrap();
+    cluster.put(leader, "last", "v").await.unwrap();
     cluster.kill(leader);
     cluster.links[&(leader, lagging)].close_connections();
     assert_eq!(cluster.leader(TENANTS).await, lagging % 3 + 1);
-    assert_eq!(cluster.get(lagging, "k").await.unwrap().as_deref(), Some("v"));
+    assert_eq!(cluster.get(lagging, "last").await.unwrap().as_deref(), Some("v"));
 }
 
 /// Each probe of a binary search would be a round trip in which nothing is committed.

@@ -111,7 +111,7 @@ impl ServiceAccountVerifier {
         if let Some(key) = self.keys.get(&cache_key, version) {
             return Some(key);
         }
-        let object_key = ObjectKey::new(&TENANT_STORES, &project_namespace(project), name);
+        let object_key = ObjectKey::new(&TENANT_STORES, project_namespace(project), name);
         let stored = self.backend.objects.get_local(&object_key).await.ok()??;
         let store = serde_json::from_slice::<TenantStore>(&stored.value).ok()?;
         let page = Page {
