@@ -50,7 +50,7 @@ fn field_tables_show_required_default_and_allowed_values() {
     for row in [
         "| `spec.members[].kind` | string | yes |",
         "| `spec.username` | string |  | `<name>` |",
-        "| `spec.owner` | object |  | `{\"user\":\"<caller>\"}` |",
+        "| `spec.owner.user` | string |  | `<caller>` |",
         "One of `Pending`, `Ready`, `Sleeping`, `Failed`.",
         "/virtualclusterinstances/{name}/kubeconfig` | VirtualClusterInstanceKubeConfig | `create` |",
         "| `spec.data.<key>` | string |",
