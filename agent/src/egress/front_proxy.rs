@@ -7,13 +7,13 @@ use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, timeout};
+use hanse_runtime::http_client::{Trust, tls_config};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, load_certs, load_key};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::ServerName;
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{RootCertStore, ServerConfig};
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -75,50 +75,10 @@ fn tls(tenant_ca: &KeyPair, now: Timestamp) -> Result<(TlsAcceptor, TlsConnector
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_single_cert(load_certs(&pair.cert)?, load_key(&pair.key)?)?;
-    let any_server = AnyServer(provider.signature_verification_algorithms);
-    let client = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(any_server))
-        .with_client_auth_cert(load_certs(&pair.cert)?, load_key(&pair.key)?)?;
+    // The availability check itself accepts any server certificate, and negotiates no protocol with the agent.
+    let mut client = tls_config(&Trust::Insecure)?;
+    client.alpn_protocols.clear();
+    let identity = CertifiedKey::from_der(load_certs(&pair.cert)?, load_key(&pair.key)?, &provider)?;
+    client.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     Ok((Arc::new(server).into(), Arc::new(client).into()))
-}
-
-/// Verifier that accepts any server certificate, as the availability check itself does.
-#[derive(Debug)]
-struct AnyServer(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
 }
