@@ -427,6 +427,14 @@ mod tests {
         assert_eq!(tenant_roles(&dev, &tenant, &roles), ["cluster-admin"]);
         assert_eq!(tenant_roles(&ops, &tenant, &roles), ["view"]);
         assert_eq!(tenant_roles(&user(&[GROUP_ADMINS]), &tenant, &roles), ["cluster-admin"]);
+    }
+
+    #[test]
+    fn default_role_applies_to_the_owner_and_project_administrators_are_cluster_admins() {
+        let tenant = Target::Tenant {
+            project: "x",
+            name: "t",
+        };
         let defaulted = Roles {
             object: ObjectAccess::from_spec(
                 &json!({ "owner": { "user": "u" }, "template": { "access": { "defaultClusterRole": "edit" } } }),

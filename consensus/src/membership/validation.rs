@@ -489,16 +489,21 @@ pub(super) mod tests {
             ),
         ];
         for (case, current, live, id, rejection) in cases {
-            match try_change(&current, &observed_state(live, &[]), MembershipChange::Remove(id)) {
-                Ok(desired) => {
-                    assert_eq!(rejection, "", "{case} was allowed");
-                    assert!(
-                        !desired.members.contains_key(&id) && !desired.voters.contains(&id),
-                        "{case}"
-                    );
-                }
-                Err(text) => assert!(!rejection.is_empty() && text.contains(rejection), "{case}: {text}"),
+            assert_removal(case, &current, live, id, rejection);
+        }
+    }
+
+    /// Checks that removing `id` fails with `rejection`, or succeeds if that is empty.
+    fn assert_removal(case: &str, current: &ClusterMembership, live: &[NodeId], id: NodeId, rejection: &str) {
+        match try_change(current, &observed_state(live, &[]), MembershipChange::Remove(id)) {
+            Ok(desired) => {
+                assert_eq!(rejection, "", "{case} was allowed");
+                assert!(
+                    !desired.members.contains_key(&id) && !desired.voters.contains(&id),
+                    "{case}"
+                );
             }
+            Err(text) => assert!(!rejection.is_empty() && text.contains(rejection), "{case}: {text}"),
         }
     }
 

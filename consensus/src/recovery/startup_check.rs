@@ -291,10 +291,11 @@ mod tests {
         removed.removed = vec![ME];
         let mut acked = status(tenants, Role::Leader, 9);
         acked.matched.insert(ME, 5);
+        let unknown = vec![reply(vec![leader()])];
         let cases: [(&str, Vec<pb::StatusReply>, StartupDecision); 12] = [
             ("no peer responds", vec![], StartupDecision::Wait),
             (
-                "another empty one",
+                "an empty peer",
                 vec![reply(vec![uninitialized.clone()])],
                 StartupDecision::NewCluster,
             ),
@@ -318,11 +319,7 @@ mod tests {
                 vec![reply(vec![with_own_member(leader(), false)])],
                 StartupDecision::KnownMember,
             ),
-            (
-                "a leader that does not",
-                vec![reply(vec![leader()])],
-                StartupDecision::Wait,
-            ),
+            ("unknown to the leader", unknown, StartupDecision::Wait),
             (
                 "a follower that knows it",
                 vec![reply(vec![with_own_member(follower(), false)])],
@@ -353,11 +350,12 @@ mod tests {
         for (case, replies, expected) in cases {
             assert_eq!(decide_startup(ME, 3, &empty, &replies), expected, "{case}");
         }
-        assert_eq!(
-            decide_startup(ME, 1, &empty, &[]),
-            StartupDecision::NewCluster,
-            "a server without peers must start a new cluster"
-        );
+    }
+
+    #[test]
+    fn empty_server_without_peers_starts_a_new_cluster() {
+        let empty = BTreeSet::from([GroupId::MANAGEMENT, GroupId::TENANTS]);
+        assert_eq!(decide_startup(ME, 1, &empty, &[]), StartupDecision::NewCluster);
     }
 
     #[test]

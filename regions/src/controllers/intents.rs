@@ -481,14 +481,8 @@ mod tests {
             .collect();
         assert_eq!(verbs, ["create", "list"], "rules of management roles must not be sent");
         // The intent is written once, and again when a role changes. An undecodable role keeps its definition.
-        let stored = |fixture: &mut Fixture, spec: IntentSpec| {
-            fixture.put(
-                INTENTS,
-                &ObjectRef::cluster_scoped("eu"),
-                &new_intent("eu", spec, START),
-            );
-        };
-        stored(&mut fixture, spec.clone());
+        let intent = new_intent("eu", spec.clone(), START);
+        fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert_eq!(planned(&fixture), None);
         let broken = RawObject {
             object_ref: ObjectRef::cluster_scoped("deployer"),
