@@ -4,6 +4,7 @@
 use crate::access::PolicyRule;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use hanse_meta::KeyPair;
@@ -58,9 +59,46 @@ pub struct TenantIntent {
     /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,
+    /// Kubernetes version, such as `1.34` or `1.34.3`. If it is empty, the agent uses its default version.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kubernetes_version: String,
+    /// Settings of the control plane's processes.
+    #[serde(skip_serializing_if = "ControlPlaneConfig::is_default")]
+    pub control_plane: ControlPlaneConfig,
+    /// Digest of the objects to apply inside the tenant cluster. The agent fetches them with a store call.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub objects_digest: String,
     /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pki: Option<TenantPki>,
+}
+
+impl TenantIntent {
+    /// Returns a short digest of the version and the settings of the control plane. Reports refer to them by it.
+    pub fn config_digest(&self) -> String {
+        let config = serde_json::json!([self.kubernetes_version, self.control_plane]);
+        let mut digest = format!("{:x}", Sha256::digest(config.to_string()));
+        digest.truncate(CONFIG_DIGEST_LENGTH);
+        digest
+    }
+}
+
+/// Number of hexadecimal digits of [`TenantIntent::config_digest`].
+const CONFIG_DIGEST_LENGTH: usize = 16;
+
+/// Settings of a control plane's processes, from `vcluster.yaml`. Changing one replaces the processes that it affects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ControlPlaneConfig {
+    /// Extra arguments of kube-apiserver, each as `--name=value`. They follow the agent's own arguments.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub api_server_args: Vec<String>,
+}
+
+impl ControlPlaneConfig {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// Keys and certificates of a tenant control plane. They are the same on every host that may run it.
@@ -134,6 +172,26 @@ pub struct TenantReport {
     /// Isolation of the tenant's processes. `None` until the agent has set it up, and from agents that predate it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<TenantIsolation>,
+    /// [`TenantIntent::config_digest`] of the configuration that serves requests. Empty until one does.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub config_digest: String,
+    /// The desired configuration, if it did not become ready and was rolled back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_config: Option<ApplyResult>,
+    /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub objects: Option<ApplyResult>,
+}
+
+/// Result of applying a configuration or a set of objects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ApplyResult {
+    /// Digest of what was applied.
+    pub digest: String,
+    /// Reason of the failure. Empty on success.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub error: String,
 }
 
 /// The parts of the isolation between a tenant's processes and their host that are in effect.

@@ -28,6 +28,8 @@ pub const PROJECTS: KindName = loft("Project", "projects", false);
 pub const CLUSTERS: KindName = loft("Cluster", "clusters", false);
 /// Tenant clusters.
 pub const VIRTUAL_CLUSTER_INSTANCES: KindName = loft("VirtualClusterInstance", "virtualclusterinstances", true);
+/// Templates of tenant clusters.
+pub const VIRTUAL_CLUSTER_TEMPLATES: KindName = loft("VirtualClusterTemplate", "virtualclustertemplates", false);
 /// Secrets of a project.
 pub const PROJECT_SECRETS: KindName = loft("ProjectSecret", "projectsecrets", true);
 /// Secrets of the installation, in [`PLATFORM_NAMESPACE`].
@@ -130,6 +132,8 @@ pub const ANNOTATION_STORE_BYTES: &str = "hanse.dev/store-bytes";
 pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
 /// VirtualClusterInstance annotation: maximum store writes per second, per server.
 pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
+/// VirtualClusterInstance annotation: the requested Kubernetes version, if its definition does not set one.
+pub const ANNOTATION_KUBERNETES_VERSION: &str = "hanse.dev/kubernetes-version";
 /// VirtualClusterInstance annotation: the requested region, if no cluster is named.
 pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.

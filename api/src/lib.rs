@@ -8,6 +8,9 @@
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`access`]: the authorization model.
 //! - [`limits`]: what one identity, project or connected cluster may consume.
+//! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
+//! - [`sleep`], [`kubernetes_version`]: rules for sleep and for upgrades.
+//! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
@@ -16,13 +19,18 @@ pub mod access;
 pub mod intent;
 pub mod json;
 pub mod kinds;
+pub mod kubernetes_version;
 pub mod limits;
 pub mod meta;
 pub mod ownership;
 pub mod placement;
+pub mod quantity;
+pub mod quota;
 pub mod resources;
 pub mod secret_sync;
 pub mod server_list;
+pub mod sleep;
 pub mod stored;
+pub mod tenant_config;
 
 pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};

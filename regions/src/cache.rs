@@ -6,6 +6,7 @@
 //! changed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
@@ -16,6 +17,7 @@ use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, RevokedKey,
     Server, TenantStore, VirtualClusterInstance,
 };
+use hanse_api::tenant_config::TenantConfig;
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
 use crate::observation::{OBSERVATIONS, Observation};
@@ -102,6 +104,8 @@ pub struct ManagementCache {
     pub accesses: KindCache<ClusterAccess>,
     /// Keys of removed servers.
     pub revoked_keys: KindCache<RevokedKey>,
+    /// Parsed definitions of the tenant clusters, so that no plan has to parse YAML.
+    configs: BTreeMap<ObjectRef, TenantConfig>,
     by_tenant: BTreeMap<String, ObjectRef>,
     by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
     sessions: BTreeMap<String, SessionState>,
@@ -127,7 +131,7 @@ impl ManagementCache {
                 .projects
                 .put_with(kind, raw, |project| project.metadata.other = BTreeMap::new()),
             p if p == CLUSTERS.plural => self.clusters.put(kind, raw),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.put(kind, raw),
+            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.put_tenant(kind, raw),
             p if p == REGIONS.plural => self.regions.put(kind, raw),
             p if p == SERVERS.plural => self.servers.put(kind, raw),
             p if p == INTENTS.plural => self.intents.put(kind, raw),
@@ -149,12 +153,31 @@ impl ManagementCache {
         change(kind, &raw.object_ref, name())
     }
 
+    fn put_tenant(&mut self, kind: KindName, raw: &RawObject) {
+        self.tenants.put(kind, raw);
+        match self.tenants.get(&raw.object_ref) {
+            Some(tenant) => self
+                .configs
+                .insert(raw.object_ref.clone(), TenantConfig::of(&tenant.object)),
+            None => self.configs.remove(&raw.object_ref),
+        };
+    }
+
+    /// Returns the parsed definition of a tenant cluster, or the defaults if the tenant cluster is not cached.
+    pub fn config(&self, object_ref: &ObjectRef) -> &TenantConfig {
+        static DEFAULT: LazyLock<TenantConfig> = LazyLock::new(TenantConfig::default);
+        self.configs.get(object_ref).unwrap_or(&DEFAULT)
+    }
+
     /// Removes an object, and returns the change.
     pub fn delete(&mut self, kind: KindName, object_ref: &ObjectRef) -> Option<Change> {
         match kind.plural {
             p if p == PROJECTS.plural => self.projects.delete(object_ref),
             p if p == CLUSTERS.plural => self.clusters.delete(object_ref),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.delete(object_ref),
+            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => {
+                self.tenants.delete(object_ref);
+                self.configs.remove(object_ref);
+            }
             p if p == REGIONS.plural => self.regions.delete(object_ref),
             p if p == SERVERS.plural => self.servers.delete(object_ref),
             p if p == INTENTS.plural => self.intents.delete(object_ref),

@@ -711,6 +711,7 @@ impl Worker {
             kubernetes_version: health.version,
             restarts: self.restarts,
             isolation: self.sandbox.as_ref().map(|_| self.host.isolation.status()),
+            ..TenantReport::default()
         });
     }
 

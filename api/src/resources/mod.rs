@@ -11,6 +11,7 @@ pub mod project;
 pub mod region;
 pub mod secret;
 pub mod server;
+pub mod template;
 pub mod user;
 pub mod virtual_cluster_instance;
 
@@ -35,6 +36,7 @@ pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use secret::{ProjectSecret, SecretSpec, SharedSecret};
 pub use server::{MemberRole, Server, ServerSpec, ServerStatus};
+pub use template::{AppliedTemplate, Parameter, TemplateRef, TemplateSpec, TemplateStatus, VirtualClusterTemplate};
 pub use user::{
     ClusterRoleTemplate, ClusterRoleTemplateSpec, EntityInfo, RoleName, Team, TeamSpec, User, UserSpec, UserStatus,
 };

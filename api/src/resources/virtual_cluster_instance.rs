@@ -2,6 +2,7 @@
 
 use super::StoreLimits;
 use super::invalid;
+use super::template::{AppliedTemplate, TemplateRef};
 use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
 use crate::kinds::{
     ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
@@ -10,6 +11,7 @@ use crate::kinds::{
 use crate::meta::{Condition, Object, ObjectMeta, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
+use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -44,7 +46,13 @@ pub struct VciSpec {
     /// Host of the tenant cluster. Placement fills in empty fields.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_ref: ClusterRef,
-    /// All other fields (`template`, `templateRef`, `owner`, `access`, `parameters` and so on), preserved as they are.
+    /// Template that the tenant cluster is created from. It excludes `template`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub template_ref: Option<TemplateRef>,
+    /// Values of the template's parameters, as YAML.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub parameters: String,
+    /// All other fields (`template`, `owner`, `access` and so on), preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -101,10 +109,52 @@ pub struct VciStatus {
     pub kubernetes_version: String,
     /// True if the cluster's API is reachable through its agent.
     pub online: bool,
+    /// Definition that was rendered from the template.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub virtual_cluster: Value,
+    /// Template from which the definition was rendered. Absent until the template is resolved for the host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub applied_template: Option<AppliedTemplate>,
+    /// Sleep state and last activity.
+    pub sleep: SleepStatus,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+/// Sleep state and last activity of a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SleepStatus {
+    /// Time at which it was put to sleep. Absent while it is awake.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sleeping_since: Option<Timestamp>,
+    /// Time of the last request that counts as activity. It is recorded with a delay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_activity: Option<Timestamp>,
+}
+
+impl VciStatus {
+    /// Returns true if the control plane should not run, because the tenant cluster was put to sleep.
+    pub const fn is_asleep(&self) -> bool {
+        self.sleep.sleeping_since.is_some()
+    }
+}
+
+/// Returns the name of the template that a tenant cluster refers to.
+pub fn template_name(vci: &VirtualClusterInstance) -> Option<&str> {
+    let name = vci.spec.template_ref.as_ref().map(|reference| reference.name.as_str());
+    name.filter(|name| !name.is_empty())
+}
+
+/// Returns the definition of a tenant cluster: the rendered template, or else the inline one. It is null if there is
+/// none.
+pub fn definition(vci: &VirtualClusterInstance) -> &Value {
+    match template_name(vci) {
+        Some(_) => &vci.status.virtual_cluster,
+        None => vci.spec.other.get("template").unwrap_or(&Value::Null),
+    }
 }
 
 /// Maximum number of simulated nodes per tenant cluster.
@@ -294,7 +344,6 @@ fn extend_spec_schema(schema: &mut Schema) {
                 "Access list: the verbs that users and teams may use on the object.",
             ),
             ("template", "Inline template that defines the tenant cluster."),
-            ("parameters", "Values of the template's parameters, as YAML."),
             ("extraAccessRules", "Rules that grant roles inside the tenant cluster."),
             (
                 "networkPeer",
@@ -305,7 +354,6 @@ fn extend_spec_schema(schema: &mut Schema) {
     add_ignored_fields(
         schema,
         &[
-            ("templateRef", "Template that the tenant cluster is created from."),
             ("external", "True if the tenant cluster is managed externally."),
             ("standalone", "True if the tenant cluster has no host cluster."),
         ],
@@ -319,7 +367,6 @@ fn extend_status_schema(schema: &mut Schema) {
         &[
             ("serviceUID", "UID of the tenant cluster's Service on the host."),
             ("deployHash", "Hash of the deployed configuration."),
-            ("virtualCluster", "Rendered definition."),
             ("virtualClusterObjects", "Objects applied inside the tenant cluster."),
             ("spaceObjects", "Objects applied in the host namespace."),
             ("ignoreReconciliation", "True if reconciliation is suspended."),

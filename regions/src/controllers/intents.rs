@@ -221,7 +221,8 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
         .hosted_by(cluster)
         .filter_map(|(object_ref, store)| {
             let tenant = cache.tenants.get(object_ref)?;
-            should_run(&tenant.object, &store.object).then(|| tenant_intent(object_ref, &tenant.object, &store.object))
+            should_run(&tenant.object, &store.object)
+                .then(|| tenant_intent(cache, object_ref, &tenant.object, &store.object))
         })
         .collect();
     if cache.tenants.has_unreadable() || cache.stores.has_unreadable() {
@@ -295,10 +296,12 @@ fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
 /// Builds the intent of one tenant. An invalid annotation is treated as absent, and a condition of the tenant cluster
 /// reports it.
 pub(crate) fn tenant_intent(
+    cache: &ManagementCache,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
 ) -> TenantIntent {
+    let config = cache.config(object_ref);
     TenantIntent {
         tenant: store.spec.tenant.clone(),
         project: project_of_namespace(&object_ref.namespace)
@@ -309,6 +312,9 @@ pub(crate) fn tenant_intent(
         simulated_nodes: simulated_nodes(&tenant.metadata).unwrap_or(DEFAULT_SIMULATED_NODES),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: tenant.spec.custom_roles(),
+        kubernetes_version: String::new(), // PLACEHOLDER(runtime)
+        control_plane: config.control_plane.clone(),
+        objects_digest: config.objects_digest.clone(),
         pki: None,
     }
 }

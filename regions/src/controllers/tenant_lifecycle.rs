@@ -332,7 +332,7 @@ fn synced_condition(
         let message = format!("{}: {}; the default is used", error.field, error.message);
         return ObservedCondition::no(SYNCED, "InvalidAnnotation", message);
     }
-    let desired = tenant_intent(object_ref, tenant, store);
+    let desired = tenant_intent(cache, object_ref, tenant, store);
     let written = cache
         .intents
         .get_by_name(&store.spec.cluster)

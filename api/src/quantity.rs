@@ -1,0 +1,1 @@
+//! Kubernetes resource quantities, such as `500m` and `2Gi`.

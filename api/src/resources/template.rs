@@ -1,0 +1,142 @@
+//! `management.loft.sh/v1` VirtualClusterTemplate: a reusable definition of tenant clusters.
+//!
+//! A definition is a JSON object in the format of vCluster Platform. Its `helmRelease.values` and `objects` are YAML
+//! text, and in a template they may contain Go template actions.
+
+use crate::meta::{Condition, Object};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// A template of tenant clusters.
+pub type VirtualClusterTemplate = Object<TemplateSpec, TemplateStatus>;
+
+/// Desired state of a template.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TemplateSpec {
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub display_name: String,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// Definition of an unversioned template.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub template: Value,
+    /// Parameters of an unversioned template.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub parameters: Vec<Parameter>,
+    /// Versions of the template. If there are any, tenant clusters use one of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<TemplateVersion>,
+    /// The remaining fields: `owner` and `access`.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub other: BTreeMap<String, Value>,
+}
+
+/// One version of a template.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TemplateVersion {
+    /// Semantic version, such as `1.2.0`.
+    pub version: String,
+    /// Definition of this version.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub template: Value,
+    /// Parameters of this version.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub parameters: Vec<Parameter>,
+}
+
+/// A parameter of a template.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Parameter {
+    /// Path of the value below `.Values`, with dots between its parts.
+    pub variable: String,
+    /// Label in forms.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub label: String,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub description: String,
+    /// `string` (the default), `multiline`, `boolean`, `number` or `password`.
+    #[serde(rename = "type", skip_serializing_if = "String::is_empty")]
+    pub kind: String,
+    /// Allowed values.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub options: Vec<String>,
+    /// Minimum of a number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min: Option<i64>,
+    /// Maximum of a number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max: Option<i64>,
+    /// True if a value must be given, unless there is a default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub required: bool,
+    /// Value that is used if none is given, as text.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_value: String,
+    /// Example that forms show in an empty field.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub placeholder: String,
+    /// Regular expression that the value must match.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub validation: String,
+    /// Regular expression that the value must not match.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub invalidation: String,
+    /// Section of the form that contains the parameter.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub section: String,
+}
+
+/// Observed state of a template.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TemplateStatus {
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+/// A tenant cluster's reference to its template.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TemplateRef {
+    /// Name of the template.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// Version, or a pattern such as `1.x.x`. If it is empty at creation, it is set to the latest version.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub version: String,
+    /// If true, the current content of an unversioned template is applied once, and the field is reset.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sync_once: bool,
+}
+
+/// The template from which a tenant cluster's definition was rendered.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AppliedTemplate {
+    /// Name of the template.
+    pub name: String,
+    /// Version of the template. Empty if it is unversioned.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub version: String,
+}
+
+/// Returns the `vcluster.yaml` of a definition.
+pub fn helm_values(definition: &Value) -> &str {
+    definition["helmRelease"]["values"].as_str().unwrap_or_default()
+}
+
+/// Returns the manifests that a definition applies inside the tenant cluster.
+pub fn objects(definition: &Value) -> &str {
+    definition["objects"].as_str().unwrap_or_default()
+}
