@@ -5,8 +5,9 @@ use serde_json::{Value, json};
 
 pub use hanse_meta::object::{Condition, Object, ObjectMeta, set_condition};
 
-/// Suffix of the description of a field that is stored but ignored. A client that sets such a field gets a warning.
-pub const IGNORED_FIELD_NOTE: &str = "Stored, but has no effect in this version.";
+/// Suffix of the description of a field that Hanse does not implement. Setting such a field gives a warning and a
+/// `SpecSupported=False` condition, or an error if the kind has no conditions.
+pub const IGNORED_FIELD_NOTE: &str = "Not supported in this version.";
 
 /// Adds fields to a schema that are stored but ignored, although users may expect them to have an effect.
 pub(crate) fn add_ignored_fields(schema: &mut Schema, fields: &[(&str, &str)]) {

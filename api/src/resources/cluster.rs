@@ -82,13 +82,13 @@ fn extend_spec_schema(schema: &mut Schema) {
                 "access",
                 "Access list: the verbs that users and teams may use on the object.",
             ),
-            ("local", "True if the management control plane runs in this cluster."),
-            ("managementNamespace", "Namespace of the agent."),
         ],
     );
     add_ignored_fields(
         schema,
         &[
+            ("local", "True if the management control plane runs in this cluster."),
+            ("managementNamespace", "Namespace of the agent."),
             ("config", "Credentials for a cluster without an agent."),
             ("metrics", "Metrics settings."),
             ("opencost", "Cost settings."),

@@ -3,7 +3,7 @@
 
 use super::{RoleName, invalid};
 use crate::access::{MAX_CUSTOM_ROLES, Principal, canonical_role_name, is_role_name};
-use crate::meta::{Object, add_preserved_fields};
+use crate::meta::{Object, add_ignored_fields, add_preserved_fields};
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -158,7 +158,7 @@ fn extend_spec_schema(schema: &mut Schema) {
 
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
 fn extend_template_schema(schema: &mut Schema) {
-    add_preserved_fields(
+    add_ignored_fields(
         schema,
         &[(
             "metadata",
@@ -174,8 +174,11 @@ fn extend_local_schema(schema: &mut Schema) {
         &[
             ("displayName", "Human-readable name."),
             ("description", "Human-readable description."),
-            ("priority", "Precedence when several ClusterAccess objects apply."),
         ],
+    );
+    add_ignored_fields(
+        schema,
+        &[("priority", "Precedence when several ClusterAccess objects apply.")],
     );
 }
 

@@ -66,5 +66,6 @@ mod tenant_authority;
 mod tenant_impersonation;
 mod throttle;
 mod undecodable;
+mod unsupported_fields;
 mod watches;
 mod webhook_receiver;

@@ -2,7 +2,7 @@
 
 use super::apply::{self, ApplyRequest};
 use super::delete::ObjectRef;
-use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references};
+use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references, unsupported_fields};
 use crate::backend::Backend;
 use crate::body::Response;
 use crate::errors::registry_error;
@@ -275,6 +275,7 @@ async fn commit(
         return Err(Box::new(Status::invalid(names.group, names.kind, &name, errors)));
     }
     let now = server.backend.clock.wall();
+    unsupported_fields::admit(call, &Value::Null, &mut object, now)?;
     match apply {
         Some(apply) => apply::set_managed_fields(None, &mut object, &apply::initial_managed_fields(call, apply, now)),
         None => apply::track_update(call, ManagedFields::default(), None, &mut object, now)?,

@@ -1,4 +1,4 @@
-//! Warnings for fields that are stored but ignored. A user who sets a quota must not assume that it is enforced.
+//! Warnings for fields that are stored but ignored. A user who sets one must not assume that it has an effect.
 
 use super::ResourceRequest;
 use crate::kind::schema;
@@ -22,7 +22,7 @@ pub(crate) fn warnings(call: &ResourceRequest<'_>, old: &Value, new: &Value) -> 
 }
 
 /// Returns true if a value is empty or disables its feature.
-fn is_unset(value: &Value) -> bool {
+pub(super) fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::Bool(true) | Value::Number(_) => false,

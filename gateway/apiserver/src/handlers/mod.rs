@@ -8,6 +8,7 @@ mod field_validation;
 mod ignored_fields;
 pub mod list;
 mod owner_references;
+mod unsupported_fields;
 mod update;
 mod virtual_resources;
 mod watch;

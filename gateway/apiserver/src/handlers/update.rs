@@ -3,7 +3,7 @@
 use super::apply::{self, ApplyRequest};
 use super::create::{check_kind, check_namespace, check_type, check_values, check_version, create_named};
 use super::list::read;
-use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references};
+use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references, unsupported_fields};
 use crate::authorization::target;
 use crate::backend::Backend;
 use crate::body::Response;
@@ -165,6 +165,7 @@ async fn read_modify_write(
                 .admit_change(call.kind, call.principal, Some(&old), &merged)
                 .await?;
         }
+        unsupported_fields::admit(call, &old, &mut merged, now)?;
         match managed {
             Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),
             None => apply::track_update(call, base, Some(&old), &mut merged, now)?,

@@ -70,7 +70,7 @@ pub struct Schema {
     pub json: Value,
     /// Compiled schema.
     pub root: SchemaNode,
-    /// Fields of `spec` that are stored but ignored.
+    /// Paths below `spec` of the fields that Hanse does not implement.
     pub(crate) ignored_fields: Vec<String>,
 }
 
@@ -100,7 +100,7 @@ fn build(kind: &dyn Kind) -> Schema {
     if kind.has_extra_fields() {
         json[PRESERVE_UNKNOWN] = true.into();
     }
-    let (root, ignored_fields) = (compile(&json), ignored_fields(&json));
+    let (root, ignored_fields) = (compile(&json), ignored_fields(&json["properties"]["spec"]));
     Schema {
         json,
         root,
@@ -108,15 +108,18 @@ fn build(kind: &dyn Kind) -> Schema {
     }
 }
 
+/// Returns the paths of the ignored fields below an object's schema, with dots between their parts.
 fn ignored_fields(schema: &Value) -> Vec<String> {
-    let fields = schema["properties"]["spec"]["properties"].as_object();
-    let is_ignored = |field: &Value| {
-        field["description"]
-            .as_str()
-            .is_some_and(|description| description.ends_with(IGNORED_FIELD_NOTE))
-    };
-    let ignored_fields = fields.into_iter().flatten().filter(|(_, field)| is_ignored(field));
-    ignored_fields.map(|(name, _)| name.clone()).collect()
+    let mut paths = Vec::new();
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        let description = field["description"].as_str().unwrap_or_default();
+        if description.ends_with(IGNORED_FIELD_NOTE) {
+            paths.push(name.clone());
+        } else {
+            paths.extend(ignored_fields(field).iter().map(|path| format!("{name}.{path}")));
+        }
+    }
+    paths
 }
 
 fn json_schema<T: JsonSchema>() -> Value {
