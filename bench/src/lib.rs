@@ -2,6 +2,7 @@
 //!
 //! - [`store`]: `hanse store` against etcd.
 //! - [`api`]: the management API against kube-apiserver on etcd.
+//! - [`fleet`]: cost of many sleeping tenant clusters, and the time to wake one.
 //! - [`gateway`]: latency that the gateway and the tunnel add to a tenant request.
 //! - [`noisy_neighbour`]: write latency of a quiet tenant while other tenants flood the store.
 //! - [`noisy_user`]: latency of a quiet user while another user floods the gateway.
@@ -10,6 +11,7 @@
 //! - [`measure`]: load generators, statistics and reports that the benchmarks share.
 
 pub mod api;
+pub mod fleet;
 pub mod gateway;
 pub mod measure;
 pub mod noisy_neighbour;

@@ -1,7 +1,7 @@
 //! Command line of the benchmarks. `cargo xtask bench` installs the programs that they need and runs this binary.
 
 use clap::Parser;
-use hanse_bench::{api, gateway, noisy_neighbour, noisy_user, soak, store, tunnel};
+use hanse_bench::{api, fleet, gateway, noisy_neighbour, noisy_user, soak, store, tunnel};
 
 /// Benchmarks of Hanse. HANSE_BIN names the binary to measure
 #[derive(Parser)]
@@ -10,6 +10,8 @@ enum Benchmark {
     Store(store::Options),
     /// The management API against kube-apiserver on etcd
     Api(api::command::Options),
+    /// Cost of many sleeping tenant clusters, and the time to wake one
+    Fleet(fleet::Options),
     /// Latency that the gateway and the tunnel add to a tenant request, against nginx
     Gateway(gateway::Options),
     /// Write latency of a quiet tenant while other tenants flood the store
@@ -27,6 +29,7 @@ fn main() -> anyhow::Result<()> {
     match Benchmark::parse() {
         Benchmark::Store(options) => store::run(options),
         Benchmark::Api(options) => api::command::run(options),
+        Benchmark::Fleet(options) => fleet::run(&options),
         Benchmark::Gateway(options) => gateway::run(options),
         Benchmark::NoisyNeighbour(options) => noisy_neighbour::run(&options),
         Benchmark::NoisyUser(options) => noisy_user::run(options),

@@ -29,6 +29,8 @@ pub(crate) enum Benchmark {
     Store,
     /// The management API against kube-apiserver on etcd
     Api,
+    /// Cost of many sleeping tenant clusters, and the time to wake one
+    Fleet,
     /// Latency that the gateway and the tunnel add to a tenant request, against nginx
     Gateway,
     /// Write latency of a quiet tenant while other tenants flood the store
