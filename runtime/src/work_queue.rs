@@ -28,6 +28,7 @@ pub struct WorkQueue<K> {
     entries: BTreeMap<K, Entry>,
     order: BTreeSet<(Duration, K)>,
     running: usize,
+    failing: usize,
     limit: usize,
 }
 
@@ -38,6 +39,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
             entries: BTreeMap::new(),
             order: BTreeSet::new(),
             running: 0,
+            failing: 0,
             limit: limit.max(1),
         }
     }
@@ -115,7 +117,9 @@ impl<K: Ord + Clone> WorkQueue<K> {
         }
         entry.running = false;
         self.running -= 1;
+        self.failing -= usize::from(entry.failures > 0);
         update(entry);
+        self.failing += usize::from(entry.failures > 0);
         // A wake during the run must not shorten the backoff of a key that keeps failing or making changes, or the key
         // would spin.
         let rerun = std::mem::take(&mut entry.rerun);
@@ -162,7 +166,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
 
     /// Returns the number of keys whose last run failed.
     pub fn failing(&self) -> usize {
-        self.entries.values().filter(|e| e.failures > 0).count()
+        self.failing
     }
 }
 

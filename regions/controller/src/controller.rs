@@ -41,6 +41,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between checks for a leader while draining.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Interval at which a busy controller counts the keys that are due.
+const BACKLOG_COUNT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Reason why a controller stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitReason {
@@ -93,6 +96,7 @@ pub struct Controller<R: Reconciler> {
     queue: WorkQueue<R::Key>,
     backoffs: BTreeMap<R::Key, Backoff>,
     resync_at: Duration,
+    count_due_at: Duration,
 }
 
 impl<R: Reconciler> Controller<R> {
@@ -108,6 +112,7 @@ impl<R: Reconciler> Controller<R> {
             queue: WorkQueue::new(R::CONCURRENCY),
             backoffs: BTreeMap::new(),
             resync_at: Duration::ZERO,
+            count_due_at: Duration::ZERO,
         }
     }
 
@@ -282,10 +287,14 @@ impl<R: Reconciler> Controller<R> {
         backoff.next(self.ctx.rng.as_ref())
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) {
         let now = self.ctx.clock.mono();
         let mut stats = self.stats.lock();
-        stats.due = self.queue.due(now) + usize::from(now >= self.resync_at);
+        // Counting a long backlog after every plan would take quadratic time. An idle controller has no backlog.
+        if self.queue.running() == 0 || now >= self.count_due_at {
+            stats.due = self.queue.due(now) + usize::from(now >= self.resync_at);
+            self.count_due_at = now + BACKLOG_COUNT_INTERVAL;
+        }
         stats.waiting = self.queue.waiting();
         stats.running = self.queue.running();
         stats.failing = self.queue.failing();
