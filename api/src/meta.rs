@@ -61,7 +61,12 @@ fn preserved_field_schema(name: &str) -> Value {
                 "rules": list(role_rule, "Rules that grant roles inside the tenant cluster."),
             }));
             access["description"] = "Roles inside the tenant cluster.".into();
-            object(json!({ "access": access }))
+            let strings = |description: &str| json!({ "type": "object", "additionalProperties": text("Value of the key."), "description": description });
+            let mut metadata = object(json!({ "labels": strings("Labels."), "annotations": strings("Annotations.") }));
+            metadata["description"] = "Labels and annotations that are set on the tenant cluster.".into();
+            let mut instance = object(json!({ "metadata": metadata }));
+            instance["description"] = "Settings of the VirtualClusterInstance.".into();
+            object(json!({ "access": access, "instanceTemplate": instance }))
         }
         "requireTemplate" => object(json!({ "disabled": scalar("boolean", "If true, no template is required.") })),
         "metadata" => object(json!({
@@ -82,12 +87,9 @@ fn preserved_field_schema(name: &str) -> Value {
             scalar("boolean", "")
         }
         "priority" | "ttl" => scalar("integer", ""),
-        "allowedNodeProfiles"
-        | "allowedNodeTypes"
-        | "allowedRunners"
-        | "allowedTemplates"
-        | "clusters"
-        | "imagePullSecrets" => list(json!({ PRESERVE_UNKNOWN: true }), ""),
+        "allowedNodeProfiles" | "allowedNodeTypes" | "allowedRunners" | "clusters" | "imagePullSecrets" => {
+            list(json!({ PRESERVE_UNKNOWN: true }), "")
+        }
         _ => json!({ "type": "object", PRESERVE_UNKNOWN: true }),
     }
 }

@@ -7,7 +7,7 @@ use crate::kinds::{self, KindName};
 use crate::meta::ObjectMeta;
 use crate::resources::{
     AccessKey, Cluster, ClusterAccess, ClusterRoleTemplate, Identity, IdentityProvider, OidcClient, Project,
-    ProjectSecret, Region, Team, User, VirtualClusterInstance,
+    ProjectSecret, Region, Team, User, VirtualClusterInstance, VirtualClusterTemplate,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -43,6 +43,7 @@ pub fn check(kind: &KindName, object: &Value) -> Result<(), Error> {
         kinds::TEAMS => decodes::<Team>(object),
         kinds::USERS => decodes::<User>(object),
         kinds::VIRTUAL_CLUSTER_INSTANCES => decodes::<VirtualClusterInstance>(object),
+        kinds::VIRTUAL_CLUSTER_TEMPLATES => decodes::<VirtualClusterTemplate>(object),
         _ => decodes::<AnyObject>(object),
     }
 }

@@ -6,6 +6,7 @@
 use hanse_api::kinds::{
     ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, CLUSTERS, ENROLMENT_TOKENS, IDENTITIES, JOIN_TOKENS, KindName,
     PROJECT_SECRETS, PROJECTS, REGIONS, SERVERS, SHARED_SECRETS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
@@ -29,6 +30,7 @@ const AUDITED_KINDS: &[KindName] = &[
     TEAMS,
     USERS,
     VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 ];
 
 struct ServerAuthor {

@@ -7,7 +7,7 @@ use hanse_api::kinds::{
     USERS,
 };
 use hanse_api::meta::{Object, ObjectMeta};
-use hanse_api::resources::project::AllowedCluster;
+use hanse_api::resources::project::{AllowedCluster, AllowedTemplate};
 use hanse_api::resources::{
     AccessKeySpec, ClusterSpec, ClusterStatus, EnrolmentTokenSpec, KeyBinding, ProjectSpec, ProjectStatus, RegionSpec,
     RegionStatus, ServerSpec, ServerStatus, UserSpec,
@@ -128,6 +128,7 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
             if new {
                 "Default".clone_into(&mut project.spec.display_name);
                 project.spec.allowed_clusters = vec![AllowedCluster { name: "*".to_owned() }];
+                project.spec.allowed_templates = vec![AllowedTemplate::new("*")];
                 // Members could not create any tenant cluster if a project without templates required one.
                 let optional = serde_json::json!({ "disabled": true });
                 project.spec.other.insert("requireTemplate".to_owned(), optional);

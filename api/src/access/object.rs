@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 pub const CLUSTER_ADMIN: &str = "cluster-admin";
 /// Default role of `vcluster` CLI shares. It maps to `admin` in tenant clusters.
 const SPACE_ADMIN: &str = "loft-cluster-space-admin";
-/// The other roles that every tenant cluster binds for the gateway's groups.
+/// The other roles that every tenant cluster binds for the gateway's groups, from the strongest to the weakest.
 pub const TENANT_ROLES: &[&str] = &["admin", "edit", "view"];
 
 /// Maximum number of custom roles that the rules of one tenant cluster may refer to.
@@ -70,7 +70,7 @@ struct AccessEntry {
     teams: Vec<String>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct RoleRule {
     users: Vec<String>,
@@ -106,7 +106,16 @@ fn parse_list<T: for<'a> Deserialize<'a>>(value: Option<&Value>) -> Vec<T> {
 }
 
 impl ObjectAccess {
-    /// Reads the settings from an object's `spec`.
+    /// Reads the settings of a stored object. The roles inside a tenant cluster that has a `templateRef` come from the
+    /// definition that was rendered from the template.
+    pub fn from_object(object: &Value) -> Self {
+        Self::from_fields(|name| match name {
+            "template" => Some(definition(object)),
+            _ => object["spec"].get(name),
+        })
+    }
+
+    /// Reads the settings that an object's `spec` states itself. Use [`Self::from_object`] to authorize a request.
     pub fn from_spec(spec: &Value) -> Self {
         Self::from_fields(|name| spec.get(name))
     }
@@ -164,6 +173,27 @@ impl ObjectAccess {
         all.map(|role| canonical_role_name(role))
             .filter(|role| role != CLUSTER_ADMIN && !TENANT_ROLES.contains(&role.as_str()))
             .collect()
+    }
+
+    /// Returns a role that `self` grants in a rule that `before` lacks, and that exceeds the default role. Only the
+    /// built-in roles are ordered, so any other role exceeds every default role but itself and `cluster-admin`.
+    pub fn added_role_above_default(&self, before: &Self) -> Option<&str> {
+        let default = canonical_role_name(&self.default_role);
+        if default.is_empty() || default == CLUSTER_ADMIN {
+            return None;
+        }
+        let weaker: Vec<&str> = TENANT_ROLES
+            .iter()
+            .copied()
+            .skip_while(|role| *role != default)
+            .collect();
+        let existing: BTreeSet<&RoleRule> = before.rules.iter().collect();
+        let added = self.rules.iter().filter(|rule| !existing.contains(rule));
+        added.map(|rule| rule.cluster_role.as_str()).find(|role| {
+            // A rule without a role grants no role of its own.
+            let role = canonical_role_name(role);
+            !role.is_empty() && role != default && !weaker.contains(&role.as_str())
+        })
     }
 
     /// Returns the users and teams in an `access` list.
@@ -250,6 +280,14 @@ impl ObjectAccess {
     }
 }
 
+/// Returns the definition of a stored tenant cluster: the rendered template, or else the inline one.
+fn definition(object: &Value) -> &Value {
+    match object["spec"]["templateRef"]["name"].as_str() {
+        None | Some("") => &object["spec"]["template"],
+        Some(_) => &object["status"]["virtualCluster"],
+    }
+}
+
 /// Maps a vCluster Platform role name to the name of the ClusterRole.
 pub(crate) fn canonical_role_name(role: &str) -> String {
     if role == SPACE_ADMIN { "admin" } else { role }.to_owned()
@@ -281,6 +319,44 @@ mod tests {
         }));
         assert!(access.custom_roles().iter().eq(["deployer", "reader", "system:node"]));
         assert!(ObjectAccess::default().custom_roles().is_empty());
+    }
+
+    #[test]
+    fn roles_come_from_the_rendered_definition_if_there_is_a_template() {
+        let access = |role: &str| json!({ "access": { "defaultClusterRole": role } });
+        let mut tenant =
+            json!({ "spec": { "template": access("inline") }, "status": { "virtualCluster": access("rendered") } });
+        assert!(ObjectAccess::from_object(&tenant).custom_roles().iter().eq(["inline"]));
+        tenant["spec"]["templateRef"] = json!({ "name": "small" });
+        assert!(
+            ObjectAccess::from_object(&tenant)
+                .custom_roles()
+                .iter()
+                .eq(["rendered"])
+        );
+    }
+
+    #[test]
+    fn added_rules_are_compared_with_the_default_role() {
+        for (default, role, exceeds) in [
+            ("", "cluster-admin", false),
+            ("cluster-admin", "deployer", false),
+            ("admin", SPACE_ADMIN, false),
+            ("edit", "view", false),
+            ("edit", "admin", true),
+            ("edit", "cluster-admin", true),
+            ("edit", "deployer", true),
+            ("deployer", "deployer", false),
+            ("deployer", "view", true),
+        ] {
+            let access = ObjectAccess::from_spec(&json!({
+                "template": { "access": { "defaultClusterRole": default } },
+                "extraAccessRules": [{ "users": ["ann"], "clusterRole": role }],
+            }));
+            let found = access.added_role_above_default(&ObjectAccess::default());
+            assert_eq!(found, exceeds.then_some(role), "{default} {role}");
+            assert_eq!(access.added_role_above_default(&access), None);
+        }
     }
 
     #[test]

@@ -6,12 +6,13 @@ use super::subject::Subject;
 use crate::kinds::{
     ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS,
     PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use serde_json::Value;
 
 /// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
 /// others are being removed.
-pub const REFERRING_KINDS: [KindName; 14] = [
+pub const REFERRING_KINDS: [KindName; 15] = [
     PASSWORDS,
     IDENTITIES,
     ACCESS_KEYS,
@@ -21,6 +22,7 @@ pub const REFERRING_KINDS: [KindName; 14] = [
     PROJECTS,
     CLUSTER_ACCESSES,
     CLUSTERS,
+    VIRTUAL_CLUSTER_TEMPLATES,
     VIRTUAL_CLUSTER_INSTANCES,
     PROJECT_SECRETS,
     SHARED_SECRETS,
@@ -30,6 +32,8 @@ pub const REFERRING_KINDS: [KindName; 14] = [
 
 /// Lists in a `spec` whose entries have `users` and `teams`.
 const RULE_LISTS: [&str; 3] = ["/access", "/extraAccessRules", "/template/access/rules"];
+/// The same list in the definition that was rendered from a template.
+const RENDERED_RULES: &str = "/status/virtualCluster/access/rules";
 /// The part of a ClusterAccess that names users and teams.
 const LOCAL_ACCESS: &str = "/localClusterAccessTemplate/spec";
 
@@ -57,10 +61,19 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     if [IDENTITIES, ACCESS_KEYS, OIDC_GRANTS].contains(kind) {
         return delete_if(object["spec"][one] == name);
     }
+    let mut changed = remove_from_rules(object.pointer_mut(RENDERED_RULES), many, name);
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
         return Cleanup::Keep;
     };
-    let mut changed = remove_owner(kind, spec, one, name);
+    changed |= remove_owner(kind, spec, one, name);
+    for version in spec
+        .get_mut("versions")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        changed |= remove_from_rules(version.pointer_mut("/template/access/rules"), many, name);
+    }
     for list in RULE_LISTS {
         changed |= remove_from_rules(spec.pointer_mut(list), many, name);
     }
@@ -122,6 +135,20 @@ fn remove_from_rules(rules: Option<&mut Value>, field: &str, name: &str) -> bool
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn subject_is_removed_from_template_versions_and_rendered_definitions() {
+        let definition = |users: &[&str]| json!({ "access": { "rules": [{ "users": users }] } });
+        let template = |users: &[&str]| json!({ "spec": { "versions": [{ "template": definition(users) }] } });
+        let tenant = |users: &[&str]| json!({ "spec": {}, "status": { "virtualCluster": definition(users) } });
+        for (kind, mut object, expected) in [
+            (VIRTUAL_CLUSTER_TEMPLATES, template(&["x", "y"]), template(&["y"])),
+            (VIRTUAL_CLUSTER_INSTANCES, tenant(&["x", "y"]), tenant(&["y"])),
+        ] {
+            let cleanup = remove_references(&kind, &mut object, &Subject::User("x".into()));
+            assert_eq!((cleanup, object), (Cleanup::Update, expected));
+        }
+    }
 
     #[test]
     fn only_the_subjects_references_are_removed() {

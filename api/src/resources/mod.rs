@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod cluster_access;
 pub mod identity;
 pub mod identity_provider;
+pub mod instance_metadata;
 pub mod internal;
 pub mod oidc;
 pub mod project;

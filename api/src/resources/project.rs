@@ -2,6 +2,7 @@
 
 use super::invalid;
 use crate::access::{Member, ProjectAccess};
+use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
 use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
@@ -20,6 +21,40 @@ pub struct AllowedCluster {
     pub name: String,
 }
 
+/// A template that the project's tenant clusters may be created from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AllowedTemplate {
+    /// `VirtualClusterTemplate` (the default) or `SpaceTemplate`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub kind: String,
+    /// API group of the kind: `storage.loft.sh` or `management.loft.sh`, which mean the same.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub group: String,
+    /// Name of the template, or `*` for all templates.
+    pub name: String,
+    /// True for the template that is used if a member must use one and names none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_default: bool,
+}
+
+impl AllowedTemplate {
+    /// Creates an entry for a template of tenant clusters. The `vcluster` CLI recognizes a default only by its kind.
+    pub fn new(name: &str) -> Self {
+        Self {
+            kind: VIRTUAL_CLUSTER_TEMPLATES.kind.to_owned(),
+            group: STORAGE_GROUP.to_owned(),
+            name: name.to_owned(),
+            is_default: false,
+        }
+    }
+
+    /// Returns true if the entry names a template of tenant clusters.
+    pub fn is_for_tenants(&self) -> bool {
+        self.kind.is_empty() || self.kind == VIRTUAL_CLUSTER_TEMPLATES.kind
+    }
+}
+
 /// Desired state of a project. vCluster Platform fields that this version does not implement are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -34,6 +69,9 @@ pub struct ProjectSpec {
     /// Connected clusters that the project's tenant clusters may run on. An empty list allows none, and `*` allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_clusters: Vec<AllowedCluster>,
+    /// Templates that the project's tenant clusters may be created from. An empty list allows none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed_templates: Vec<AllowedTemplate>,
     /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
@@ -55,6 +93,19 @@ impl ProjectSpec {
     /// Returns true if the project's tenant clusters may run on `cluster`.
     pub fn allows_cluster(&self, cluster: &str) -> bool {
         self.allowed_clusters.iter().any(|c| c.name == "*" || c.name == cluster)
+    }
+
+    /// Returns true if the project's tenant clusters may be created from `template`.
+    pub fn allows_template(&self, template: &str) -> bool {
+        let mut entries = self.allowed_templates.iter();
+        entries.any(|t| t.is_for_tenants() && (t.name == "*" || t.name == template))
+    }
+
+    /// Returns the name of the default template of tenant clusters.
+    pub fn default_template(&self) -> Option<&str> {
+        let mut entries = self.allowed_templates.iter();
+        let default = entries.find(|t| t.is_for_tenants() && t.is_default && t.name != "*");
+        default.map(|t| t.name.as_str())
     }
 }
 
@@ -91,6 +142,33 @@ pub fn validate(project: &Project) -> Vec<Cause> {
             });
         }
     }
+    errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
+    errors
+}
+
+fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    let mut has_default = false;
+    for (i, entry) in entries.iter().enumerate() {
+        let mut reject = |field: &str, value: &dyn std::fmt::Debug, reason: &str| {
+            let path = format!("spec.allowedTemplates[{i}].{field}");
+            errors.push(invalid(&path, format!("Invalid value: {value:?}: {reason}")));
+        };
+        if !entry.is_for_tenants() && entry.kind != "SpaceTemplate" {
+            reject("kind", &entry.kind, "must be VirtualClusterTemplate or SpaceTemplate");
+        }
+        if !["", STORAGE_GROUP, LOFT_GROUP].contains(&entry.group.as_str()) {
+            reject("group", &entry.group, "must be storage.loft.sh or management.loft.sh");
+        }
+        if entry.name != "*" && name::check_subdomain(&entry.name).is_err() {
+            reject("name", &entry.name, "must be the name of a template, or *");
+        }
+        if entry.is_default && entry.name == "*" {
+            reject("isDefault", &true, "the default must name one template");
+        } else if entry.is_default && entry.is_for_tenants() && std::mem::replace(&mut has_default, true) {
+            reject("isDefault", &true, "only one template can be the default");
+        }
+    }
     errors
 }
 
@@ -116,7 +194,6 @@ fn extend_spec_schema(schema: &mut Schema) {
         &[
             ("quotas", "Quotas for the project and for each user."),
             ("allowedRunners", "Runners that the project may use."),
-            ("allowedTemplates", "Templates that the project may use."),
             ("allowedNodeTypes", "Node types that the project may use."),
             ("allowedNodeProfiles", "Node profiles that the project may use."),
             (

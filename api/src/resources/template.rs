@@ -3,8 +3,8 @@
 //! A definition is a JSON object in the format of vCluster Platform. Its `helmRelease.values` and `objects` are YAML
 //! text, and in a template they may contain Go template actions.
 
-use crate::meta::{Condition, Object};
-use schemars::JsonSchema;
+use crate::meta::{Condition, Object, add_preserved_fields};
+use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -15,6 +15,7 @@ pub type VirtualClusterTemplate = Object<TemplateSpec, TemplateStatus>;
 /// Desired state of a template.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_spec_schema)]
 pub struct TemplateSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -24,6 +25,7 @@ pub struct TemplateSpec {
     pub description: String,
     /// Definition of an unversioned template.
     #[serde(skip_serializing_if = "Value::is_null")]
+    #[schemars(skip)]
     pub template: Value,
     /// Parameters of an unversioned template.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -40,15 +42,43 @@ pub struct TemplateSpec {
 /// One version of a template.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_version_schema)]
 pub struct TemplateVersion {
     /// Semantic version, such as `1.2.0`.
     pub version: String,
     /// Definition of this version.
     #[serde(skip_serializing_if = "Value::is_null")]
+    #[schemars(skip)]
     pub template: Value,
     /// Parameters of this version.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parameters: Vec<Parameter>,
+}
+
+impl TemplateSpec {
+    /// Returns the unversioned definition, which may be null, and those of all versions.
+    pub fn definitions(&self) -> impl Iterator<Item = &Value> {
+        std::iter::once(&self.template).chain(self.versions.iter().map(|version| &version.template))
+    }
+}
+
+/// Adds the fields that are stored as they are to the schema.
+fn extend_spec_schema(schema: &mut Schema) {
+    add_preserved_fields(
+        schema,
+        &[
+            ("owner", "User or team that owns the object."),
+            (
+                "access",
+                "Access list: the verbs that users and teams may use on the object.",
+            ),
+            ("template", "Definition of an unversioned template."),
+        ],
+    );
+}
+
+fn extend_version_schema(schema: &mut Schema) {
+    add_preserved_fields(schema, &[("template", "Definition of this version.")]);
 }
 
 /// A parameter of a template.

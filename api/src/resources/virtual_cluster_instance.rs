@@ -76,17 +76,19 @@ pub enum Phase {
     Failed,
 }
 
-impl VciSpec {
-    /// Returns the custom roles that the access rules refer to, without invalid names and truncated to the maximum
-    /// number of bound roles.
-    pub fn custom_roles(&self) -> BTreeSet<String> {
-        let named = self.named_roles().into_iter().filter(|role| is_role_name(role));
-        named.take(MAX_CUSTOM_ROLES).collect()
-    }
+/// Returns the custom roles that the access rules of a tenant cluster and of its definition refer to, without invalid
+/// names and truncated to the maximum number of bound roles.
+pub fn custom_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
+    let named = named_roles(vci).into_iter().filter(|role| is_role_name(role));
+    named.take(MAX_CUSTOM_ROLES).collect()
+}
 
-    fn named_roles(&self) -> BTreeSet<String> {
-        ObjectAccess::from_fields(|name| self.other.get(name)).custom_roles()
-    }
+fn named_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
+    let access = ObjectAccess::from_fields(|name| match name {
+        "template" => Some(definition(vci)),
+        _ => vci.spec.other.get(name),
+    });
+    access.custom_roles()
 }
 
 /// Observed state of a tenant cluster.
@@ -254,8 +256,8 @@ where
 }
 
 /// Validates the roles that the access rules refer to.
-fn validate_roles(spec: &VciSpec) -> Vec<Cause> {
-    let named = spec.named_roles();
+fn validate_roles(vci: &VirtualClusterInstance) -> Vec<Cause> {
+    let named = named_roles(vci);
     let bad = named.iter().filter(|role| !is_role_name(role));
     let mut errors: Vec<Cause> = bad
         .map(|role| {
@@ -303,7 +305,7 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     errors.extend(simulated_nodes(&vci.metadata).err());
     errors.extend(simulated_gpus(&vci.metadata).err());
     errors.extend(store_limits(&vci.metadata).err().into_iter().flatten());
-    errors.extend(validate_roles(&vci.spec));
+    errors.extend(validate_roles(vci));
     errors.extend(validate_sleep(&vci.metadata));
     errors
 }
@@ -312,7 +314,7 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
 pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
     let mut errors = validate(new);
     // Errors that the stored object already has must not block unrelated changes.
-    let mut existing_errors = validate_roles(&old.spec);
+    let mut existing_errors = validate_roles(old);
     existing_errors.extend(validate_sleep(&old.metadata));
     errors.retain(|error| !existing_errors.contains(error));
     let (before, after) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
@@ -475,10 +477,10 @@ mod tests {
             validate_update(&bad, &bad).is_empty(),
             "existing errors do not block updates"
         );
-        assert!(bad.spec.custom_roles().iter().eq(["ok"]));
+        assert!(custom_roles(&bad).iter().eq(["ok"]));
         let many: Vec<String> = (0..=MAX_CUSTOM_ROLES).map(|n| format!("r{n}")).collect();
         assert_eq!(validate_update(&good, &with(&many)).len(), 1);
-        assert_eq!(with(&many).spec.custom_roles().len(), MAX_CUSTOM_ROLES);
+        assert_eq!(custom_roles(&with(&many)).len(), MAX_CUSTOM_ROLES);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! `hanse create`: creates a tenant cluster.
 
+use super::definition::DefinitionArgs;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
@@ -22,6 +23,8 @@ pub(crate) struct CreateArgs {
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) project: ProjectArgs,
+    #[command(flatten)]
+    pub(crate) definition: DefinitionArgs,
     /// Region to place the tenant cluster in [default: any]
     #[arg(long, value_name = "NAME", conflicts_with = "cluster")]
     pub(crate) region: Option<String>,
@@ -62,6 +65,7 @@ pub(crate) struct StoreLimitArgs {
 pub(crate) struct NewTenant {
     pub(crate) name: String,
     pub(crate) project: String,
+    pub(crate) definition: DefinitionArgs,
     pub(crate) region: Option<String>,
     pub(crate) cluster: Option<String>,
     pub(crate) simulated_nodes: Option<u32>,
@@ -74,6 +78,7 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
     let new_tenant = NewTenant {
         name: args.name,
         project: args.project.project,
+        definition: args.definition,
         region: args.region,
         cluster: args.cluster,
         simulated_nodes: args.simulated_nodes,
@@ -126,7 +131,11 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
         require_named(management, &CLUSTERS, "cluster", cluster).await?;
     }
     let namespace = project_namespace(&new_tenant.project);
-    let body = body(new_tenant);
+    let mut body = body(new_tenant);
+    new_tenant
+        .definition
+        .define(management, &new_tenant.project, &mut body["spec"])
+        .await?;
     let created = management
         .create(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), &body)
         .await;

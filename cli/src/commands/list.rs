@@ -63,7 +63,7 @@ pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
 pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
     let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "AGE"];
     if wide {
-        headers.push("MESSAGE");
+        headers.extend(["TEMPLATE", "MESSAGE"]);
     }
     let mut table = Table::new(&headers);
     for vci in tenants {
@@ -82,11 +82,22 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
             } else {
                 tenant::waiting_for(vci)
             };
-            row.push(message);
+            row.extend([template(vci), message]);
         }
         table.row(row);
     }
     table
+}
+
+/// Returns the template of a tenant cluster, with the version that is applied or else the one that is requested.
+fn template(vci: &Value) -> String {
+    let source = vci
+        .pointer("/status/appliedTemplate")
+        .unwrap_or(&vci["spec"]["templateRef"]);
+    match (objects::text(source, "/name"), objects::text(source, "/version")) {
+        (name, "") => name.to_owned(),
+        (name, version) => format!("{name}@{version}"),
+    }
 }
 
 /// Runs `hanse get`.
@@ -120,6 +131,7 @@ fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
     );
     line("Phase", tenant::phase(vci));
     line("Version", objects::text(vci, "/status/kubernetesVersion"));
+    line("Template", &template(vci));
     line("Age", &objects::age(vci, now));
     if tenant::phase(vci) != "Ready" {
         line("Waiting for", &tenant::waiting_for(vci));
@@ -158,7 +170,7 @@ mod tests {
     fn demo() -> Value {
         json!({
             "metadata": {"name": "demo", "namespace": "p-default", "creationTimestamp": "2023-11-14T22:13:20Z"},
-            "spec": {"clusterRef": {"cluster": "us"}},
+            "spec": {"clusterRef": {"cluster": "us"}, "templateRef": {"name": "small", "version": "1.x.x"}},
             "status": {"phase": "Pending", "conditions": [
                 {"type": "Scheduled", "status": "True", "reason": "Placed", "lastTransitionTime": "2023-11-14T22:13:20Z"},
                 {"type": "Online", "status": "False", "reason": "Starting", "message": "API server starts",
@@ -171,8 +183,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[demo()], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   MESSAGE\n\
-                        demo   default   us        Pending   -         60s   API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   TEMPLATE      MESSAGE\n\
+                        demo   default   us        Pending   -         60s   small@1.x.x   API server starts\n";
         assert_eq!(text, expected);
     }
 

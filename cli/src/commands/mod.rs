@@ -7,6 +7,7 @@ mod backup;
 mod config;
 mod connect;
 mod create;
+mod definition;
 mod delete;
 mod down;
 mod key;
@@ -22,8 +23,10 @@ mod server;
 mod status;
 mod store;
 mod team;
+mod template;
 mod token;
 mod up;
+mod update;
 mod user;
 mod version;
 
@@ -72,6 +75,8 @@ pub(crate) enum Command {
     Logout(KubeconfigArgs),
     /// Create a tenant cluster and wait until its API server is ready
     Create(create::CreateArgs),
+    /// Change the template, template version, parameters or vcluster.yaml of a tenant cluster
+    Update(update::UpdateArgs),
     /// Add a kubeconfig context for a tenant cluster and switch to it
     Connect(connect::ConnectArgs),
     /// Print a one-hour token for a cluster (for scripts, and for kubectl after `connect --no-key`)
@@ -87,6 +92,9 @@ pub(crate) enum Command {
     Logs(logs::LogsArgs),
     /// Delete a tenant cluster and all its data
     Delete(delete::DeleteArgs),
+    /// Inspect templates of tenant clusters
+    #[command(subcommand)]
+    Template(template::TemplateCommand),
     /// Inspect authorization and test identity providers
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -151,6 +159,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Login(args) => block_on(login::login(app, &args)),
         Command::Logout(kubeconfig) => block_on(login::logout(app, kubeconfig.path())),
         Command::Create(args) => block_on(create::create(app, args)),
+        Command::Update(args) => block_on(update::update(app, &args)),
         Command::Connect(args) => block_on(connect::connect(app, &args)),
         Command::Token(args) => block_on(token::token(app, &args)),
         Command::Disconnect(kubeconfig) => block_on(connect::disconnect(app, kubeconfig.path())),
@@ -158,6 +167,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Get(args) => block_on(list::get(app, &args)),
         Command::Logs(args) => block_on(logs::logs(app, &args)),
         Command::Delete(args) => block_on(delete::delete(app, &args)),
+        Command::Template(command) => block_on(template::template(app, &command)),
         Command::Auth(command) => block_on(auth::auth(app, &command)),
         Command::Key(command) => block_on(key::key(app, &command)),
         Command::User(command) => block_on(user::user(app, command)),

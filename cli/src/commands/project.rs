@@ -1,5 +1,7 @@
 //! `hanse project`: manages projects.
 
+mod template_policy;
+
 use super::delete::remove_tenant_contexts;
 use crate::app::App;
 use crate::client::ManagementClient;
@@ -15,6 +17,7 @@ use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::time::Duration;
+use template_policy::TemplatePolicyArgs;
 
 /// Interval between polls while waiting for a deletion.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,13 +29,22 @@ pub(crate) enum ProjectCommand {
     /// List projects
     #[command(visible_alias = "ls")]
     List(OutputArgs),
-    /// Create a project that can place tenant clusters on any connected cluster
+    /// Create a project that can place tenant clusters on any connected cluster, and by default use any template
     Create {
         /// Name of the project
         name: String,
         /// Human-readable name
         #[arg(long, value_name = "TEXT")]
         display_name: Option<String>,
+        #[command(flatten)]
+        templates: TemplatePolicyArgs,
+    },
+    /// Change the allowed, default and required templates of a project (administrators only)
+    Update {
+        /// Name of the project
+        name: String,
+        #[command(flatten)]
+        templates: TemplatePolicyArgs,
     },
     /// Delete a project and everything in it, including its tenant clusters
     Delete(ProjectDeleteArgs),
@@ -78,10 +90,16 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             let all = management.list(&PROJECTS, None).await?;
             objects::print_objects(app, &all, output.output, headers, row)
         }
-        ProjectCommand::Create { name, display_name } => {
+        ProjectCommand::Create {
+            name,
+            display_name,
+            templates,
+        } => {
             check_label(&name)
                 .map_err(|reason| Error::usage(format!("{name:?} is not a valid project name: {reason}")))?;
             let mut spec = json!({ "allowedClusters": [{ "name": "*" }], "requireTemplate": { "disabled": true } });
+            templates.check_names(&management).await?;
+            templates.apply_to_new(&mut spec)?;
             if let Some(text) = display_name {
                 spec["displayName"] = text.into();
             }
@@ -91,6 +109,10 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
                 "add members with `hanse members add --project {name} --user NAME`"
             ));
             Ok(())
+        }
+        ProjectCommand::Update { name, templates } => {
+            templates.update(&management, &name).await?;
+            app.output.line(&format!("{name} updated"))
         }
         ProjectCommand::Delete(args) => delete(app, &management, &args).await,
     }

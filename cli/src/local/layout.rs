@@ -204,6 +204,11 @@ impl Layout {
         self.home.join("installation.toml")
     }
 
+    /// Returns the path of the file that records that the built-in templates were installed.
+    pub(crate) fn templates_marker(&self) -> PathBuf {
+        self.home.join("templates.installed")
+    }
+
     /// Returns the path of the installation's lock file.
     pub(crate) fn lock(&self) -> PathBuf {
         self.home.join("run/hanse.lock")

@@ -30,6 +30,21 @@ pub struct DeletePlan {
 /// Callbacks from the handlers to the owner of the kinds, which has the dependencies that they need.
 #[async_trait]
 pub trait Hooks: Send + Sync {
+    /// Completes a create or update from the objects that it refers to, and validates what it adds. For a create, `old`
+    /// is `None` and this runs before [`Hooks::set_defaults`]. For an update it runs after validation, and may change
+    /// `spec` only if the request does.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the change is rejected.
+    async fn mutate(
+        &self,
+        kind: &dyn Kind,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), Box<Status>>;
+
     /// Applies the defaults of a new object that depend on other objects. It runs before validation.
     ///
     /// # Errors

@@ -1,9 +1,10 @@
 //! Notifies long-running requests when permissions may have changed.
 
-use hanse_api::access::{changes_grants, changes_roles};
+use hanse_api::access::{ObjectAccess, changes_roles};
 use hanse_api::kinds::{
     ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, LOGIN_SESSIONS,
     PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
@@ -34,7 +35,7 @@ impl PermissionChanges {
 
 /// Kinds that [`crate::rbac_cache`] caches.
 const CACHED_KINDS: [KindName; 3] = [TEAMS, CLUSTER_ROLE_TEMPLATES, CLUSTER_ACCESSES];
-const UNCACHED_KINDS: [KindName; 10] = [
+const UNCACHED_KINDS: [KindName; 11] = [
     ACCESS_KEYS,
     CLUSTERS,
     SIGN_OUTS,
@@ -43,6 +44,7 @@ const UNCACHED_KINDS: [KindName; 10] = [
     USERS,
     PROJECTS,
     VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
     PROJECT_SECRETS,
     SHARED_SECRETS,
 ];
@@ -147,14 +149,15 @@ impl KindWatcher {
     /// Every signal makes all long-running requests reauthorize, so irrelevant updates are filtered out. Clusters
     /// change with every agent report, and projects get new names and descriptions.
     fn affects_permissions(&self, new: &StoredObject, old: Option<&StoredObject>) -> bool {
-        let changes = match self.kind {
-            CLUSTERS | VIRTUAL_CLUSTER_INSTANCES => changes_grants,
-            PROJECTS => changes_roles,
+        let changes: fn(&Value, &Value) -> bool = match self.kind {
+            CLUSTERS | VIRTUAL_CLUSTER_INSTANCES | VIRTUAL_CLUSTER_TEMPLATES => {
+                |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
+            }
+            PROJECTS => |old, new| changes_roles(&old["spec"], &new["spec"]),
             _ => return true,
         };
-        let spec =
-            |stored: &StoredObject| hanse_api::json::from_slice::<Value>(&stored.value).map(|mut v| v["spec"].take());
-        match (old.map(spec), spec(new)) {
+        let parse = |stored: &StoredObject| hanse_api::json::from_slice::<Value>(&stored.value);
+        match (old.map(parse), parse(new)) {
             // A new object cannot revoke a permission.
             (None, _) => false,
             (Some(Ok(old)), Ok(new)) => changes(&old, &new),

@@ -142,7 +142,8 @@ fn spec(stored: &StoredObject) -> Value {
 }
 
 fn object_subjects(stored: &StoredObject) -> Vec<Subject> {
-    Subject::in_object(&ObjectAccess::from_spec(&spec(stored)))
+    let object = hanse_api::json::from_slice::<Value>(&stored.value).unwrap_or_default();
+    Subject::in_object(&ObjectAccess::from_object(&object))
 }
 
 fn project_subjects(stored: &StoredObject) -> Vec<Subject> {

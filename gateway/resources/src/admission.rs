@@ -1,6 +1,7 @@
 //! Admission: the hooks that a kind may implement, and the permission checks that they can make.
 
 use crate::context::Context;
+use crate::template_engine::TemplateEngine;
 use async_trait::async_trait;
 use hanse_api::access::{Owner, PolicyRule, Principal, Target};
 use hanse_api::json;
@@ -20,6 +21,17 @@ use std::collections::BTreeSet;
 /// The steps of a request for one kind that need I/O. By default, everything is admitted unchanged.
 #[async_trait]
 pub(crate) trait KindHooks: Kind {
+    /// Completes a create or update from the objects that it refers to. See [`hanse_apiserver::hooks::Hooks::mutate`].
+    async fn mutate(
+        &self,
+        _context: &Context,
+        _principal: &Principal,
+        _old: Option<&Value>,
+        _new: &mut Value,
+    ) -> Result<(), Box<Status>> {
+        Ok(())
+    }
+
     /// Rejects a create or update by which the caller would gain or grant permissions that the caller lacks. The write
     /// itself is already authorized.
     async fn admit_change(
@@ -90,6 +102,7 @@ pub(crate) struct AuthzContext<'a> {
     pub(crate) backend: &'a Backend,
     authorizer: &'a Authorizer,
     pub(crate) oidc: Option<&'a Oidc>,
+    pub(crate) templates: &'a TemplateEngine,
     pub(crate) principal: &'a Principal,
 }
 
@@ -99,6 +112,7 @@ impl<'a> AuthzContext<'a> {
             backend: &context.backend,
             authorizer: &context.authorizer,
             oidc: context.oidc.as_deref(),
+            templates: &context.templates,
             principal,
         }
     }

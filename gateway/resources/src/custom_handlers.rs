@@ -5,7 +5,7 @@ use crate::kinds::access_key::create::{self, KeyResource};
 use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
 use crate::kinds::credentials::{self, TenantRef};
-use crate::kinds::project::subresources::project_clusters;
+use crate::kinds::project::subresources::{project_clusters, project_templates};
 use crate::kinds::special::ALL;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
@@ -190,10 +190,7 @@ async fn get_subresource(
     match (info.resource.as_str(), info.subresource.as_str()) {
         ("projects", "clusters") => project_clusters(&context.backend, name).await,
         ("projects", "members") => members::of_project(context, name).await,
-        ("projects", "templates") => Ok(json!({
-            "kind": "ProjectTemplates", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
-            "virtualClusterTemplates": [], "spaceTemplates": [],
-        })),
+        ("projects", "templates") => project_templates(&context.backend, name).await,
         ("clusters", "members") => members::of_cluster(context, name).await,
         ("clusters", "accesskey") => credentials::cluster_key(context, name, &address()?).await,
         ("clusters", "agentconfig") => credentials::agent_config(context, name, &address()?).await,

@@ -151,6 +151,19 @@ pub(crate) async fn admit_change(
     )))
 }
 
+/// Admits a change of the annotations that a template sets on its tenant clusters. A rollout applies them without
+/// asking anyone, so the author must be able to set them on a tenant cluster.
+pub(crate) async fn admit_template_annotations(
+    authz_context: AuthzContext<'_>,
+    annotations: &StringMap,
+) -> Result<(), Box<Status>> {
+    let defaults = load(&authz_context.backend.objects, &PROJECTS, "").await;
+    match tenant::check(&defaults.map_err(|e| registry_error(&e))?, None, annotations) {
+        Ok(()) => Ok(()),
+        Err(action) => require_permission(authz_context, &action).await,
+    }
+}
+
 /// Admits the deletion of an object that holds limits.
 pub(crate) async fn admit_delete(
     authz_context: Option<AuthzContext<'_>>,

@@ -84,7 +84,7 @@ fn kinds() -> Vec<(ServedKind, Vec<Value>)> {
             inside("virtualclusterinstances", "VirtualClusterInstance", true),
             vec![
                 json!({ "owner": owner, "clusterRef": host("x") }),
-                json!({ "owner": owner, "clusterRef": host("x"), "displayName": "V", "parameters": "p: 1" }),
+                json!({ "owner": owner, "clusterRef": host("x"), "displayName": "V", "description": "d" }),
             ],
         ),
         (

@@ -130,7 +130,6 @@ async fn ignored_fields_produce_a_warning() {
     let tenant = |spec: &Value| json!({ "metadata": { "name": "t" }, "spec": spec });
     let values = |text: &str| json!({ "template": { "helmRelease": { "values": text } } });
     for (spec, warned) in [
-        (json!({ "templateRef": { "name": "small" } }), "spec.templateRef "),
         (
             values("telemetry:\n  machineID: x\nsync: {}\n"),
             "spec.template.helmRelease.values ",

@@ -62,6 +62,7 @@ mod schema_properties;
 mod scoped_tokens;
 mod secrets;
 mod smuggling;
+mod templates;
 mod tenant_authority;
 mod tenant_impersonation;
 mod throttle;

@@ -311,7 +311,7 @@ pub(crate) fn tenant_intent(
         epoch: store.spec.epoch,
         simulated_nodes: simulated_nodes(&tenant.metadata).unwrap_or(DEFAULT_SIMULATED_NODES),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
-        roles: tenant.spec.custom_roles(),
+        roles: hanse_api::resources::virtual_cluster_instance::custom_roles(tenant),
         kubernetes_version: String::new(), // PLACEHOLDER(runtime)
         control_plane: config.control_plane.clone(),
         objects_digest: config.objects_digest.clone(),

@@ -7,6 +7,7 @@ use futures::future::join_all;
 use hanse_api::kinds::{
     CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, OIDC_CLIENTS, PROJECT_SECRETS, PROJECTS,
     REGIONS, SERVERS, SHARED_SECRETS, STORAGE_ACCESS_KEYS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -14,6 +15,7 @@ use serde_json::Value;
 /// Kinds that have a short name.
 const KINDS: &[(&str, &KindName)] = &[
     ("tenant", &VIRTUAL_CLUSTER_INSTANCES),
+    ("template", &VIRTUAL_CLUSTER_TEMPLATES),
     ("project", &PROJECTS),
     ("cluster", &CLUSTERS),
     ("user", &USERS),

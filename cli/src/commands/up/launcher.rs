@@ -1,5 +1,6 @@
 //! Starts the servers, agents and tenant clusters of a local installation, and waits until they are ready.
 
+use super::templates;
 use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::path;
@@ -15,9 +16,12 @@ use crate::local::service::{Role, Service, StartedService};
 use crate::objects;
 use crate::output::progress::{Step, format_duration};
 use crate::tenant;
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::MemberRole;
+use hanse_api::resources::project::AllowedTemplate;
 use hanse_runtime::http_client::Trust;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -320,6 +324,20 @@ impl<'a> Launcher<'a> {
         )
     }
 
+    /// Installs the built-in templates, once per installation. Later changes and deletions are left alone.
+    pub(crate) async fn ensure_templates(&self) -> Result<()> {
+        let marker = self.installation.layout.templates_marker();
+        if marker.exists() {
+            return Ok(());
+        }
+        for template in templates::built_in()? {
+            self.ensure(&VIRTUAL_CLUSTER_TEMPLATES, objects::name(&template), &template)
+                .await?;
+        }
+        templates::allow_in_project(&self.management, DEFAULT_PROJECT).await?;
+        files::write(&marker, b"", files::PRIVATE)
+    }
+
     /// Creates the initial tenant cluster if there is none, or waits for the existing ones. Returns the name of one to
     /// suggest to the user.
     pub(crate) async fn ensure_tenants(&self, create_initial: bool) -> Result<Option<String>> {
@@ -398,7 +416,11 @@ impl<'a> Launcher<'a> {
             "apiVersion": PROJECTS.api_version(),
             "kind": PROJECTS.kind,
             "metadata": { "name": DEFAULT_PROJECT },
-            "spec": { "displayName": "Default", "allowedClusters": [{ "name": "*" }] },
+            "spec": {
+                "displayName": "Default",
+                "allowedClusters": [{ "name": "*" }],
+                "allowedTemplates": [AllowedTemplate::new("*")],
+            },
         });
         self.ensure(&PROJECTS, DEFAULT_PROJECT, &object).await
     }

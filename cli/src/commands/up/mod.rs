@@ -2,6 +2,7 @@
 
 mod exec_on_host;
 pub(super) mod launcher;
+mod templates;
 
 use crate::app::App;
 use crate::error::{Error, Result};
@@ -54,6 +55,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     launcher.start_servers(&regions).await?;
     launcher.start_agents(&regions).await?;
     log_in(&installation)?;
+    launcher.ensure_templates().await?;
     let suggested = launcher.ensure_tenants(!args.no_tenant).await?;
     let took = format_duration(app.clock.mono().saturating_sub(start));
     app.output
@@ -148,6 +150,7 @@ fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {
     let elsewhere = plan.regions.get(1).map(|region| format!(" --region {region}"));
     let another = format!("hanse create team-b{}", elsewhere.unwrap_or_default());
     line(&another, "create another tenant cluster");
+    line("hanse template list", "see the templates to create one from");
     line("hanse status", "show regions, servers, agents and tenants");
     if let [first, _, ..] = &plan.regions[..] {
         line(

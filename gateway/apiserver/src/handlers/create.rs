@@ -239,6 +239,13 @@ fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) 
     Ok(())
 }
 
+/// Fills in what the client has left to the server.
+async fn complete(server: &ApiServer, call: &ResourceRequest<'_>, object: &mut Value) -> Result<(), Box<Status>> {
+    call.kind.prepare(object, call.principal);
+    server.hooks.mutate(call.kind, call.principal, None, object).await?;
+    server.hooks.set_defaults(call.kind, object).await
+}
+
 enum CommitOutcome {
     Created(Value),
     /// An object with that name already exists.
@@ -266,8 +273,7 @@ async fn commit(
     } else {
         object::member_mut(&mut object, "spec");
     }
-    call.kind.prepare(&mut object, call.principal);
-    server.hooks.set_defaults(call.kind, &mut object).await?;
+    complete(server, call, &mut object).await?;
     let mut errors = object::validate_metadata(&object);
     errors.extend(call.kind.validate(&object));
     let name = object::name(&object).to_owned();

@@ -159,11 +159,7 @@ async fn read_modify_write(
         let mut merged = merge_and_validate(call, &current, new)?;
         let old = stored_form(call, &current)?;
         if !call.is_status() {
-            owner_references::admit(server, call.principal, call.kind.names(), Some(&old), &merged).await?;
-            server
-                .hooks
-                .admit_change(call.kind, call.principal, Some(&old), &merged)
-                .await?;
+            admit(server, call, &old, &mut merged).await?;
         }
         unsupported_fields::admit(call, &old, &mut merged, now)?;
         match managed {
@@ -185,6 +181,21 @@ async fn read_modify_write(
         return Ok(field_validation::add_warnings(response, &warnings));
     }
     Err(conflict(call.kind, call.name()))
+}
+
+/// Completes and admits an update of anything but the status.
+async fn admit(
+    server: &ApiServer,
+    call: &ResourceRequest<'_>,
+    old: &Value,
+    new: &mut Value,
+) -> Result<(), Box<Status>> {
+    server.hooks.mutate(call.kind, call.principal, Some(old), new).await?;
+    owner_references::admit(server, call.principal, call.kind.names(), Some(old), new).await?;
+    server
+        .hooks
+        .admit_change(call.kind, call.principal, Some(old), new)
+        .await
 }
 
 /// Allows only administrators to change an object that does not match its type. Such an object grants nothing, and

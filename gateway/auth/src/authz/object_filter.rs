@@ -137,8 +137,8 @@ impl ObjectFilter for RoleCache<'_> {
         let Some(project) = kind.project(namespace, name) else {
             return false;
         };
-        let spec = Some(&object["spec"]).filter(|_| kind.names().namespaced);
-        let roles = self.for_object(Some(project), spec).await;
+        let granting = Some(object).filter(|_| kind.names().namespaced);
+        let roles = self.for_object(Some(project), granting).await;
         let namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
         allows_get(self.principal, kind.names(), namespace, name, &roles)
     }

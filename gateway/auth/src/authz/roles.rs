@@ -6,7 +6,7 @@ use hanse_api::access::{
 };
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, TEAMS, USERS,
-    VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::resources::{Project, ProjectSpec, User};
@@ -35,8 +35,8 @@ impl<'a> RoleCache<'a> {
         }
     }
 
-    /// Returns the roles that apply to an object in `project` with the given `spec`.
-    pub async fn for_object(&mut self, project: Option<&str>, spec: Option<&Value>) -> Roles {
+    /// Returns the roles that apply to a stored object in `project`.
+    pub async fn for_object(&mut self, project: Option<&str>, object: Option<&Value>) -> Roles {
         // Administrators need no roles, and scope checks do not use them.
         if self.principal.is_in(GROUP_ADMINS) {
             return Roles::default();
@@ -45,7 +45,7 @@ impl<'a> RoleCache<'a> {
             Some(project) => self.membership(project).await,
             None => Membership::default(),
         };
-        let object = spec.map(ObjectAccess::from_spec).unwrap_or_default();
+        let object = object.map(ObjectAccess::from_object).unwrap_or_default();
         Roles {
             management: self.management().await,
             project: membership,
@@ -190,9 +190,10 @@ async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey
 }
 
 /// Kinds whose objects carry their own access rules.
-pub const KINDS_WITH_ACCESS_RULES: [&KindName; 6] = [
+pub const KINDS_WITH_ACCESS_RULES: [&KindName; 7] = [
     &CLUSTERS,
     &VIRTUAL_CLUSTER_INSTANCES,
+    &VIRTUAL_CLUSTER_TEMPLATES,
     &PROJECT_SECRETS,
     &SHARED_SECRETS,
     &USERS,
@@ -236,14 +237,15 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
     };
     // An undecodable object grants no permissions.
     let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
-    Some(object_access(&key.kind, &object["spec"]))
+    Some(object_access(&key.kind, &object))
 }
 
-/// Extracts the access rules from the `spec` of an object of `kind`.
-pub fn object_access(kind: &KindName, spec: &Value) -> ObjectAccess {
-    match [USERS, TEAMS].contains(kind) {
-        true => ObjectAccess::from_non_cluster_spec(spec),
-        false => ObjectAccess::from_spec(spec),
+/// Extracts the access rules from a stored object of `kind`. The rules in a template's definition apply to its tenant
+/// clusters, not to the template.
+pub fn object_access(kind: &KindName, object: &Value) -> ObjectAccess {
+    match [USERS, TEAMS, VIRTUAL_CLUSTER_TEMPLATES].contains(kind) {
+        true => ObjectAccess::from_non_cluster_spec(&object["spec"]),
+        false => ObjectAccess::from_object(object),
     }
 }
 

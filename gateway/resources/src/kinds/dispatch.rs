@@ -31,6 +31,16 @@ fn hooks(kind: &dyn Kind) -> Result<&'static dyn KindHooks, Box<Status>> {
 
 #[async_trait]
 impl Hooks for Context {
+    async fn mutate(
+        &self,
+        kind: &dyn Kind,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), Box<Status>> {
+        hooks(kind)?.mutate(self, principal, old, new).await
+    }
+
     async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> Result<(), Box<Status>> {
         limits::set_defaults(&self.backend.objects, kind.stored_as(), object).await
     }

@@ -31,6 +31,8 @@ pub(crate) mod server;
 pub(crate) mod special;
 mod storage_alias;
 mod team;
+mod template;
+mod template_admission;
 #[cfg(test)]
 mod tests;
 pub(crate) mod user;
@@ -59,6 +61,7 @@ static KINDS: &[&dyn KindHooks] = &[
     &project::Projects,
     &cluster::Clusters,
     &virtual_cluster_instance::VirtualClusterInstances,
+    &template::VirtualClusterTemplates,
     &secret::PROJECT,
     &secret::SHARED,
     &user::Users,
@@ -75,6 +78,7 @@ static KINDS: &[&dyn KindHooks] = &[
     &storage_alias::TEAMS,
     &storage_alias::USERS,
     &storage_alias::VIRTUAL_CLUSTER_INSTANCES,
+    &storage_alias::VIRTUAL_CLUSTER_TEMPLATES,
     &identity::Identities,
     &identity_provider::IdentityProviders,
     &oidc::Clients,

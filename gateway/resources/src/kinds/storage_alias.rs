@@ -7,6 +7,7 @@ use super::cluster_role_template::ClusterRoleTemplates;
 use super::project::Projects;
 use super::secret;
 use super::team::Teams;
+use super::template::VirtualClusterTemplates;
 use super::user::Users;
 use super::virtual_cluster_instance::VirtualClusterInstances;
 use crate::admission::{AuthzContext, KindHooks};
@@ -66,6 +67,10 @@ pub(super) static USERS: StorageAlias = StorageAlias {
 pub(super) static VIRTUAL_CLUSTER_INSTANCES: StorageAlias = StorageAlias {
     names: &in_storage_group(&kinds::VIRTUAL_CLUSTER_INSTANCES),
     inner: &VirtualClusterInstances,
+};
+pub(super) static VIRTUAL_CLUSTER_TEMPLATES: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::VIRTUAL_CLUSTER_TEMPLATES),
+    inner: &VirtualClusterTemplates,
 };
 
 impl Kind for StorageAlias {
@@ -148,6 +153,16 @@ impl Kind for StorageAlias {
 
 #[async_trait]
 impl KindHooks for StorageAlias {
+    async fn mutate(
+        &self,
+        context: &Context,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), Box<Status>> {
+        self.inner.mutate(context, principal, old, new).await
+    }
+
     async fn admit_change(
         &self,
         authz_context: AuthzContext<'_>,

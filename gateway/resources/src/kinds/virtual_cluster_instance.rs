@@ -3,6 +3,7 @@
 use super::deletion_protection::check_deletion_protection;
 use super::grants::{admit_grants, default_owner, keep_owner};
 use super::project::require_active_project;
+use super::template_admission;
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
@@ -112,6 +113,7 @@ impl Kind for VirtualClusterInstances {
             column("Online", "Whether its API server is reachable"),
             column("Cluster", "Connected cluster that hosts it"),
             column("Version", "Kubernetes version"),
+            wide_column("Template", "Template that it is created from"),
             wide_column("Reason", "Reason why it is not ready"),
             wide_column("Message", "Human-readable reason why it is not ready"),
         ];
@@ -129,6 +131,7 @@ impl Kind for VirtualClusterInstances {
             cell(object, "/status/online"),
             cell(object, "/spec/clusterRef/cluster"),
             cell(object, "/status/kubernetesVersion"),
+            cell(object, "/spec/templateRef/name"),
             cell(object, "/status/reason"),
             cell(object, "/status/message"),
         ]
@@ -154,6 +157,7 @@ impl Kind for VirtualClusterInstances {
             cluster_ref.entry(key).or_insert(value);
         }
         keep_owner(old, new);
+        template_admission::keep_version(old, new);
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
@@ -172,8 +176,18 @@ impl Kind for VirtualClusterInstances {
 
 #[async_trait]
 impl KindHooks for VirtualClusterInstances {
+    async fn mutate(
+        &self,
+        context: &Context,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), Box<Status>> {
+        template_admission::admit(self, context, principal, old, new).await
+    }
+
     /// Owners and project administrators control access to a tenant cluster. Members may create one for themselves or
-    /// their teams, and must use a template if the project requires it.
+    /// their teams.
     async fn admit_change(
         &self,
         authz_context: AuthzContext<'_>,
@@ -181,13 +195,6 @@ impl KindHooks for VirtualClusterInstances {
         new: &Value,
     ) -> Result<(), Box<Status>> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
-        if old.is_none() {
-            let namespace = object::meta_str(new, "namespace");
-            authz_context
-                .require("create", kind, Some("restricted"), (namespace, None))
-                .await
-                .map_err(explain_required_template)?;
-        }
         admit_grants(authz_context, kind, old, new).await
     }
 
@@ -216,7 +223,7 @@ impl KindHooks for VirtualClusterInstances {
                 object::meta_str(object, "namespace").to_owned(),
             );
             let project = project_of_namespace(&namespace).unwrap_or_default();
-            let roles = roles.for_object(Some(project), Some(&object["spec"])).await;
+            let roles = roles.for_object(Some(project), Some(&*object)).await;
             let allows = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
             let can_use = allows("use", &Target::Tenant { project, name: &name });
             let can_update = allows(
@@ -229,7 +236,7 @@ impl KindHooks for VirtualClusterInstances {
                     name: Some(&name),
                 },
             );
-            // Without parameters, the definition equals the template. `vcluster describe` reads it here.
+            // `vcluster describe` reads the definition here, even if it is inline.
             let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
             let status = object::member_mut(object, "status");
             status.entry("virtualCluster").or_insert(definition);
@@ -238,14 +245,6 @@ impl KindHooks for VirtualClusterInstances {
             status.entry("online").or_insert(false.into());
         }
     }
-}
-
-/// Adds the remedy to the denial of a tenant cluster that has no template.
-fn explain_required_template(mut status: Box<Status>) -> Box<Status> {
-    status.message.push_str(
-        "; the project requires a template, unless an administrator sets its spec.requireTemplate.disabled to true",
-    );
-    status
 }
 
 fn spec_mut(object: &mut Value) -> &mut Value {

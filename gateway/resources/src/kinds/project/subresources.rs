@@ -1,7 +1,8 @@
-//! The `clusters` subresource of projects.
+//! The `clusters` and `templates` subresources of projects.
 
-use hanse_api::kinds::{CLUSTERS, PROJECTS};
-use hanse_api::resources::Project;
+use hanse_api::json;
+use hanse_api::kinds::{CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::resources::{Project, VirtualClusterTemplate};
 use hanse_api::status::Status;
 use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::errors::registry_error;
@@ -20,4 +21,43 @@ pub(crate) async fn project_clusters(backend: &Backend, name: &str) -> Result<Va
     Ok(json!({
         "kind": "ProjectClusters", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name }, "clusters": clusters,
     }))
+}
+
+/// Returns the templates that a project allows. This is how its members see them.
+pub(crate) async fn project_templates(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+    let project: Project = get_typed(backend, &PROJECTS, name).await?;
+    let mut templates = Vec::new();
+    let mut pages = backend.objects.pager(&VIRTUAL_CLUSTER_TEMPLATES, None);
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        let allowed = list.items.iter().filter(|t| project.spec.allows_template(&t.name));
+        // An undecodable template cannot be used.
+        let decoded = allowed.filter_map(|stored| json::from_slice::<VirtualClusterTemplate>(&stored.value).ok());
+        templates.extend(decoded.map(member_view));
+    }
+    Ok(json!({
+        "kind": "ProjectTemplates", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
+        "defaultVirtualClusterTemplate": project.spec.default_template().unwrap_or_default(),
+        "virtualClusterTemplates": templates, "spaceTemplates": [],
+    }))
+}
+
+/// Returns what members need to use a template. Its status may name other projects' tenant clusters, and its
+/// annotations may hold a copy of the whole manifest.
+fn member_view(template: VirtualClusterTemplate) -> Value {
+    let (meta, mut spec) = (template.metadata, template.spec);
+    spec.other.clear();
+    let versioned = spec.versions.iter_mut().map(|version| &mut version.template);
+    for definition in versioned.chain([&mut spec.template]) {
+        if let Some(chart) = definition
+            .pointer_mut("/helmRelease/chart")
+            .and_then(Value::as_object_mut)
+        {
+            chart.remove("password");
+        }
+    }
+    json!({
+        "apiVersion": VIRTUAL_CLUSTER_TEMPLATES.api_version(), "kind": VIRTUAL_CLUSTER_TEMPLATES.kind,
+        "metadata": { "name": meta.name, "labels": meta.labels, "creationTimestamp": meta.creation_timestamp },
+        "spec": spec,
+    })
 }

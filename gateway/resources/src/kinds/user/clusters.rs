@@ -78,13 +78,13 @@ pub(crate) async fn object_permissions(context: &Context, request: &SpecialReque
         let mut pages = context.backend.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
             for stored in &list.items {
-                let spec = &parse_or_placeholder(kind, stored)["spec"];
+                let object = parse_or_placeholder(kind, stored);
                 let project = hanse_api::name::project_of_namespace(&stored.namespace);
-                let access = roles.effective_grants(project, object_access(kind, spec)).await;
+                let access = roles.effective_grants(project, object_access(kind, &object)).await;
                 let verbs = access.verbs(&principal);
                 if !verbs.is_empty() {
                     // vCluster Platform returns only the name. `kind` and `apiVersion` are extensions.
-                    let display_name = spec["displayName"].as_str().unwrap_or_default();
+                    let display_name = object["spec"]["displayName"].as_str().unwrap_or_default();
                     items.push(json!({
                         "namespace": stored.namespace, "name": stored.name, "displayName": display_name,
                         "kind": kind.kind, "apiVersion": kind.api_version(), "verbs": verbs,

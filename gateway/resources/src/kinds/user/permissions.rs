@@ -252,7 +252,7 @@ async fn tenant_cluster_roles(
         let tenant = item.value()?;
         let (namespace, name) = (object::meta_str(&tenant, "namespace"), object::name(&tenant));
         let project = project_of_namespace(namespace).unwrap_or_default();
-        let object = ObjectAccess::from_spec(&tenant["spec"]);
+        let object = ObjectAccess::from_object(&tenant);
         let project_entry = projects.iter().find(|entry| entry.membership.project == project);
         let membership = project_entry.map(|entry| entry.membership.clone()).unwrap_or_default();
         let source = if let Some(subject) = Subject::first_match(&object, principal) {

@@ -1,0 +1,115 @@
+//! The flags that set the allowed, default and required templates of a project.
+
+use crate::client::ManagementClient;
+use crate::error::{Error, Result};
+use crate::objects;
+use clap::Args;
+use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::resources::project::AllowedTemplate;
+use serde_json::{Value, json};
+
+/// Template options of `project create` and `project update`.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct TemplatePolicyArgs {
+    /// Comma-separated templates that the project may use; '*' allows all, and '' none
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    allowed_templates: Option<Vec<String>>,
+    /// Template to use if one is required and none is named; it is also allowed, and '' removes the default
+    #[arg(long, value_name = "NAME")]
+    default_template: Option<String>,
+    /// Limit the project's users to templates; --require-template=false lifts that
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    require_template: Option<bool>,
+}
+
+impl TemplatePolicyArgs {
+    /// Checks that the named templates exist.
+    pub(super) async fn check_names(&self, management: &ManagementClient) -> Result<()> {
+        let names = self.allowed_templates.iter().flatten().chain(&self.default_template);
+        for name in names.filter(|name| hanse_api::name::check_subdomain(name).is_ok()) {
+            objects::require_exists(management, &VIRTUAL_CLUSTER_TEMPLATES, "template", name).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the flags to the `spec` of a new project, which otherwise allows all templates.
+    pub(super) fn apply_to_new(&self, spec: &mut Value) -> Result<()> {
+        spec["allowedTemplates"] = json!([AllowedTemplate::new("*")]);
+        self.apply(spec)
+    }
+
+    /// Applies the flags to an existing project.
+    pub(super) async fn update(&self, management: &ManagementClient, project: &str) -> Result<()> {
+        if self.allowed_templates.is_none() && self.default_template.is_none() && self.require_template.is_none() {
+            return Err(Error::usage("nothing to change")
+                .with_hint("pass --allowed-templates, --default-template or --require-template"));
+        }
+        self.check_names(management).await?;
+        let edit = |object: &mut Value| self.apply(&mut object["spec"]);
+        objects::update_with_retry(management, &PROJECTS, "project", project, edit).await
+    }
+
+    fn apply(&self, spec: &mut Value) -> Result<()> {
+        if let Some(required) = self.require_template {
+            spec["requireTemplate"] = json!({ "disabled": !required });
+        }
+        if self.allowed_templates.is_none() && self.default_template.is_none() {
+            return Ok(());
+        }
+        let stored: Option<Vec<AllowedTemplate>> = serde_json::from_value(spec["allowedTemplates"].clone())
+            .map_err(|e| Error::failed(format!("cannot decode the project's spec.allowedTemplates: {e}")))?;
+        let (mut entries, others): (Vec<_>, Vec<_>) =
+            stored.into_iter().flatten().partition(AllowedTemplate::is_for_tenants);
+        let mut default = entries
+            .iter()
+            .find(|entry| entry.is_default)
+            .map(|entry| entry.name.clone());
+        if let Some(names) = &self.allowed_templates {
+            let named = names.iter().filter(|name| !name.is_empty());
+            entries = named.map(|name| AllowedTemplate::new(name)).collect();
+            default = default.filter(|default| names.iter().any(|name| name == "*" || name == default));
+        }
+        let default = self.default_template.clone().or(default).unwrap_or_default();
+        entries.retain(|entry| entry.name != default);
+        entries.iter_mut().for_each(|entry| entry.is_default = false);
+        if !default.is_empty() {
+            entries.push(AllowedTemplate {
+                is_default: true,
+                ..AllowedTemplate::new(&default)
+            });
+        }
+        entries.extend(others);
+        spec["allowedTemplates"] = json!(entries);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::resources::ProjectSpec;
+
+    #[test]
+    fn default_template_is_always_allowed_and_ends_when_it_is_not() {
+        let mut spec = json!({ "allowedTemplates": [{ "kind": "SpaceTemplate", "name": "space" }] });
+        for (allowed, default, expected, expected_default) in [
+            (Some("*"), None, "*,space", None),
+            (None, Some("small"), "*,small,space", Some("small")),
+            (Some("small,gpu"), None, "gpu,small,space", Some("small")),
+            (None, Some("gpu"), "small,gpu,space", Some("gpu")),
+            (None, Some(""), "small,gpu,space", None),
+            (Some("small"), Some("gpu"), "small,gpu,space", Some("gpu")),
+            (Some(""), None, "space", None),
+        ] {
+            let args = TemplatePolicyArgs {
+                allowed_templates: allowed.map(|names: &str| names.split(',').map(str::to_owned).collect()),
+                default_template: default.map(str::to_owned),
+                require_template: None,
+            };
+            args.apply(&mut spec).unwrap();
+            let typed: ProjectSpec = serde_json::from_value(spec.clone()).unwrap();
+            assert_eq!(objects::item_names(&spec["allowedTemplates"]), expected, "{args:?}");
+            assert_eq!(typed.default_template(), expected_default, "{args:?}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The templates that `hanse up` installs.
+
+use crate::client::ManagementClient;
+use crate::error::{Error, ErrorClass, Result};
+use crate::objects;
+use hanse_api::kinds::PROJECTS;
+use hanse_api::resources::project::AllowedTemplate;
+use serde_json::{Value, json};
+
+const MANIFESTS: [&str; 3] = [
+    include_str!("templates/small.yaml"),
+    include_str!("templates/standard.yaml"),
+    include_str!("templates/gpu.yaml"),
+];
+
+/// Returns the built-in templates.
+pub(super) fn built_in() -> Result<Vec<Value>> {
+    let parse = |text: &&str| {
+        serde_saphyr::from_str::<Value>(text).map_err(|e| Error::failed(format!("a built-in template is invalid: {e}")))
+    };
+    MANIFESTS.iter().map(parse).collect()
+}
+
+/// Allows all templates in a project that lists none, because it was created before there were templates.
+pub(super) async fn allow_in_project(management: &ManagementClient, project: &str) -> Result<()> {
+    let allow = |object: &mut Value| {
+        if object["spec"]["allowedTemplates"].is_null() {
+            object["spec"]["allowedTemplates"] = json!([AllowedTemplate::new("*")]);
+        }
+        Ok(())
+    };
+    match objects::update_with_retry(management, &PROJECTS, "project", project, allow).await {
+        Err(error) if error.kind() == ErrorClass::NotFound => Ok(()),
+        result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
+    use hanse_api::tenant_config::TenantConfig;
+
+    #[test]
+    fn built_in_templates_render_without_parameters_and_use_only_supported_settings() {
+        let tenant = json!({ "metadata": { "name": "dev", "namespace": "p-default" }, "spec": {} });
+        let tenant: VirtualClusterInstance = serde_json::from_value(tenant).unwrap();
+        for template in built_in().unwrap() {
+            let template: VirtualClusterTemplate = serde_json::from_value(template).unwrap();
+            let (name, spec) = (&template.metadata.name, &template.spec);
+            assert_eq!(hanse_template::validate(spec), [], "{name}");
+            for version in spec.versions.iter().map(|v| v.version.as_str()).chain([""]) {
+                let selected = hanse_template::select(spec, version).unwrap();
+                let config = TenantConfig::parse(&hanse_template::render(selected, &tenant, None).unwrap());
+                assert!(
+                    config.errors.is_empty() && config.unsupported.is_empty(),
+                    "{name} {version}: {config:?}"
+                );
+                assert!(config.sleep.after_inactivity.is_some(), "{name} {version}: {config:?}");
+                assert!(!config.resource_quota.is_empty(), "{name} {version}: {config:?}");
+                assert_eq!(config.kubernetes_version, None, "{name} {version}");
+            }
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! Admission of a tenant cluster against its template and its project's allow-lists (docs/design/0033-templates.md).
+//!
+//! Only what a request changes is checked, so a tenant cluster can still be updated after its template was deleted or
+//! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.
+
+use crate::admission::{AuthzContext, TypedChange};
+use crate::context::Context;
+use hanse_api::access::{Action, ObjectAccess, Principal, Target};
+use hanse_api::kinds::{CLUSTERS, KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::resources::instance_metadata::{self, DefinitionChange};
+use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
+use hanse_api::resources::{Cluster, Project, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::get_typed;
+use hanse_apiserver::kind::{Kind, typed};
+use hanse_apiserver::object;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const KIND: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
+/// Subresource whose `create` permission allows tenant clusters that do not follow a template.
+const RESTRICTED: &str = "restricted";
+
+/// Keeps the resolved version if an update names the same template without one, as an unchanged manifest does.
+pub(super) fn keep_version(old: &Value, new: &mut Value) {
+    let before = &old["spec"]["templateRef"];
+    let Some(after) = new.pointer_mut("/spec/templateRef").and_then(Value::as_object_mut) else {
+        return;
+    };
+    let is_omitted = after.get("version").is_none_or(|version| version == "");
+    if is_omitted && after.get("name") == before.get("name") && before["version"].is_string() {
+        after.insert("version".into(), before["version"].clone());
+    }
+}
+
+/// Admits a create or update, and completes `new` from its template.
+pub(super) async fn admit(
+    kind: &dyn Kind,
+    context: &Context,
+    principal: &Principal,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), Box<Status>> {
+    let name = object::name(new).to_owned();
+    if old.is_none() {
+        // The handler validates a create only later, and the name is an input of the template.
+        reject_invalid(&name, validation_errors(kind, None, new))?;
+    }
+    let TypedChange {
+        old: before,
+        new: tenant,
+    } = TypedChange::<VirtualClusterInstance>::decode(old, new)?;
+    let mut admission = Box::new(Admission {
+        context,
+        principal,
+        namespace: object::meta_str(new, "namespace").to_owned(),
+        is_create: old.is_none(),
+        before,
+        tenant,
+    });
+    admission.check_cluster().await?;
+    let is_redefined = admission.resolve().await?;
+    admission.check_roles(is_redefined).await?;
+    let changes_metadata = admission.apply_metadata(is_redefined).await?;
+    if !is_redefined && !changes_metadata {
+        return Ok(());
+    }
+    admission.write_to(new);
+    // Validate the tenant cluster as it will be once the controller has stored the new definition.
+    let mut future = new.clone();
+    if template_name(&admission.tenant).is_some() {
+        future["status"]["virtualCluster"] = definition(&admission.tenant).clone();
+    }
+    reject_invalid(&name, validation_errors(kind, old, &future))
+}
+
+fn validation_errors(kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<Cause> {
+    let mut errors = object::validate_metadata(new);
+    errors.extend(old.map_or_else(|| kind.validate(new), |old| kind.validate_update(old, new)));
+    errors
+}
+
+fn reject_invalid(name: &str, errors: Vec<Cause>) -> Result<(), Box<Status>> {
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(Box::new(Status::invalid(KIND.group, KIND.kind, name, errors)))
+}
+
+/// One create or update that is being admitted.
+struct Admission<'a> {
+    context: &'a Context,
+    principal: &'a Principal,
+    namespace: String,
+    is_create: bool,
+    /// The stored tenant cluster. It is empty for a create.
+    before: VirtualClusterInstance,
+    /// The requested tenant cluster. Its status receives the newly rendered definition.
+    tenant: VirtualClusterInstance,
+}
+
+impl Admission<'_> {
+    /// Rejects a connected cluster that the project does not allow.
+    async fn check_cluster(&self) -> Result<(), Box<Status>> {
+        let cluster = &self.tenant.spec.cluster_ref.cluster;
+        if *cluster == self.before.spec.cluster_ref.cluster {
+            return Ok(());
+        }
+        let project = self.project().await?;
+        if project.spec.allows_cluster(cluster) {
+            return Ok(());
+        }
+        let reason = format!(
+            "project {:?} does not allow cluster {cluster:?}; name another one, or ask an administrator to add it to \
+             the project's spec.allowedClusters",
+            project.metadata.name
+        );
+        Err(self.forbidden("spec.clusterRef.cluster", &reason))
+    }
+
+    /// Admits a change of the template, its parameters or the inline definition. Returns true if there is one.
+    async fn resolve(&mut self) -> Result<bool, Box<Status>> {
+        let requests_sync = |vci: &VirtualClusterInstance| vci.spec.template_ref.as_ref().is_some_and(|r| r.sync_once);
+        let changes_inputs = self.is_create || inputs(&self.before) != inputs(&self.tenant);
+        if !changes_inputs && (requests_sync(&self.before) || !requests_sync(&self.tenant)) {
+            return Ok(false);
+        }
+        self.use_default_template().await?;
+        self.check_fields()?;
+        if template_name(&self.tenant).is_none() {
+            if self.is_limited().await {
+                let reason = format!(
+                    "User {:?} cannot create resource \"{}/{RESTRICTED}\": the project requires a template, unless an \
+                     administrator sets its spec.requireTemplate.disabled to true",
+                    self.principal.user, KIND.plural
+                );
+                return Err(self.forbidden("spec.templateRef", &reason));
+            }
+            return Ok(true);
+        }
+        let result = self.render().await;
+        self.context
+            .templates
+            .count_admission(result.as_ref().err().map(|status| &**status));
+        let shares = self.before.spec.other.get("extraAccessRules") != self.tenant.spec.other.get("extraAccessRules");
+        match result {
+            // `vcluster platform share` always asks for a sync, and must work without the template.
+            Err(status)
+                if !changes_inputs && shares && matches!(status.reason, Reason::Forbidden | Reason::Invalid) =>
+            {
+                self.tenant.spec.template_ref.clone_from(&self.before.spec.template_ref);
+                Ok(true)
+            }
+            result => result.map(|()| true),
+        }
+    }
+
+    /// Selects the project's default template for a new tenant cluster that names none, if it has an empty
+    /// `templateRef` or the caller is limited to templates.
+    async fn use_default_template(&mut self) -> Result<(), Box<Status>> {
+        if !self.is_create || template_name(&self.tenant).is_some() || !inline(&self.tenant).is_null() {
+            return Ok(());
+        }
+        if self.tenant.spec.template_ref.is_none() && !self.is_limited().await {
+            return Ok(());
+        }
+        let project = self.project().await?;
+        if let Some(default) = project.spec.default_template() {
+            default.clone_into(&mut self.tenant.spec.template_ref.get_or_insert_default().name);
+        }
+        Ok(())
+    }
+
+    /// Rejects fields that contradict each other.
+    fn check_fields(&self) -> Result<(), Box<Status>> {
+        let (spec, has_template) = (&self.tenant.spec, template_name(&self.tenant).is_some());
+        let mut errors = Vec::new();
+        if has_template && !inline(&self.tenant).is_null() {
+            let message = "Forbidden: may not be set together with spec.templateRef";
+            errors.push(cause("FieldValueForbidden", "spec.template", message));
+        }
+        if !has_template
+            && spec
+                .template_ref
+                .as_ref()
+                .is_some_and(|r| r.sync_once || !r.version.is_empty())
+        {
+            errors.push(cause("FieldValueRequired", "spec.templateRef.name", "Required value"));
+        }
+        if !has_template && !spec.parameters.trim().is_empty() {
+            let message = "Forbidden: parameters need a template in spec.templateRef";
+            errors.push(cause("FieldValueForbidden", "spec.parameters", message));
+        }
+        reject_invalid(&self.tenant.metadata.name, errors)
+    }
+
+    /// Resolves the version, and renders the definition into the status.
+    async fn render(&mut self) -> Result<(), Box<Status>> {
+        let template = self.allowed_template().await?;
+        let cluster: Option<Cluster> = self.read(&CLUSTERS, &self.tenant.spec.cluster_ref.cluster).await?;
+        let mut tenant = self.tenant.clone();
+        let reference = tenant.spec.template_ref.get_or_insert_default();
+        let previous = self.before.spec.template_ref.as_ref();
+        let is_kept = previous.is_some_and(|r| r.name == reference.name && r.version == reference.version);
+        if is_kept && template.spec.versions.is_empty() && !reference.version.eq_ignore_ascii_case("x.x.x") {
+            // The template has lost its versions, and an update cannot clear the field.
+            reference.version.clear();
+        }
+        let work = move || {
+            let reference = tenant.spec.template_ref.get_or_insert_default();
+            let selected = hanse_template::select(&template.spec, &reference.version)?;
+            if reference.version.is_empty() {
+                selected.version.clone_into(&mut reference.version);
+            }
+            tenant.status.virtual_cluster = hanse_template::render(selected, &tenant, cluster.as_ref())?;
+            Ok::<_, hanse_template::TemplateError>(Box::new(tenant))
+        };
+        match self.context.templates.run(work).await? {
+            Ok(tenant) => {
+                self.tenant = *tenant;
+                Ok(())
+            }
+            Err(error) if error.causes.is_empty() => Err(self.invalid("spec.templateRef", &error.message)),
+            Err(error) => reject_invalid(&self.tenant.metadata.name, error.causes),
+        }
+    }
+
+    /// Returns the template. The allow-list comes first, so that members cannot probe for other templates.
+    async fn allowed_template(&self) -> Result<VirtualClusterTemplate, Box<Status>> {
+        let (name, project) = (template_name(&self.tenant).unwrap_or_default(), self.project().await?);
+        let remedy = format!("see `hanse template list --project {}`", project.metadata.name);
+        if !project.spec.allows_template(name) {
+            let reason = format!(
+                "project {:?} does not allow template {name:?}; {remedy}, or ask an administrator to add it to the \
+                 project's spec.allowedTemplates",
+                project.metadata.name
+            );
+            return Err(self.forbidden("spec.templateRef.name", &reason));
+        }
+        let template: Option<VirtualClusterTemplate> = self.read(&VIRTUAL_CLUSTER_TEMPLATES, name).await?;
+        let missing = format!("{name:?}: the template does not exist; {remedy}");
+        template.ok_or_else(|| self.invalid("spec.templateRef.name", &missing))
+    }
+
+    /// Admits what the request does to the roles inside the tenant cluster.
+    async fn check_roles(&self, is_redefined: bool) -> Result<(), Box<Status>> {
+        let access = |vci: &VirtualClusterInstance| without_empty(&definition(vci)["access"]);
+        if is_redefined && !self.is_create && access(&self.before) != access(&self.tenant) {
+            let object = (self.namespace.as_str(), Some(self.tenant.metadata.name.as_str()));
+            let authz_context = AuthzContext::new(self.context, self.principal);
+            authz_context.require("update", KIND, Some("access"), object).await?;
+        }
+        let roles = |vci: &VirtualClusterInstance| {
+            let rules = vci.spec.other.get("extraAccessRules");
+            let spec = json!({ "template": { "access": access(&self.tenant) }, "extraAccessRules": rules });
+            ObjectAccess::from_spec(&spec)
+        };
+        let (before, after) = (roles(&self.before), roles(&self.tenant));
+        let Some(role) = after.added_role_above_default(&before) else {
+            return Ok(());
+        };
+        if !self.is_limited().await {
+            return Ok(());
+        }
+        let reason = format!("role {role:?} exceeds the default role that the template sets; grant that role instead");
+        Err(self.forbidden("spec.extraAccessRules", &reason))
+    }
+
+    /// Applies the labels and annotations of the definition. Returns true if that changes the request.
+    async fn apply_metadata(&mut self, is_redefined: bool) -> Result<bool, Box<Status>> {
+        let (old, new) = (definition(&self.before), definition(&self.tenant));
+        if old["instanceTemplate"].is_null() && new["instanceTemplate"].is_null() {
+            return Ok(false);
+        }
+        let is_limited = self.is_limited().await;
+        // The stored definition lags behind the spec. Without the reset, switching to another template and back at
+        // once would keep the other template's values.
+        let reset = is_limited && is_redefined;
+        let mut meta = self.tenant.metadata.clone();
+        let change = DefinitionChange { old, new, reset };
+        let overridden = instance_metadata::merge(&self.before.metadata, &mut meta, change);
+        if let Some(field) = overridden.first().filter(|_| is_limited) {
+            let reason = "the template sets this value; omit it, or change the template's parameters";
+            return Err(self.forbidden(field, reason));
+        }
+        let is_changed = meta != self.tenant.metadata;
+        self.tenant.metadata = meta;
+        Ok(is_changed)
+    }
+
+    /// Copies the results into the object that is stored, and keeps the fields that the types do not have.
+    fn write_to(&self, object: &mut Value) {
+        let tenant = &self.tenant;
+        set_strings(object, "labels", &tenant.metadata.labels);
+        set_strings(object, "annotations", &tenant.metadata.annotations);
+        if typed::<TemplateRef>(&object["spec"]["templateRef"]).ok() != tenant.spec.template_ref {
+            object["spec"]["templateRef"] = json!(tenant.spec.template_ref);
+        }
+        // Once the controller has applied a template, only it replaces the definition.
+        let is_applied = template_name(&self.before).is_some() && self.before.status.applied_template.is_some();
+        if template_name(tenant).is_some() && !is_applied {
+            let status = object::member_mut(object, "status");
+            status.insert("virtualCluster".into(), tenant.status.virtual_cluster.clone());
+            status.remove("appliedTemplate");
+        } else if template_name(tenant).is_none() && template_name(&self.before).is_some() {
+            let status = object::member_mut(object, "status");
+            status.remove("virtualCluster");
+            status.remove("appliedTemplate");
+        }
+    }
+
+    /// Returns true if the caller must follow a template. Owning a tenant cluster does not lift that.
+    async fn is_limited(&self) -> bool {
+        let target = Target::Resource {
+            group: KIND.group,
+            resource: KIND.plural,
+            subresource: Some(RESTRICTED),
+            namespace: Some(&self.namespace),
+            name: None,
+        };
+        let (authorizer, action) = (&self.context.authorizer, Action { verb: "create" });
+        !authorizer.decision(self.principal, &action, &target).await.allowed
+    }
+
+    async fn project(&self) -> Result<Project, Box<Status>> {
+        let missing = || Box::new(Status::not_found("", "namespaces", &self.namespace));
+        let name = project_of_namespace(&self.namespace).ok_or_else(missing)?;
+        get_typed(&self.context.backend, &PROJECTS, name).await
+    }
+
+    async fn read<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> Result<Option<T>, Box<Status>> {
+        if check_subdomain(name).is_err() {
+            return Ok(None);
+        }
+        match get_typed(&self.context.backend, kind, name).await {
+            Err(status) if status.reason == Reason::NotFound => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    fn invalid(&self, field: &str, reason: &str) -> Box<Status> {
+        let causes = vec![cause("FieldValueInvalid", field, &format!("Invalid value: {reason}"))];
+        Box::new(Status::invalid(
+            KIND.group,
+            KIND.kind,
+            &self.tenant.metadata.name,
+            causes,
+        ))
+    }
+
+    fn forbidden(&self, field: &str, reason: &str) -> Box<Status> {
+        let name = &self.tenant.metadata.name;
+        let mut status = Status::forbidden(KIND.group, KIND.plural, name, &format!("{field}: {reason}"));
+        status.details.get_or_insert_default().causes = vec![cause("FieldValueForbidden", field, reason)];
+        Box::new(status)
+    }
+}
+
+fn cause(reason: &str, field: &str, message: &str) -> Cause {
+    Cause {
+        reason: reason.into(),
+        message: message.into(),
+        field: field.into(),
+    }
+}
+
+fn set_strings(object: &mut Value, part: &str, map: &BTreeMap<String, String>) {
+    let meta = object::meta_mut(object);
+    if map.is_empty() {
+        meta.remove(part);
+    } else {
+        meta.insert(part.into(), json!(map));
+    }
+}
+
+/// Returns the fields that determine the definition: the template and version, the parameters and the inline one.
+fn inputs(vci: &VirtualClusterInstance) -> ([&str; 3], Value) {
+    let version = vci
+        .spec
+        .template_ref
+        .as_ref()
+        .map_or("", |reference| reference.version.as_str());
+    let name = template_name(vci).unwrap_or_default();
+    ([name, version, vci.spec.parameters.as_str()], inline(vci))
+}
+
+fn inline(vci: &VirtualClusterInstance) -> Value {
+    vci.spec.other.get("template").map(without_empty).unwrap_or_default()
+}
+
+/// Returns a value without its empty objects, which Go clients add when they write back what they have read. The
+/// result is null if nothing is left.
+fn without_empty(value: &Value) -> Value {
+    let Value::Object(members) = value else {
+        return value.clone();
+    };
+    let pruned = members.iter().map(|(key, member)| (key.clone(), without_empty(member)));
+    let kept: serde_json::Map<String, Value> = pruned.filter(|(_, member)| !member.is_null()).collect();
+    if kept.is_empty() { Value::Null } else { kept.into() }
+}
