@@ -102,6 +102,10 @@ pub const OIDC_GRANTS: KindName = hanse("OidcGrant", "oidcgrants", false);
 pub const OIDC_KEYS: KindName = hanse("OidcKey", "oidckeys", false);
 /// Host, epoch and sealed PKI of each tenant cluster. Never served, because it contains keys.
 pub const TENANT_STORES: KindName = hanse("TenantStore", "tenantstores", true);
+/// Deleted tenant clusters that can be restored.
+pub const DELETED_VIRTUAL_CLUSTERS: KindName = hanse("DeletedVirtualCluster", "deletedvirtualclusters", true);
+/// `TenantStore` of each deleted tenant cluster whose key space is not dropped yet. Never served.
+pub const RETAINED_STORES: KindName = hanse("RetainedStore", "retainedstores", true);
 /// Desired state for the agent of each connected cluster. Never served.
 pub const INTENTS: KindName = hanse("Intent", "intents", false);
 /// One-time enrolment tokens of agents, hashed. Never served.
@@ -138,7 +142,7 @@ pub const ANNOTATION_KUBERNETES_VERSION: &str = "hanse.dev/kubernetes-version";
 pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
-/// Finalizer that keeps a tenant cluster's object until its processes and keys are removed.
+/// Finalizer that keeps a tenant cluster's object until its processes are stopped and its key space is fenced.
 pub const FINALIZER_TENANT: &str = "hanse.dev/tenant";
 /// Finalizer that keeps a project until its contents are deleted.
 pub const FINALIZER_CONTENTS: &str = "hanse.dev/contents";

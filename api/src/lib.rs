@@ -10,12 +10,14 @@
 //! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
 //! - [`sleep`], [`kubernetes_version`]: rules for sleep and for upgrades.
+//! - [`deletion`]: rules for automatic deletion, deletion protection and restores.
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;
+pub mod deletion;
 pub mod intent;
 pub mod json;
 pub mod kinds;

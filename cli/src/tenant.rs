@@ -27,6 +27,9 @@ pub(crate) fn phase(vci: &Value) -> &str {
 
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &Value) -> String {
+    if phase(vci) == "Terminating" && !text(vci, "/status/message").is_empty() {
+        return text(vci, "/status/message").to_owned();
+    }
     let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
     // Missing isolation does not delay a tenant cluster.
     let is_unmet = |c: &&Value| text(c, "/status") != "True" && text(c, "/type") != "Isolated";
@@ -162,13 +165,14 @@ pub(crate) async fn is_api_ready(management: &ManagementClient, target: &Context
     }
 }
 
-/// Waits until the tenant cluster is deleted.
+/// Waits until the tenant cluster is deleted, or `is_done` is true for it.
 pub(crate) async fn wait_deleted(
     management: &ManagementClient,
     project: &str,
     tenant: &str,
     step: &mut Step,
     timeout: Duration,
+    is_done: impl Fn(&Value) -> bool,
 ) -> Result<()> {
     let clock = management.http().clock().clone();
     let deadline = clock.mono() + timeout;
@@ -177,7 +181,9 @@ pub(crate) async fn wait_deleted(
         let instance: Option<Value> = management
             .get(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), tenant)
             .await?;
-        let Some(vci) = instance else { return Ok(()) };
+        let Some(vci) = instance.filter(|vci| !is_done(vci)) else {
+            return Ok(());
+        };
         if phase(&vci) != "Terminating" {
             let message = format!("tenant cluster {tenant} was recreated in the meantime");
             return Err(Error::new(ErrorClass::Conflict, message));

@@ -8,10 +8,11 @@ use hanse_api::kinds::{
     PROJECT_SECRETS, PROJECTS, REGIONS, SERVERS, SHARED_SECRETS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
     VIRTUAL_CLUSTER_TEMPLATES,
 };
+use hanse_controller::StepCtx;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{AuditAuthor, ObjectKey, Op};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Kinds whose creation and deletion are audited: those that users manage.
@@ -48,8 +49,40 @@ pub fn server_author(server: &str, clock: &SharedClock, rng: &SharedRng) -> Arc<
     })
 }
 
+/// Author whose events do not depend on the operations.
+struct FixedAuthor(Vec<String>);
+
+impl AuditAuthor for FixedAuthor {
+    fn events(&self, _ops: &[Op]) -> Vec<String> {
+        self.0.clone()
+    }
+}
+
+/// Returns a context for one commit, which is audited as the deletion of `key` by `server` for `reason`.
+pub(crate) fn with_deletion_reason(ctx: &StepCtx, server: &str, key: &ObjectKey, reason: &str) -> StepCtx {
+    let author = ServerAuthor {
+        server: server.to_owned(),
+        clock: Arc::clone(&ctx.clock),
+        rng: Arc::clone(&ctx.rng),
+    };
+    let mut event = author.event("delete", key);
+    event["annotations"]["hanse.dev/reason"] = reason.into();
+    StepCtx {
+        objects: ctx.objects.with_author(Arc::new(FixedAuthor(vec![event.to_string()]))),
+        ..ctx.clone()
+    }
+}
+
+/// Returns a context for a commit that only completes what an earlier audit event has recorded.
+pub(crate) fn already_audited(ctx: &StepCtx) -> StepCtx {
+    StepCtx {
+        objects: ctx.objects.with_author(Arc::new(FixedAuthor(Vec::new()))),
+        ..ctx.clone()
+    }
+}
+
 impl ServerAuthor {
-    fn event(&self, verb: &str, key: &ObjectKey) -> String {
+    fn event(&self, verb: &str, key: &ObjectKey) -> Value {
         let now = self.clock.wall().to_micro_time();
         let ObjectKey { kind, namespace, name } = key;
         let mut event = json!({
@@ -78,7 +111,7 @@ impl ServerAuthor {
         if !namespace.is_empty() {
             event["objectRef"]["namespace"] = namespace.as_str().into();
         }
-        event.to_string()
+        event
     }
 }
 
@@ -92,7 +125,9 @@ impl AuditAuthor for ServerAuthor {
                 Op::Update { key, .. } if [ENROLMENT_TOKENS, JOIN_TOKENS].contains(&key.kind) => ("update", key),
                 Op::Update { .. } | Op::Require { .. } | Op::RequireNone { .. } => return None,
             };
-            AUDITED_KINDS.contains(&key.kind).then(|| self.event(verb, key))
+            AUDITED_KINDS
+                .contains(&key.kind)
+                .then(|| self.event(verb, key).to_string())
         };
         ops.iter().filter_map(event).collect()
     }

@@ -14,7 +14,7 @@ pub const DEPLOYED: &str = "VirtualClusterDeployed";
 pub const READY: &str = "VirtualClusterReady";
 /// The API server is reachable through the agent.
 pub const ONLINE: &str = "VirtualClusterOnline";
-/// All keys, files and processes of the tenant have been removed. Present only during deletion.
+/// The tenant's files and processes are removed, and no finalizer remains. Present only during deletion.
 pub const CLEANED_UP: &str = "CleanedUp";
 /// Summary of all other conditions, for `kubectl wait --for=condition=Ready` and GitOps tools.
 pub const SUMMARY: &str = "Ready";

@@ -28,6 +28,7 @@ use crate::cache::ManagementCache;
 use crate::controllers::{
     AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, TenantLifecycle,
 };
+use crate::controllers::{AutoDeletion, DeletionMetrics, Retention, RetentionCache};
 use hanse_controller::lease::{
     HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide,
 };
@@ -52,6 +53,8 @@ pub struct CoordinatorDeps {
     pub cache: Arc<SharedCache<ManagementCache>>,
     /// Admits the deletions of the garbage collector.
     pub api_server: Arc<dyn ApiServer>,
+    /// Metrics of the controllers that delete and purge tenant clusters.
+    pub deletion_metrics: DeletionMetrics,
     /// Seals the tenants' private keys.
     pub sealer: Sealer,
     /// Source of time.
@@ -305,6 +308,7 @@ impl Coordinators {
                 spawner.spawn_with_own_cache(Expiry, NoCache),
             ]);
         }
+        statuses.extend(spawner.spawn_deletion());
         self.shared.lock().insert(scope.clone(), statuses);
         tenure
     }
@@ -340,6 +344,21 @@ impl ControllerSpawner<'_> {
     fn spawn<R: Reconciler<Cache = ManagementCache>>(&self, reconciler: R) -> RunningController {
         let cache = Arc::clone(&self.deps.cache);
         self.start(|ctx, stats| Controller::new(reconciler, cache, ctx, stats))
+    }
+
+    /// Starts the controllers that delete inactive tenant clusters and purge deleted ones.
+    fn spawn_deletion(&self) -> Vec<RunningController> {
+        let (server, metrics) = (self.deps.server.clone(), self.deps.deletion_metrics.clone());
+        let mut running = vec![self.spawn(AutoDeletion {
+            scope: self.scope.clone(),
+            server: server.clone(),
+            deletions: metrics.auto_deletions.clone(),
+        })];
+        if *self.scope == Scope::Fleet {
+            let cache = RetentionCache::new(&metrics);
+            running.push(self.spawn_with_own_cache(Retention { server, metrics }, cache));
+        }
+        running
     }
 
     /// Starts a controller whose cache exists only during this tenure.

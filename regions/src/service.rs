@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent_reports::Reports;
 use crate::cache::ManagementCache;
-use crate::controllers::ApiServer;
+use crate::controllers::{ApiServer, DeletionMetrics};
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
 use crate::intent_sender::IntentSender;
 use crate::key_audit::KeyAudit;
@@ -50,6 +50,7 @@ pub struct Regions {
     cache: Arc<SharedCache<ManagementCache>>,
     reports: Arc<Reports>,
     hosts: Hosts,
+    deletion_metrics: DeletionMetrics,
     tenures: SharedTenures,
 }
 
@@ -86,6 +87,7 @@ impl Regions {
         let regions = Self {
             hosts: Hosts::new(Arc::clone(&cache)),
             reports,
+            deletion_metrics: DeletionMetrics::default(),
             tenures: Arc::clone(&tenures),
             cache: Arc::clone(&cache),
         };
@@ -102,6 +104,7 @@ impl Regions {
             tenants,
             cache,
             api_server,
+            deletion_metrics: regions.deletion_metrics.clone(),
             sealer,
             clock,
             rng,
@@ -131,6 +134,11 @@ impl Regions {
     /// Returns the receiver of agents' reports.
     pub fn reports(&self) -> &Arc<Reports> {
         &self.reports
+    }
+
+    /// Returns the metrics of automatic deletion and retention.
+    pub fn deletion_metrics(&self) -> &DeletionMetrics {
+        &self.deletion_metrics
     }
 
     /// Returns the lookup of tenants' hosts.

@@ -101,6 +101,18 @@ pub(crate) async fn update_tenant(
     ctx.commit(ops).await
 }
 
+/// Returns the operation that records a warning about a tenant cluster.
+pub(crate) async fn warning_op(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    reason: &str,
+    message: &str,
+) -> Result<Op, StepError> {
+    let kind = "Warning";
+    event_op(ctx, object_ref, tenant, &StatusEvent { kind, reason, message }).await
+}
+
 async fn event_op(
     ctx: &StepCtx,
     object_ref: &ObjectRef,

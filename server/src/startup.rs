@@ -377,6 +377,7 @@ async fn serve(
         rng: Arc::clone(&context.rng),
         supervisor: context.supervisor.clone(),
     });
+    regions.deletion_metrics().register(&context.metrics);
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);

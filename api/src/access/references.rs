@@ -4,15 +4,15 @@
 
 use super::subject::Subject;
 use crate::kinds::{
-    ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS,
-    PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_VIRTUAL_CLUSTERS, IDENTITIES, KindName,
+    OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS,
+    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use serde_json::Value;
 
 /// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
 /// others are being removed.
-pub const REFERRING_KINDS: [KindName; 15] = [
+pub const REFERRING_KINDS: [KindName; 16] = [
     PASSWORDS,
     IDENTITIES,
     ACCESS_KEYS,
@@ -24,6 +24,7 @@ pub const REFERRING_KINDS: [KindName; 15] = [
     CLUSTERS,
     VIRTUAL_CLUSTER_TEMPLATES,
     VIRTUAL_CLUSTER_INSTANCES,
+    DELETED_VIRTUAL_CLUSTERS,
     PROJECT_SECRETS,
     SHARED_SECRETS,
     CLUSTER_ROLE_TEMPLATES,
@@ -74,6 +75,9 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     {
         changed |= remove_from_rules(version.pointer_mut("/template/access/rules"), many, name);
     }
+    if let Some(instance) = spec.get_mut("instance").filter(|_| *kind == DELETED_VIRTUAL_CLUSTERS) {
+        changed |= remove_references(&VIRTUAL_CLUSTER_INSTANCES, instance, subject) == Cleanup::Update;
+    }
     for list in RULE_LISTS {
         changed |= remove_from_rules(spec.pointer_mut(list), many, name);
     }
@@ -110,7 +114,7 @@ fn remove_owner(kind: &KindName, spec: &mut Value, field: &str, name: &str) -> b
         owner.remove(field);
         owner.is_empty()
     });
-    let is_in_project = [VIRTUAL_CLUSTER_INSTANCES, PROJECT_SECRETS].contains(kind);
+    let is_in_project = [VIRTUAL_CLUSTER_INSTANCES, DELETED_VIRTUAL_CLUSTERS, PROJECT_SECRETS].contains(kind);
     if let Some(spec) = spec.as_object_mut().filter(|_| is_last && !is_in_project) {
         spec.remove("owner");
     }

@@ -163,6 +163,16 @@ const SERVICE_ACCOUNT_LIMITS: [Limit; 3] = [
         ..AUDIT_EVENTS_PER_MINUTE
     },
 ];
+/// Seconds for which a project's deleted tenant clusters can be restored. With 0, their data is dropped at once.
+pub const UNDELETE_SECONDS: Limit = project("undelete-seconds", 24 * 3600)
+    .within(0, 365 * 24 * 3600)
+    .always_limited();
+/// Deleted tenant clusters that a project retains.
+pub const DELETED_TENANTS: Limit = project("deleted-tenants", 100).within(0, 1000).always_limited();
+/// Deleted tenant clusters that a project retains for one owner.
+pub const DELETED_TENANTS_PER_OWNER: Limit = project("deleted-tenants-per-owner", 10)
+    .within(0, 1000)
+    .always_limited();
 /// Tenant clusters that are placed on one connected cluster. The maximum is what one agent's report can hold.
 pub const CLUSTER_TENANTS: Limit = Limit::new(LimitScope::Cluster, "tenants", 250)
     .within(0, 2000)
@@ -180,6 +190,9 @@ pub fn all() -> impl Iterator<Item = Limit> {
         AUDIT_EVENTS_PER_MINUTE,
         LOGINS_PER_MINUTE,
         CLUSTER_TENANTS,
+        UNDELETE_SECONDS,
+        DELETED_TENANTS,
+        DELETED_TENANTS_PER_OWNER,
     ];
     quotas.chain(settings).chain(others).chain(SERVICE_ACCOUNT_LIMITS)
 }

@@ -17,7 +17,7 @@ pub type TenantStore = Object<TenantStoreSpec, ()>;
 pub struct TenantStoreSpec {
     /// ID of the tenant's key space, which is the UID of its VirtualClusterInstance. It is never reused.
     pub tenant: String,
-    /// Connected cluster that hosts it.
+    /// Connected cluster that hosts it. Empty from its deletion until it is placed again after a restore.
     pub cluster: String,
     /// Host epoch. It increases with each change of host, and the store rejects writes with an older epoch.
     pub epoch: u64,

@@ -3,6 +3,7 @@
 pub mod access_key;
 pub mod cluster;
 pub mod cluster_access;
+pub mod deletion;
 pub mod identity;
 pub mod identity_provider;
 pub mod instance_metadata;
@@ -22,6 +23,7 @@ pub use access_key::{
 };
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
+pub use deletion::{DeletedVirtualCluster, DeletedVirtualClusterSpec};
 pub use hanse_meta::{GroupProgress, StoreLimits};
 pub use identity::{
     Identity, IdentitySpec, LoginGrant, LoginGrantSpec, LoginSession, LoginSessionSpec, Password, PasswordSpec,

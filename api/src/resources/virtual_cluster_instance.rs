@@ -1,6 +1,7 @@
 //! `management.loft.sh/v1` VirtualClusterInstance: a tenant cluster.
 
 use super::StoreLimits;
+use super::deletion::{DeletionStatus, delete_after};
 use super::invalid;
 use super::template::{AppliedTemplate, TemplateRef};
 use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
@@ -119,6 +120,9 @@ pub struct VciStatus {
     pub applied_template: Option<AppliedTemplate>,
     /// Sleep state and last activity.
     pub sleep: SleepStatus,
+    /// Automatic deletion, and earlier deletions.
+    #[serde(skip_serializing_if = "DeletionStatus::is_empty")]
+    pub deletion: DeletionStatus,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -303,6 +307,7 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
         ));
     }
     errors.extend(simulated_nodes(&vci.metadata).err());
+    errors.extend(delete_after(&vci.metadata).err());
     errors.extend(simulated_gpus(&vci.metadata).err());
     errors.extend(store_limits(&vci.metadata).err().into_iter().flatten());
     errors.extend(validate_roles(vci));
@@ -316,6 +321,7 @@ pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
     // Errors that the stored object already has must not block unrelated changes.
     let mut existing_errors = validate_roles(old);
     existing_errors.extend(validate_sleep(&old.metadata));
+    existing_errors.extend(delete_after(&old.metadata).err());
     errors.retain(|error| !existing_errors.contains(error));
     let (before, after) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
     for (field, before, after) in [

@@ -38,12 +38,18 @@ pub(crate) type ChunkSink<'a> = dyn FnMut(&[u8]) -> Result<()> + 'a;
 pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
+    /// Texts of the `Warning` headers.
+    pub(crate) warnings: Vec<String>,
 }
 
 impl From<Response<Vec<u8>>> for HttpResponse {
     fn from(response: Response<Vec<u8>>) -> Self {
+        let headers = response.headers().get_all("warning").iter();
+        let texts = headers.filter_map(|value| value.to_str().ok()?.strip_prefix("299 - \"")?.strip_suffix('"'));
+        let warnings = texts.map(str::to_owned).collect();
         Self {
             status: response.status(),
+            warnings,
             body: response.into_body().into(),
         }
     }

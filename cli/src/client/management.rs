@@ -169,6 +169,16 @@ impl ManagementClient {
 
     /// Deletes the object. Returns `false` if it did not exist.
     pub(crate) async fn delete(&self, kind: &KindName, namespace: Option<&str>, name: &str) -> Result<bool> {
+        Ok(self.delete_with_warnings(kind, namespace, name).await?.is_some())
+    }
+
+    /// Deletes the object, and returns the server's warnings. Returns `None` if it did not exist.
+    pub(crate) async fn delete_with_warnings(
+        &self,
+        kind: &KindName,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<Vec<String>>> {
         let request = HttpRequest {
             method: Method::DELETE,
             path: path(kind, namespace, Some(name)),
@@ -178,9 +188,9 @@ impl ManagementClient {
         let reply = outcome.map_err(|failure| self.http.to_user_error(&failure))?;
         if reply.status.as_u16() == 404 {
             // An earlier attempt may have deleted the object and lost only the response.
-            return Ok(retried);
+            return Ok(retried.then(Vec::new));
         }
-        self.check_status(reply).map(|_| true)
+        self.check_status(reply).map(|reply| Some(reply.warnings))
     }
 
     /// Sends a request, and retries it when that is safe.
@@ -273,6 +283,7 @@ mod tests {
 
     fn reply(code: u16, body: &str) -> HttpResponse {
         HttpResponse {
+            warnings: Vec::new(),
             status: ::http::StatusCode::from_u16(code).unwrap(),
             body: Bytes::from(body.to_owned()),
         }

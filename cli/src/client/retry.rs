@@ -61,6 +61,7 @@ mod tests {
         };
         let reply = |status: u16, body: &'static str| {
             Ok(HttpResponse {
+                warnings: Vec::new(),
                 status: StatusCode::from_u16(status).unwrap(),
                 body: Bytes::from_static(body.as_bytes()),
             })

@@ -25,6 +25,7 @@ mod store;
 mod team;
 mod template;
 mod token;
+mod undelete;
 mod up;
 mod update;
 mod user;
@@ -90,8 +91,10 @@ pub(crate) enum Command {
     Get(list::GetArgs),
     /// Print the control plane logs of a tenant cluster
     Logs(logs::LogsArgs),
-    /// Delete a tenant cluster and all its data
+    /// Delete a tenant cluster (`undelete` restores it, by default for 24 hours)
     Delete(delete::DeleteArgs),
+    /// Restore a deleted tenant cluster with its data, or list those that can be restored
+    Undelete(undelete::UndeleteArgs),
     /// Inspect templates of tenant clusters
     #[command(subcommand)]
     Template(template::TemplateCommand),
@@ -168,6 +171,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Logs(args) => block_on(logs::logs(app, &args)),
         Command::Delete(args) => block_on(delete::delete(app, &args)),
         Command::Template(command) => block_on(template::template(app, &command)),
+        Command::Undelete(args) => block_on(undelete::undelete(app, &args)),
         Command::Auth(command) => block_on(auth::auth(app, &command)),
         Command::Key(command) => block_on(key::key(app, &command)),
         Command::User(command) => block_on(user::user(app, command)),

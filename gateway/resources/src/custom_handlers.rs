@@ -5,6 +5,7 @@ use crate::kinds::access_key::create::{self, KeyResource};
 use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
 use crate::kinds::credentials::{self, TenantRef};
+use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
 use crate::kinds::project::subresources::{project_clusters, project_templates};
 use crate::kinds::special::ALL;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
@@ -58,6 +59,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
         );
     is_subresource
         || creates_key
+        || is_restore(info)
         || server::subresources::handles(info)
         || is_provider_test(info)
         || find(info).is_some()
@@ -82,7 +84,8 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
     } = request;
     let info = request.info;
     let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
-    if info.namespace.is_empty() == is_tenant_request || (find(info).is_some() && !info.subresource.is_empty()) {
+    let is_namespaced = is_tenant_request || is_restore(info);
+    if info.namespace.is_empty() == is_namespaced || (find(info).is_some() && !info.subresource.is_empty()) {
         return Err(unknown_path());
     }
     if is_tenant_request && info.subresource == force_deletion::SUBRESOURCE {
@@ -125,6 +128,7 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
 async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
     let SpecialRequest { info, principal, .. } = *request;
     match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
+        _ if is_restore(info) => restore(context, request).await,
         ("selves", _, _) => self_review::serve(context, request).await,
         ("users" | "teams", _, _) => user::subresources::serve(context, request).await,
         (

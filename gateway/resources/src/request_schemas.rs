@@ -32,6 +32,7 @@ fn schema_of(resource: &str, subresource: &str) -> Value {
         (_, "rotate") => strict(fields(&[("gracePeriodSeconds", "integer")])),
         (_, "enrolmenttoken" | "jointoken") => strict(fields(&[("ttlSeconds", "integer")])),
         (_, "move") => strict(fields(&[("raft", "string")])),
+        (_, "restore") => strict(fields(&[("name", "string")])),
         (_, "keyrotation") => strict(fields(&[])),
         (_, "signout") => strict(fields(&[("keepCurrentSession", "boolean")])),
         (_, "kubeconfig") => strict(fields(&[

@@ -1,17 +1,21 @@
 //! The reconcilers, one per module. [`crate::coordinator`] decides which of them run under which lease.
 
 pub mod agent_health;
+pub mod auto_deletion;
 pub mod expiry;
 pub mod garbage_collector;
 pub mod intents;
 pub mod key_rotation;
 pub mod placement;
+pub mod retention;
 pub mod tenant_lifecycle;
 
 pub use agent_health::AgentHealth;
+pub use auto_deletion::AutoDeletion;
 pub use expiry::Expiry;
 pub use garbage_collector::{ApiServer, GarbageCollector};
 pub use intents::IntentCompiler;
 pub use key_rotation::KeyRotation;
 pub use placement::Placement;
+pub use retention::{DeletionMetrics, Retention, RetentionCache};
 pub use tenant_lifecycle::TenantLifecycle;

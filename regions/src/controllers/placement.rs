@@ -5,6 +5,7 @@
 //! and limited by the project's `allowedClusters` and each cluster's capacity.
 //! The key space's fence is first raised to 1. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
+//! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host.
 //!
 //! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and
 //! the tenant count per cluster is accurate. A tenant has both a host and keys, or neither.
@@ -84,6 +85,11 @@ impl Reconciler for Placement {
         match change {
             Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
             Change::Project(_) | Change::Cluster(_) | Change::Region(_) => self.keys(cache),
+            Change::Store(object_ref, _)
+                if needs_placement(cache, object_ref) && cache.stores.get(object_ref).is_some() =>
+            {
+                vec![object_ref.clone()]
+            }
             // A deleted tenant frees capacity.
             Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => self.keys(cache),
             Change::Tenant(_)
@@ -136,19 +142,8 @@ impl Reconciler for Placement {
                 cluster,
                 project,
             } => {
-                let id = &tenant.metadata.uid;
-                ctx.tenants
-                    .set_fence(id, FIRST_EPOCH)
-                    .await
-                    .map_err(StepError::TenantStore)?;
-                let version = read_key_version(ctx).await?;
-                let mut store = tenant_store(ctx, object_ref, id, &cluster.0)?;
-                set_key_version(&mut store.metadata, version);
                 let extra_ops = vec![
-                    Op::Create {
-                        key: object_ref.key(TENANT_STORES),
-                        value: encode(&store)?,
-                    },
+                    assign_store(ctx, object_ref, tenant, &cluster.0).await?,
                     Op::Require {
                         key: ObjectRef::cluster_scoped(&cluster.0).key(CLUSTERS),
                         revision: cluster.1,
@@ -182,7 +177,10 @@ fn needs_placement(cache: &ManagementCache, object_ref: &ObjectRef) -> bool {
         .tenants
         .get(object_ref)
         .is_some_and(|t| t.object.metadata.deletion_timestamp.is_none())
-        && cache.stores.get(object_ref).is_none()
+        && cache
+            .stores
+            .get(object_ref)
+            .is_none_or(|store| store.object.spec.cluster.is_empty())
         && !cache.stores.is_unreadable(object_ref)
 }
 
@@ -230,7 +228,15 @@ fn find_host<'a>(
         .iter()
         .map(|(a, _)| candidate(cache, a, &project.object))
         .collect();
-    let chosen = choose(&request, &candidates).map_err(|error| explain(&request, &candidates, &error))?;
+    let previous = PlacementRequest {
+        cluster: request
+            .cluster
+            .clone()
+            .or_else(|| Some(tenant.status.deletion.previous_cluster.clone())),
+        region: request.region.clone(),
+    };
+    let chosen = choose(&previous, &candidates).or_else(|_| choose(&request, &candidates));
+    let chosen = chosen.map_err(|error| explain(&request, &candidates, &error))?;
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
         message: format!("cluster {} no longer exists", chosen.cluster),
@@ -351,6 +357,40 @@ fn plan_unschedulable(
         revision: tenant.revision,
     };
     Plan::one(reason, step)
+}
+
+/// Returns the operation that assigns the tenant's key space to `cluster`. A new tenant gets its keys with it.
+async fn assign_store(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    cluster: &str,
+) -> Result<Op, StepError> {
+    let (id, key) = (&tenant.metadata.uid, object_ref.key(TENANT_STORES));
+    if tenant.status.deletion.restores == 0 {
+        ctx.tenants
+            .set_fence(id, FIRST_EPOCH)
+            .await
+            .map_err(StepError::TenantStore)?;
+        let version = read_key_version(ctx).await?;
+        let mut store = tenant_store(ctx, object_ref, id, cluster)?;
+        set_key_version(&mut store.metadata, version);
+        return Ok(Op::Create {
+            key,
+            value: encode(&store)?,
+        });
+    }
+    let stored = ctx.objects.get(&key).await.map_err(StepError::Management)?;
+    let stored = stored.and_then(|s| Some((serde_json::from_slice::<TenantStore>(&s.value).ok()?, s.revision)));
+    let (mut store, expected) = stored
+        .filter(|(store, _)| store.spec.tenant == *id && store.spec.cluster.is_empty())
+        .ok_or_else(|| StepError::Conflict(format!("the TenantStore {object_ref}")))?;
+    cluster.clone_into(&mut store.spec.cluster);
+    Ok(Op::Update {
+        key,
+        value: encode(&store)?,
+        expected,
+    })
 }
 
 fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) -> Result<TenantStore, StepError> {

@@ -4,12 +4,12 @@
 //! reason and message follow from the conditions.
 //!
 //! On deletion, the `intents` controller first removes the tenant from its host's intent. Once the agent applies that
-//! intent and no longer reports the tenant, the key space is fenced and dropped. One commit then removes the
-//! `TenantStore` and the finalizer, and the object too if that was its last finalizer.
+//! intent and no longer reports the tenant, the `deletion` module hands its key space to the `retention` controller and
+//! removes the finalizer.
 //!
-//! **Guarantees.** A tenant's keys are never dropped while its host may still run it, unless the host's `Cluster`
+//! **Guarantees.** A tenant's key space is never fenced while its host may still run it, unless the host's `Cluster`
 //! object was removed or the deletion is forced. In that case, the fence rejects the host's writes, and the host
-//! removes the tenant when it receives its next intent. Both deletion steps are idempotent.
+//! removes the tenant when it receives its next intent.
 //!
 //! **Assumptions.** An agent reports the revision of the intent that it has applied or is applying, and every tenant
 //! that still has a process or a file.
@@ -28,7 +28,7 @@ use hanse_api::resources::virtual_cluster_instance::{simulated_gpus, simulated_n
 use hanse_api::resources::{StoreLimits, TenantStore, VirtualClusterInstance};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 
-use self::deletion::{drop_space, finalize, plan_deletion, plan_unplaced_deletion};
+use self::deletion::{plan_deletion, plan_finalization};
 use crate::cache::{Change, ManagementCache};
 use crate::conditions::{
     self, ISOLATED, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
@@ -65,24 +65,8 @@ pub enum Step {
         /// Revision of the `TenantStore` that the plan is based on.
         revision: i64,
     },
-    /// Fences and drops the key space.
-    DropSpace {
-        /// Namespace and name of the tenant cluster, which may no longer exist.
-        object_ref: ObjectRef,
-        /// ID of the key space.
-        tenant: String,
-        /// Last host epoch of the key space.
-        epoch: u64,
-    },
-    /// Removes the `TenantStore` and the finalizer, and the object itself if no finalizer remains.
-    Finalize {
-        /// Namespace and name of the tenant cluster, which may no longer exist.
-        object_ref: ObjectRef,
-        /// The tenant cluster and its revision. `None` if it was deleted or replaced by another of the same name.
-        tenant: Option<(Box<VirtualClusterInstance>, i64)>,
-        /// Revision of the `TenantStore`, if there is one.
-        store: Option<i64>,
-    },
+    /// Takes the next step of the tenant cluster's deletion.
+    Delete(deletion::Step),
 }
 
 #[async_trait]
@@ -128,6 +112,10 @@ impl Reconciler for TenantLifecycle {
                 if tenant.object.metadata.deletion_timestamp.is_some() {
                     return plan_deletion(cache, key, Some(tenant), store, now);
                 }
+                if store.object.spec.cluster.is_empty() {
+                    // It was restored, and waits for placement.
+                    return Plan::converged();
+                }
                 let plan = plan_status_update(key, tenant, "status changed", |status| {
                     compute_status(cache, key, store, now, status)
                 });
@@ -140,7 +128,7 @@ impl Reconciler for TenantLifecycle {
             }
             (_, Some(store)) => plan_deletion(cache, key, None, store, now),
             (Some(tenant), None) if tenant.object.metadata.deletion_timestamp.is_some() => {
-                plan_unplaced_deletion(key, tenant)
+                plan_finalization(key, tenant, now)
             }
             (Some(_) | None, None) => Plan::converged(),
         }
@@ -163,16 +151,7 @@ impl Reconciler for TenantLifecycle {
                 ctx.update(object_ref.key(TENANT_STORES), store.as_ref(), *revision)
                     .await
             }
-            Step::DropSpace {
-                object_ref,
-                tenant,
-                epoch,
-            } => drop_space(ctx, object_ref, tenant, *epoch).await,
-            Step::Finalize {
-                object_ref,
-                tenant,
-                store,
-            } => finalize(ctx, object_ref, tenant.as_ref(), *store).await,
+            Step::Delete(step) => deletion::execute(ctx, step).await,
         }
     }
 

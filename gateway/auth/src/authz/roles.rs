@@ -5,8 +5,8 @@ use hanse_api::access::{
     GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Role, Roles, Subject, Target,
 };
 use hanse_api::kinds::{
-    CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, TEAMS, USERS,
-    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    CLUSTERS, DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, TEAMS,
+    USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::resources::{Project, ProjectSpec, User};
@@ -190,10 +190,11 @@ async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey
 }
 
 /// Kinds whose objects carry their own access rules.
-pub const KINDS_WITH_ACCESS_RULES: [&KindName; 7] = [
+pub const KINDS_WITH_ACCESS_RULES: [&KindName; 8] = [
     &CLUSTERS,
     &VIRTUAL_CLUSTER_INSTANCES,
     &VIRTUAL_CLUSTER_TEMPLATES,
+    &DELETED_VIRTUAL_CLUSTERS,
     &PROJECT_SECRETS,
     &SHARED_SECRETS,
     &USERS,

@@ -11,6 +11,7 @@ pub(crate) mod cluster;
 mod cluster_access;
 mod cluster_role_template;
 pub(crate) mod credentials;
+pub(crate) mod deleted_virtual_cluster;
 mod deletion_protection;
 pub(crate) mod dispatch;
 pub(crate) mod force_deletion;
@@ -33,6 +34,7 @@ mod storage_alias;
 mod team;
 mod template;
 mod template_admission;
+mod tenant_deletion;
 #[cfg(test)]
 mod tests;
 pub(crate) mod user;
@@ -61,6 +63,8 @@ static KINDS: &[&dyn KindHooks] = &[
     &project::Projects,
     &cluster::Clusters,
     &virtual_cluster_instance::VirtualClusterInstances,
+    // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.
+    &deleted_virtual_cluster::DeletedVirtualClusters,
     &template::VirtualClusterTemplates,
     &secret::PROJECT,
     &secret::SHARED,

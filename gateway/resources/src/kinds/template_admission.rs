@@ -3,6 +3,7 @@
 //! Only what a request changes is checked, so a tenant cluster can still be updated after its template was deleted or
 //! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.
 
+use super::tenant_deletion::admit_auto_deletion;
 use crate::admission::{AuthzContext, TypedChange};
 use crate::context::Context;
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
@@ -73,7 +74,35 @@ pub(super) async fn admit(
     if template_name(&admission.tenant).is_some() {
         future["status"]["virtualCluster"] = definition(&admission.tenant).clone();
     }
+    admit_auto_deletion(AuthzContext::new(context, principal), old, &future).await?;
     reject_invalid(&name, validation_errors(kind, old, &future))
+}
+
+/// Admits the restore of a deleted tenant cluster. It keeps its rendered definition, so the template need not exist.
+pub(super) async fn admit_restore(context: &Context, principal: &Principal, new: &Value) -> Result<(), Box<Status>> {
+    let TypedChange {
+        old: before,
+        new: tenant,
+    } = TypedChange::<VirtualClusterInstance>::decode(None, new)?;
+    let admission = Box::new(Admission {
+        context,
+        principal,
+        namespace: object::meta_str(new, "namespace").to_owned(),
+        is_create: true,
+        before,
+        tenant,
+    });
+    if template_name(&admission.tenant).is_some() {
+        return match admission.allowed_template().await {
+            Err(status) if status.reason != Reason::Invalid => Err(status),
+            Ok(_) | Err(_) => Ok(()),
+        };
+    }
+    if admission.is_limited().await {
+        let reason = "the project requires a template, so only its administrators can restore this tenant cluster";
+        return Err(admission.forbidden("spec.templateRef", reason));
+    }
+    Ok(())
 }
 
 fn validation_errors(kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<Cause> {

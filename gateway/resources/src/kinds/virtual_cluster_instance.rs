@@ -4,6 +4,7 @@ use super::deletion_protection::check_deletion_protection;
 use super::grants::{admit_grants, default_owner, keep_owner};
 use super::project::require_active_project;
 use super::template_admission;
+use super::tenant_deletion::{admit_auto_deletion, track_first_owner, undelete_notice};
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
@@ -140,6 +141,7 @@ impl Kind for VirtualClusterInstances {
     fn prepare(&self, object: &mut Value, caller: &Principal) {
         object::add_finalizer(object, FINALIZER_TENANT);
         default_owner(object, caller);
+        track_first_owner(None, object);
         let name = object::name(object).to_owned();
         // vCluster Platform clients display this as the name.
         let cluster_ref = object::member_mut(&mut object["spec"], "clusterRef");
@@ -157,6 +159,7 @@ impl Kind for VirtualClusterInstances {
             cluster_ref.entry(key).or_insert(value);
         }
         keep_owner(old, new);
+        track_first_owner(Some(old), new);
         template_admission::keep_version(old, new);
     }
 
@@ -195,6 +198,7 @@ impl KindHooks for VirtualClusterInstances {
         new: &Value,
     ) -> Result<(), Box<Status>> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
+        admit_auto_deletion(authz_context, old, new).await?;
         admit_grants(authz_context, kind, old, new).await
     }
 
@@ -204,12 +208,15 @@ impl KindHooks for VirtualClusterInstances {
 
     async fn admit_delete(
         &self,
-        _backend: &Backend,
+        backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
     ) -> Result<DeletePlan, Box<Status>> {
         check_deletion_protection(&VIRTUAL_CLUSTER_INSTANCES, object)?;
-        Ok(DeletePlan::default())
+        Ok(DeletePlan {
+            warning: undelete_notice(backend, object).await?,
+            ..DeletePlan::default()
+        })
     }
 
     async fn decorate(&self, context: &Context, caller: Caller<'_>, objects: &mut [Value]) {

@@ -1,17 +1,50 @@
 //! The deletion half of the `tenant_lifecycle` controller.
+//!
+//! Once the host has stopped the tenant, its key space is fenced. One commit then turns its `TenantStore` into a
+//! `RetainedStore`, with a `DeletedVirtualCluster` if it can be restored. A second commit removes the finalizer. No key
+//! space is dropped here, so a stale plan cannot destroy the data of a tenant that was restored in the meantime.
+
+use std::time::Duration;
 
 use hanse_api::Timestamp;
-use hanse_api::kinds::{FINALIZER_TENANT, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::deletion::retention;
+use hanse_api::kinds::{
+    DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::{TenantStore, VirtualClusterInstance};
+use hanse_api::resources::{DeletedVirtualCluster, TenantStore, VirtualClusterInstance};
 use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::StoreError;
 use hanse_state::objects::Op;
 
-use super::{Step, plan_status_update};
+use super::{Step as LifecycleStep, plan_status_update};
+use crate::audit::already_audited;
 use crate::cache::ManagementCache;
 use crate::conditions::{self, CLEANED_UP, ObservedCondition};
+use crate::controllers::retention::project_limits;
 use crate::tenant_conditions::HostState;
+
+/// A step of a tenant cluster's deletion.
+#[derive(Debug)]
+pub enum Step {
+    /// Fences the key space, and hands it to the `retention` controller.
+    Retire {
+        /// Namespace and name of the tenant cluster, which may no longer exist.
+        object_ref: ObjectRef,
+        /// The tenant cluster. `None` if it was deleted or replaced by another of the same name.
+        tenant: Option<CachedObject<VirtualClusterInstance>>,
+        /// Its `TenantStore`.
+        store: CachedObject<TenantStore>,
+    },
+    /// Removes the finalizer, and the object itself if no other remains.
+    Finalize {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster.
+        tenant: CachedObject<VirtualClusterInstance>,
+    },
+}
 
 /// Plans the deletion of a tenant. `tenant` is `None` if the object was deleted or replaced by another of the same
 /// name.
@@ -21,21 +54,17 @@ pub(super) fn plan_deletion(
     tenant: Option<&CachedObject<VirtualClusterInstance>>,
     store: &CachedObject<TenantStore>,
     now: Timestamp,
-) -> Plan<Step> {
-    let spec = &store.object.spec;
+) -> Plan<LifecycleStep> {
     let Some(waiting) = deletion_blocker(cache, store) else {
-        let drop = Step::DropSpace {
+        let step = Step::Retire {
             object_ref: object_ref.clone(),
-            tenant: spec.tenant.clone(),
-            epoch: spec.epoch,
+            tenant: tenant.cloned(),
+            store: store.clone(),
         };
-        let tenant = tenant.map(|t| (Box::new(t.object.as_ref().clone()), t.revision));
-        let finish = Step::Finalize {
-            object_ref: object_ref.clone(),
-            tenant,
-            store: Some(store.revision),
-        };
-        return Plan::one("its host has stopped it: drop its key space", drop).then("remove its TenantStore", finish);
+        return Plan::one(
+            "its host has stopped it: retire its key space",
+            LifecycleStep::Delete(step),
+        );
     };
     let Some(tenant) = tenant else { return Plan::converged() };
     plan_status_update(object_ref, tenant, "deletion is pending", |tenant| {
@@ -97,84 +126,152 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     ))
 }
 
-/// Plans the deletion of a tenant cluster that was never placed.
-pub(super) fn plan_unplaced_deletion(
+/// Plans the end of the deletion, for a tenant cluster that has no `TenantStore`.
+pub(super) fn plan_finalization(
     object_ref: &ObjectRef,
     tenant: &CachedObject<VirtualClusterInstance>,
-) -> Plan<Step> {
-    if !tenant.object.metadata.finalizers.iter().any(|f| f == FINALIZER_TENANT) {
-        return Plan::converged();
-    }
-    let tenant = Some((Box::new(tenant.object.as_ref().clone()), tenant.revision));
-    Plan::one(
-        "it was never placed: nothing to stop",
-        Step::Finalize {
+    now: Timestamp,
+) -> Plan<LifecycleStep> {
+    let finalizers = &tenant.object.metadata.finalizers;
+    if finalizers.iter().any(|f| f == FINALIZER_TENANT) {
+        let step = Step::Finalize {
             object_ref: object_ref.clone(),
-            tenant,
-            store: None,
-        },
-    )
+            tenant: tenant.clone(),
+        };
+        return Plan::one("nothing is left to stop", LifecycleStep::Delete(step));
+    }
+    let message = format!(
+        "the deletion waits for the finalizers {}; remove them if their controllers no longer run",
+        finalizers.join(", ")
+    );
+    plan_status_update(object_ref, tenant, "other finalizers remain", |tenant| {
+        let waiting = ObservedCondition::no(CLEANED_UP, "FinalizersRemaining", message);
+        tenant.status.online = false;
+        conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![waiting], false);
+    })
 }
 
-pub(super) async fn drop_space(
+/// Executes `step`.
+pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+    match step {
+        Step::Retire {
+            object_ref,
+            tenant,
+            store,
+        } => retire(ctx, object_ref, tenant.as_ref(), store).await,
+        Step::Finalize { object_ref, tenant } => finalize(ctx, object_ref, tenant).await,
+    }
+}
+
+async fn retire(
     ctx: &StepCtx,
     object_ref: &ObjectRef,
-    tenant: &str,
-    epoch: u64,
+    tenant: Option<&CachedObject<VirtualClusterInstance>>,
+    store: &CachedObject<TenantStore>,
 ) -> Result<StepOutcome, StepError> {
-    // This step is irreversible, so verify with a linearizable read instead of the cache.
-    let stored = ctx
-        .objects
-        .get(&object_ref.key(VIRTUAL_CLUSTER_INSTANCES))
-        .await
-        .map_err(StepError::Management)?;
-    if let Some(stored) = stored {
-        let what = || format!("tenant cluster {object_ref}");
-        let object: VirtualClusterInstance =
-            serde_json::from_slice(&stored.value).map_err(|source| StepError::Json { what: what(), source })?;
-        if object.metadata.uid == tenant && object.metadata.deletion_timestamp.is_none() {
-            return Err(StepError::Conflict(what()));
-        }
-    }
-    // A removed host may still be running. The fence rejects its late writes to the dropped key space.
-    match ctx.tenants.set_fence(tenant, epoch.saturating_add(1)).await {
-        // An earlier attempt has already dropped the key space.
+    let mut retained = TenantStore::clone(&store.object);
+    let spec = &mut retained.spec;
+    check_deleted(ctx, object_ref, &spec.tenant, tenant.is_some()).await?;
+    spec.epoch = spec.epoch.saturating_add(1);
+    spec.cluster.clear();
+    spec.force_deletion = false;
+    // A removed host may still be running. The fence rejects its late writes.
+    match ctx.tenants.set_fence(&spec.tenant, spec.epoch).await {
+        // An earlier version has already dropped the key space.
         Ok(()) | Err(StoreError::Fenced { .. }) => {}
         Err(error) => return Err(StepError::TenantStore(error)),
     }
-    ctx.tenants.drop_space(tenant).await.map_err(StepError::TenantStore)?;
-    Ok(StepOutcome::Done)
+    let target = ObjectRef::new(
+        &object_ref.namespace,
+        retention::record_name(&object_ref.name, &spec.tenant),
+    );
+    retained.kind = RETAINED_STORES.kind.to_owned();
+    retained.metadata.name.clone_from(&target.name);
+    let mut ops = vec![
+        Op::Delete {
+            key: object_ref.key(TENANT_STORES),
+            expected: store.revision,
+        },
+        Op::Create {
+            key: target.key(RETAINED_STORES),
+            value: encode(&retained)?,
+        },
+    ];
+    if let Some(tenant) = tenant {
+        ops.push(Op::Require {
+            key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
+            revision: tenant.revision,
+        });
+        if let Some(record) = record(ctx, &object_ref.namespace, &tenant.object).await? {
+            ops.push(Op::Create {
+                key: target.key(DELETED_VIRTUAL_CLUSTERS),
+                value: encode(&record)?,
+            });
+        }
+    }
+    ctx.commit(ops).await
 }
 
-pub(super) async fn finalize(
+/// Verifies with a linearizable read that the tenant `id` is gone or, if the plan has seen its object, terminating. The
+/// cache may show a restored tenant's `TenantStore` before its object, and a fence cannot be lowered again.
+async fn check_deleted(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, is_cached: bool) -> Result<(), StepError> {
+    let stored = ctx.objects.get(&object_ref.key(VIRTUAL_CLUSTER_INSTANCES)).await;
+    let Some(stored) = stored.map_err(StepError::Management)? else {
+        return Ok(());
+    };
+    let what = || format!("tenant cluster {object_ref}");
+    let object: VirtualClusterInstance =
+        serde_json::from_slice(&stored.value).map_err(|source| StepError::Json { what: what(), source })?;
+    if object.metadata.uid == id && !(is_cached && object.metadata.deletion_timestamp.is_some()) {
+        return Err(StepError::Conflict(what()));
+    }
+    Ok(())
+}
+
+/// Returns the record from which a deleted tenant cluster can be restored, or `None` if it is not retained.
+async fn record(
+    ctx: &StepCtx,
+    namespace: &str,
+    tenant: &VirtualClusterInstance,
+) -> Result<Option<DeletedVirtualCluster>, StepError> {
+    let (project, limits) = project_limits(ctx, namespace).await?;
+    let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
+    let has_project = !project.name.is_empty() && project.deletion_timestamp.is_none();
+    if period.is_zero() || !has_project || !retention::has_run(tenant) {
+        return Ok(None);
+    }
+    let mut record = retention::record(tenant, &project.uid, ctx.clock.wall(), period);
+    record.metadata.uid = ctx.rng.uuid();
+    Ok(Some(record))
+}
+
+async fn finalize(
     ctx: &StepCtx,
     object_ref: &ObjectRef,
-    tenant: Option<&(Box<VirtualClusterInstance>, i64)>,
-    store: Option<i64>,
+    cached: &CachedObject<VirtualClusterInstance>,
 ) -> Result<StepOutcome, StepError> {
-    let mut ops = Vec::new();
-    let key = object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
-    if let Some((tenant, revision)) = tenant {
-        let mut tenant = tenant.as_ref().clone();
-        tenant.metadata.finalizers.retain(|f| f != FINALIZER_TENANT);
-        ops.push(if tenant.metadata.finalizers.is_empty() {
-            Op::Delete {
-                key,
-                expected: *revision,
-            }
-        } else {
-            Op::Update {
-                key,
-                value: encode(&tenant)?,
-                expected: *revision,
-            }
-        });
-    }
-    if let Some(revision) = store {
-        ops.push(Op::Delete {
+    let (key, expected) = (object_ref.key(VIRTUAL_CLUSTER_INSTANCES), cached.revision);
+    let mut tenant = VirtualClusterInstance::clone(&cached.object);
+    tenant.metadata.finalizers.retain(|f| f != FINALIZER_TENANT);
+    let op = if tenant.metadata.finalizers.is_empty() {
+        Op::Delete { key, expected }
+    } else {
+        Op::Update {
+            key,
+            value: encode(&tenant)?,
+            expected,
+        }
+    };
+    // The cache may not show a new `TenantStore` yet.
+    let ops = vec![
+        op,
+        Op::Require {
             key: object_ref.key(TENANT_STORES),
-            expected: revision,
-        });
+            revision: 0,
+        },
+    ];
+    if tenant.status.deletion.automatic {
+        return already_audited(ctx).commit(ops).await;
     }
     ctx.commit(ops).await
 }
@@ -204,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn deletion_waits_for_the_agent_and_then_drops_everything_once() {
+    fn deletion_waits_for_the_agent_and_then_retires_the_key_space() {
         let (mut fixture, revision) = hosted();
         fixture.observed(EU, revision, &[("demo", TenantState::Ready)]);
         delete(&mut fixture);
@@ -231,18 +328,13 @@ mod tests {
         assert!(status.message.contains("--force"), "{}", status.message);
         fixture.cluster(EU, EU, true).observed(EU, without, &[]);
         let steps = plan(&fixture);
-        let [
-            Step::DropSpace { tenant, epoch: 1, .. },
-            Step::Finalize {
-                tenant: Some(_),
-                store: Some(_),
-                ..
-            },
-        ] = &steps[..]
-        else {
-            panic!("{steps:?}")
-        };
-        assert_eq!(tenant, "uid-demo");
+        assert!(
+            matches!(
+                &steps[..],
+                [LifecycleStep::Delete(Step::Retire { tenant: Some(_), .. })]
+            ),
+            "{steps:?}"
+        );
     }
 
     #[test]
@@ -259,7 +351,7 @@ mod tests {
         fixture.intent(EU, &[]);
         let steps = plan(&fixture);
         assert!(
-            matches!(&steps[..], [Step::DropSpace { .. }, Step::Finalize { .. }]),
+            matches!(&steps[..], [LifecycleStep::Delete(Step::Retire { .. })]),
             "{steps:?}"
         );
     }
@@ -281,7 +373,7 @@ mod tests {
         let fleet = TenantLifecycle { scope: Scope::Fleet };
         let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;
         let [planned] = &steps[..] else { panic!("{steps:?}") };
-        let Step::UpdateStatus { tenant, .. } = &planned.step else {
+        let LifecycleStep::UpdateStatus { tenant, .. } = &planned.step else {
             panic!("{planned:?}")
         };
         assert_eq!(
@@ -289,7 +381,7 @@ mod tests {
             (Phase::Failed, "ClusterNotFound")
         );
         delete(&mut fixture);
-        assert_eq!(fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps.len(), 2);
+        assert_eq!(fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps.len(), 1);
     }
 
     #[test]
@@ -301,7 +393,7 @@ mod tests {
         fixture.tenant(&deleting);
         let fleet = TenantLifecycle { scope: Scope::Fleet };
         let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;
-        assert!(matches!(&steps[..], [p] if matches!(p.step, Step::Finalize { store: None, tenant: Some(_), .. })));
+        assert!(matches!(&steps[..], [p] if matches!(p.step, LifecycleStep::Delete(Step::Finalize { .. }))));
     }
 
     #[test]
@@ -318,10 +410,7 @@ mod tests {
         fixture.observed(EU, without, &[]);
         let steps = plan(&fixture);
         assert!(
-            matches!(
-                &steps[..],
-                [Step::DropSpace { .. }, Step::Finalize { tenant: None, .. }]
-            ),
+            matches!(&steps[..], [LifecycleStep::Delete(Step::Retire { tenant: None, .. })]),
             "{steps:?}"
         );
     }

@@ -9,7 +9,7 @@ use hanse_api::resources::KeyCreator;
 use hanse_api::status::Status;
 use hanse_apiserver::errors::registry_error;
 use hanse_auth::authn::Identity;
-use hanse_auth::authn::binding::{MAX_SCOPE_OBJECTS, stored_uid};
+use hanse_auth::authn::binding::{MAX_SCOPE_OBJECTS, scope_uid};
 use hanse_state::objects::{ObjectError, ObjectKey};
 use std::collections::BTreeMap;
 
@@ -61,7 +61,7 @@ pub(crate) async fn scope_uids(
         let name = (object.namespace.as_str(), Some(object.name.as_str()));
         let is_visible = authz_context.require("get", object.kind, None, name).await.is_ok()
             || authz_context.require("use", object.kind, None, name).await.is_ok();
-        let Some(uid) = stored.as_ref().and_then(stored_uid).filter(|_| is_visible) else {
+        let Some(uid) = stored.as_ref().and_then(scope_uid).filter(|_| is_visible) else {
             let message = format!(
                 "Invalid value: {:?} does not exist, or you have no access to it",
                 object.path()

@@ -1,0 +1,107 @@
+//! `hanse.dev/v1` DeletedVirtualCluster, and the fields of a tenant cluster that concern its deletion.
+
+use super::invalid;
+use crate::meta::{Object, ObjectMeta, add_preserved_fields};
+use crate::status::Cause;
+use crate::time::Timestamp;
+use schemars::{JsonSchema, Schema};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Tenant cluster annotation: seconds without activity after which it is deleted. 0 means never.
+pub const ANNOTATION_DELETE_AFTER: &str = "sleepmode.loft.sh/delete-after";
+/// Tenant cluster annotation: its owner before the first change of ownership. Only the server writes it.
+pub const ANNOTATION_FIRST_OWNER: &str = "deletion.hanse.dev/first-owner";
+/// Maximum value of [`ANNOTATION_DELETE_AFTER`]: ten years.
+const MAX_DELETE_AFTER_SECONDS: u64 = 10 * 365 * 24 * 3600;
+
+/// Returns the inactivity limit that the annotations set.
+///
+/// # Errors
+///
+/// Returns a field error if the annotation is not a number in the allowed range.
+pub fn delete_after(meta: &ObjectMeta) -> Result<Option<Duration>, Cause> {
+    let Some(text) = meta.annotations.get(ANNOTATION_DELETE_AFTER) else {
+        return Ok(None);
+    };
+    match text.parse::<u64>() {
+        Ok(0) => Ok(None),
+        Ok(seconds) if seconds <= MAX_DELETE_AFTER_SECONDS => Ok(Some(Duration::from_secs(seconds))),
+        Ok(_) | Err(_) => Err(invalid(
+            &format!("metadata.annotations[{ANNOTATION_DELETE_AFTER}]"),
+            format!(
+                "Invalid value: {text:?}: must be a number of seconds up to {MAX_DELETE_AFTER_SECONDS}, or 0 for never"
+            ),
+        )),
+    }
+}
+
+/// Automatic deletion of a tenant cluster, and its earlier deletions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DeletionStatus {
+    /// Time at which it is deleted for inactivity, unless it is used before. It is set with the final warning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scheduled_at: Option<Timestamp>,
+    /// True if it is being deleted for inactivity.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub automatic: bool,
+    /// Number of times that it was restored after a deletion.
+    #[serde(skip_serializing_if = "crate::meta::is_zero")]
+    pub restores: i64,
+    /// Connected cluster that hosted it before its last deletion. Placement prefers it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub previous_cluster: String,
+}
+
+impl DeletionStatus {
+    /// Returns true if nothing is set.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A deleted tenant cluster that can still be restored. Its keys are in a `RetainedStore` with the same name.
+pub type DeletedVirtualCluster = Object<DeletedVirtualClusterSpec, ()>;
+
+/// A deleted tenant cluster, and the time until which it can be restored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(transform = extend_spec_schema)]
+pub struct DeletedVirtualClusterSpec {
+    /// Name of the tenant cluster.
+    pub name: String,
+    /// UID of the tenant cluster, which it keeps when it is restored.
+    pub uid: String,
+    /// UID of the project that contained it.
+    #[serde(rename = "projectUID")]
+    pub project_uid: String,
+    /// Connected cluster that hosted it.
+    pub cluster: String,
+    /// True if it was deleted for inactivity.
+    pub automatic: bool,
+    /// Time at which its data is purged.
+    pub expires: Timestamp,
+    /// The `owner`, and the `instance` to restore.
+    #[serde(flatten)]
+    #[schemars(skip)]
+    pub other: BTreeMap<String, Value>,
+}
+
+fn extend_spec_schema(schema: &mut Schema) {
+    add_preserved_fields(
+        schema,
+        &[
+            (
+                "owner",
+                "User or team that owned the tenant cluster, and may restore or purge it.",
+            ),
+            (
+                "instance",
+                "The labels, annotations, spec and status that are restored.",
+            ),
+        ],
+    );
+}

@@ -1,0 +1,257 @@
+//! Deleted tenant clusters, and their restore (docs/design/0039-deletion.md).
+//!
+//! Deleting a record purges the tenant cluster: the `retention` controller drops every key space that has no record. A
+//! restore deletes the record in the transaction that creates the tenant cluster, so only one of them can succeed.
+
+use super::template_admission;
+use super::virtual_cluster_instance::VirtualClusterInstances;
+use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
+use crate::request::SpecialRequest;
+use hanse_api::deletion::retention;
+use hanse_api::kinds::{
+    DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, PROJECTS, RETAINED_STORES, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::name::project_of_namespace;
+use hanse_api::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, Project, TenantStore};
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::{Backend, get_typed, stored_json};
+use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::hooks::Hooks;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
+use hanse_apiserver::object;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+const KIND: &KindName = &DELETED_VIRTUAL_CLUSTERS;
+const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
+/// Name of the subresource that restores a tenant cluster.
+const RESTORE: &str = "restore";
+/// Maximum number of attempts when the record or the project changes concurrently.
+const MAX_ATTEMPTS: usize = 8;
+
+pub(super) struct DeletedVirtualClusters;
+
+impl Kind for DeletedVirtualClusters {
+    fn names(&self) -> &'static KindName {
+        KIND
+    }
+
+    fn singular(&self) -> &'static str {
+        "deletedvirtualcluster"
+    }
+
+    fn description(&self) -> &'static str {
+        "A deleted tenant cluster that can be restored with its data and certificates until `spec.expires`. Only the \
+         server creates these objects. Deleting one purges the data for good."
+    }
+
+    fn short_names(&self) -> &'static [&'static str] {
+        &["dvc"]
+    }
+
+    fn verbs(&self) -> &'static [&'static str] {
+        &["delete", "deletecollection", "get", "list", "watch"]
+    }
+
+    fn has_status(&self) -> bool {
+        false
+    }
+
+    fn subresources(&self) -> &'static [Subresource] {
+        &[Subresource {
+            name: RESTORE,
+            kind: "VirtualClusterRestore",
+            verbs: &["create"],
+            description: "Restores the tenant cluster, under `spec.name` if that is set. The caller must also be \
+                 allowed to create it.",
+        }]
+    }
+
+    fn project<'a>(&self, namespace: &'a str, _name: &'a str) -> Option<&'a str> {
+        project_of_namespace(namespace)
+    }
+
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas {
+            spec: KindSchemas::of::<DeletedVirtualClusterSpec, ()>().spec,
+            ..KindSchemas::default()
+        }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[
+            column("Tenant", "Name of the tenant cluster"),
+            column("Owner", "User or team that owned it"),
+            column("Expires", "Time at which its data is purged"),
+            wide_column("Cluster", "Connected cluster that hosted it"),
+            wide_column("Automatic", "Whether it was deleted for inactivity"),
+        ];
+        COLUMNS
+    }
+
+    fn cells(&self, object: &Value) -> Vec<Value> {
+        let owner = match cell(object, "/spec/owner/team") {
+            team if team == "" => cell(object, "/spec/owner/user"),
+            team => team,
+        };
+        vec![
+            cell(object, "/spec/name"),
+            owner,
+            cell(object, "/spec/expires"),
+            cell(object, "/spec/cluster"),
+            cell(object, "/spec/automatic"),
+        ]
+    }
+
+    fn validate(&self, _object: &Value) -> Vec<Cause> {
+        Vec::new()
+    }
+}
+
+impl KindHooks for DeletedVirtualClusters {}
+
+/// Returns true if the request is for the `restore` subresource.
+pub(crate) fn is_restore(info: &RequestInfo) -> bool {
+    (info.group.as_str(), info.version.as_str()) == (HANSE_GROUP, "v1")
+        && (info.resource.as_str(), info.subresource.as_str()) == (KIND.plural, RESTORE)
+}
+
+/// Handles an authorized request to restore a tenant cluster.
+pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let info = request.info;
+    if info.verb != "create" {
+        return Err(method_not_allowed());
+    }
+    let authz_context = AuthzContext::new(context, request.principal);
+    authz_context
+        .require("create", TENANTS, None, (&info.namespace, None))
+        .await?;
+    let body = request.json()?;
+    let requested = body["spec"]["name"].as_str().filter(|name| !name.is_empty());
+    for _ in 0..MAX_ATTEMPTS {
+        let (tenant, ops) = Box::pin(prepare(context, request, requested)).await?;
+        match context.backend.objects.commit(ops).await {
+            Ok(_) => {
+                return Ok(json!({
+                    "kind": "VirtualClusterRestore", "apiVersion": KIND.api_version(),
+                    "metadata": { "name": info.name, "namespace": info.namespace },
+                    "spec": { "name": object::name(&tenant) },
+                }));
+            }
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(registry_error(&error)),
+        }
+    }
+    Err(Box::new(Status::conflict(KIND.group, KIND.plural, &info.name)))
+}
+
+/// Admits a restore like the creation of the tenant cluster. Returns it, and the operations that restore it.
+async fn prepare(
+    context: &Context,
+    request: &SpecialRequest<'_>,
+    requested: Option<&str>,
+) -> Result<(Value, Vec<Op>), Box<Status>> {
+    let (backend, info) = (&context.backend, request.info);
+    let key = |kind: &KindName, name: &str| ObjectKey::new(kind, &info.namespace, name);
+    let (record_key, retained_key) = (key(KIND, &info.name), key(&RETAINED_STORES, &info.name));
+    let (record, record_revision) = read::<DeletedVirtualCluster>(backend, &record_key).await?;
+    let (mut store, store_revision) = read::<TenantStore>(backend, &retained_key).await?;
+    check_record(backend, &record, &info.namespace).await?;
+    let name = requested.unwrap_or(&record.spec.name);
+    let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(|_| unreadable(&info.name))?;
+    let tenant = json!(tenant);
+    let kind = &VirtualClusterInstances;
+    let errors = kind.validate(&tenant);
+    if !errors.is_empty() {
+        return Err(Box::new(Status::invalid(TENANTS.group, TENANTS.kind, name, errors)));
+    }
+    template_admission::admit_restore(context, request.principal, &tenant).await?;
+    Hooks::admit_change(context, kind, request.principal, None, &tenant).await?;
+    let guards = Hooks::admit_create(context, kind, &tenant).await?;
+    let (tenant_key, store_key) = (key(TENANTS, name), key(&TENANT_STORES, name));
+    for key in [&tenant_key, &store_key] {
+        if backend
+            .objects
+            .get(key)
+            .await
+            .map_err(|e| registry_error(&e))?
+            .is_some()
+        {
+            let mut status = Status::already_exists(TENANTS.group, TENANTS.plural, name);
+            status.message.push_str("; restore it under another name");
+            return Err(Box::new(status));
+        }
+    }
+    store.kind = TENANT_STORES.kind.to_owned();
+    store.metadata.name = name.to_owned();
+    let mut ops = vec![
+        Op::Create {
+            key: tenant_key,
+            value: stored_json(&tenant)?,
+        },
+        Op::Create {
+            key: store_key,
+            value: stored_json(&store)?,
+        },
+        Op::Delete {
+            key: record_key,
+            expected: record_revision,
+        },
+        Op::Delete {
+            key: retained_key,
+            expected: store_revision,
+        },
+    ];
+    ops.extend(guards);
+    Ok((tenant, ops))
+}
+
+/// Fails unless the record is still valid and its tenant cluster's object is gone.
+async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> Result<(), Box<Status>> {
+    let spec = &record.spec;
+    let project: Project = get_typed(backend, &PROJECTS, project_of_namespace(namespace).unwrap_or_default()).await?;
+    if spec.expires <= backend.clock.wall() || spec.project_uid != project.metadata.uid {
+        let mut status = Status::not_found(KIND.group, KIND.plural, &record.metadata.name);
+        status.message.push_str(": it has expired");
+        return Err(Box::new(status));
+    }
+    let stored = backend
+        .objects
+        .get(&ObjectKey::new(TENANTS, namespace, &spec.name))
+        .await;
+    let original = stored
+        .map_err(|e| registry_error(&e))?
+        .and_then(|stored| Backend::parse(&stored).ok());
+    // Two objects must not have the same UID.
+    match original.filter(|original| object::meta_str(original, "uid") == spec.uid) {
+        Some(original) if object::is_terminating(&original) => {
+            let finalizers = object::finalizers(&original).join(", ");
+            let message = format!(
+                "tenant cluster {:?} is still terminating; it can be restored once these finalizers are removed: \
+                 {finalizers}",
+                spec.name
+            );
+            Err(Box::new(Status::new(Reason::Conflict, message)))
+        }
+        // If it is live, a concurrent restore has deleted the record, and the commit fails.
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Reads a record or its retained store, with its revision. Fails with the 404 of the record if it does not exist.
+async fn read<T: DeserializeOwned>(backend: &Backend, key: &ObjectKey) -> Result<(T, i64), Box<Status>> {
+    let stored = backend.objects.get(key).await.map_err(|e| registry_error(&e))?;
+    let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, &key.name)))?;
+    let decoded = hanse_api::json::from_slice(&stored.value).map_err(|_| unreadable(&key.name))?;
+    Ok((decoded, stored.revision))
+}
+
+fn unreadable(name: &str) -> Box<Status> {
+    let message = format!("the deleted tenant cluster {name:?} cannot be read");
+    Box::new(Status::new(Reason::InternalError, message))
+}

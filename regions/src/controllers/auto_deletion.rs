@@ -1,0 +1,190 @@
+//! The `auto_deletion` controller: warns about inactive tenant clusters, and then deletes them.
+//!
+//! **Flow.** [`hanse_api::deletion::auto`] decides. Each warning is a condition and an event. The deletion only marks
+//! the object, as the API server would, and `tenant_lifecycle` does the rest.
+//!
+//! **Guarantees.** The deletion requires the revision that was judged, so new activity or protection prevents it. It
+//! commits together with its audit event. A tenant cluster is planned again only when it changes or a warning is due.
+//!
+//! **Caveats.** Activity that is not recorded yet does not count.
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::deletion::auto::{self, Stage};
+use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::sleep::last_activity;
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_runtime::metrics::IntCounter;
+use hanse_state::objects::Op;
+
+use crate::audit::with_deletion_reason;
+use crate::cache::{Change, ManagementCache};
+use crate::conditions::{self, ObservedCondition};
+use crate::tenant_events::warning_op;
+
+/// The tenant cluster will be deleted unless it is used. Present only after a warning.
+pub const AUTO_DELETION_SCHEDULED: &str = "AutoDeletionScheduled";
+/// The tenant cluster has an inactivity limit, but cannot be deleted. Absent otherwise.
+pub const AUTO_DELETION_BLOCKED: &str = "VirtualClusterAutoDeletionBlocked";
+
+/// Reconciler that deletes the inactive tenant clusters of one scope.
+#[derive(Debug)]
+pub struct AutoDeletion {
+    /// Scope whose tenant clusters are reconciled.
+    pub scope: Scope,
+    /// Name of this server, for audit events.
+    pub server: String,
+    /// Counter of the deletions.
+    pub deletions: IntCounter,
+}
+
+/// The step of the `auto_deletion` controller: writes a tenant cluster with a warning, or marked for deletion.
+#[derive(Debug)]
+pub struct Step {
+    object_ref: ObjectRef,
+    tenant: Box<VirtualClusterInstance>,
+    /// Revision of the tenant cluster that was judged.
+    revision: i64,
+    /// Reason and message of the event, if there is one.
+    warning: Option<(&'static str, String)>,
+}
+
+impl AutoDeletion {
+    /// Returns true if the tenant cluster is in this scope, and has a limit or a leftover of one.
+    fn is_relevant(&self, cache: &ManagementCache, key: &ObjectRef) -> bool {
+        let Some(tenant) = cache.tenants.get(key).map(|cached| cached.object.as_ref()) else {
+            return false;
+        };
+        let has_condition = || {
+            let mut kinds = tenant.status.conditions.iter().map(|condition| condition.kind.as_str());
+            kinds.any(|kind| kind == AUTO_DELETION_SCHEDULED || kind == AUTO_DELETION_BLOCKED)
+        };
+        tenant.metadata.deletion_timestamp.is_none()
+            && (auto::limit(&tenant.metadata, cache.config(key)).is_some() || has_condition())
+            && cache.scope_of_tenant(key) == self.scope
+    }
+}
+
+#[async_trait]
+impl Reconciler for AutoDeletion {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "auto_deletion";
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            Change::Tenant(key) | Change::Store(key, _) if self.is_relevant(cache, key) => vec![key.clone()],
+            // The resync finds the tenant clusters of a host that has moved to this scope.
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        let keys = cache.tenants.iter().map(|(key, _)| key);
+        keys.filter(|key| self.is_relevant(cache, key)).cloned().collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some(cached) = cache.tenants.get(key).filter(|_| self.is_relevant(cache, key)) else {
+            return Plan::converged();
+        };
+        let stage = auto::stage(&cached.object, cache.config(key), now);
+        let mut tenant = cached.object.as_ref().clone();
+        let warning = apply(&stage, &mut tenant, now);
+        if tenant == *cached.object {
+            return Plan::converged().with_requeue(match stage {
+                Stage::Active { until } | Stage::Warning { until, .. } => Some(until),
+                Stage::FinalWarning { at } => Some(at),
+                Stage::Off | Stage::Blocked { .. } | Stage::Delete => None,
+            });
+        }
+        let step = Step {
+            object_ref: key.clone(),
+            tenant: Box::new(tenant),
+            revision: cached.revision,
+            warning,
+        };
+        Plan::one(format!("inactivity: {stage:?}"), step)
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let mut ops = vec![Op::Update {
+            key: step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
+            value: encode(step.tenant.as_ref())?,
+            expected: step.revision,
+        }];
+        if let Some((reason, message)) = &step.warning {
+            ops.push(warning_op(ctx, &step.object_ref, &step.tenant, reason, message).await?);
+        }
+        if step.tenant.metadata.deletion_timestamp.is_none() {
+            return ctx.commit(ops).await;
+        }
+        let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+        let reason = format!("inactive since {}", last_activity(&step.tenant));
+        let outcome = with_deletion_reason(ctx, &self.server, &key, &reason)
+            .commit(ops)
+            .await?;
+        self.deletions.inc();
+        Ok(outcome)
+    }
+}
+
+/// Changes a tenant cluster as `stage` requires. Returns the reason and message of the event for that change.
+fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> Option<(&'static str, String)> {
+    let since = last_activity(tenant);
+    let scheduled = |reason: &'static str, at: &Timestamp| {
+        let message = format!(
+            "it has been inactive since {since} and will be deleted at {at}; use it before then, or remove its \
+             inactivity limit"
+        );
+        Some(ObservedCondition::yes(AUTO_DELETION_SCHEDULED, reason, message))
+    };
+    let condition = match stage {
+        Stage::Off | Stage::Active { .. } => None,
+        Stage::Blocked { reason, remedy } => {
+            let message = format!("it will not be deleted for inactivity; to allow that, {remedy}");
+            Some(ObservedCondition::yes(AUTO_DELETION_BLOCKED, reason, message))
+        }
+        Stage::Warning { at, .. } => scheduled("AutoDeletionPending", at),
+        Stage::FinalWarning { at } => scheduled("AutoDeletionImminent", at),
+        Stage::Delete => {
+            mark_for_deletion(tenant, now);
+            return Some((
+                "AutoDeleted",
+                format!("deleted because it has been inactive since {since}"),
+            ));
+        }
+    };
+    let status = &mut tenant.status;
+    status.deletion.scheduled_at = match stage {
+        Stage::FinalWarning { at } => Some(*at),
+        _ => None,
+    };
+    for kind in [AUTO_DELETION_SCHEDULED, AUTO_DELETION_BLOCKED] {
+        if condition.as_ref().is_none_or(|condition| condition.kind != kind) {
+            conditions::clear(&mut status.conditions, kind);
+        }
+    }
+    let condition = condition?;
+    let is_known = status
+        .conditions
+        .iter()
+        .any(|old| old.reason == condition.reason && old.message == condition.message);
+    let warning = (!is_known).then(|| (condition.reason, condition.message.clone()));
+    conditions::set(&mut status.conditions, tenant.metadata.generation, now, condition);
+    warning
+}
+
+fn mark_for_deletion(tenant: &mut VirtualClusterInstance, now: Timestamp) {
+    let meta = &mut tenant.metadata;
+    meta.deletion_timestamp = Some(now);
+    meta.deletion_grace_period_seconds = Some(0);
+    meta.generation += 1;
+    if !meta.finalizers.iter().any(|finalizer| finalizer == FINALIZER_TENANT) {
+        meta.finalizers.push(FINALIZER_TENANT.to_owned());
+    }
+    tenant.status.deletion.automatic = true;
+}

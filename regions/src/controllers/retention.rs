@@ -1,0 +1,326 @@
+//! The `retention` controller: purges deleted tenant clusters.
+//!
+//! **Flow.** A `DeletedVirtualCluster` that has expired, or exceeds its project's limits, is deleted. Users and the
+//! garbage collector delete these records too. The key space of a `RetainedStore` without a record is dropped, and the
+//! `RetainedStore` is deleted last.
+//!
+//! **Guarantees.** A key space is dropped only after linearizable reads have shown that it cannot be restored.
+//!
+//! **Assumptions.** A record is created only together with its `RetainedStore`, and a restore deletes both.
+//!
+//! **Caveats.** The limits are enforced after the fact, so a project exceeds them for a moment.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::deletion::retention::{Owners, excess};
+use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECTS, RETAINED_STORES};
+use hanse_api::limits::{
+    DEFAULTS_NAME, DELETED_TENANTS, DELETED_TENANTS_PER_OWNER, Limit, LimitScope, LimitValues, StringMap,
+};
+use hanse_api::meta::ObjectMeta;
+use hanse_api::name::project_of_namespace;
+use hanse_api::resources::{DeletedVirtualCluster, TenantStore};
+use hanse_controller::{Cache, ObjectRef, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, IntGauge, Registry};
+use hanse_state::objects::{ObjectKey, Op};
+use serde::Deserialize;
+
+use crate::audit::with_deletion_reason;
+
+const CONFIG_MAPS: KindName = KindName {
+    group: "",
+    version: "v1",
+    kind: "ConfigMap",
+    plural: "configmaps",
+    namespaced: true,
+};
+
+/// Metrics of automatic deletion and of retention. Each server counts what its own controllers do.
+#[derive(Clone, Debug)]
+pub struct DeletionMetrics {
+    /// Tenant clusters that were deleted for inactivity.
+    pub auto_deletions: IntCounter,
+    purges: IntCounterVec,
+    dropped: IntCounter,
+    retained: IntGauge,
+}
+
+impl Default for DeletionMetrics {
+    fn default() -> Self {
+        Self {
+            auto_deletions: metrics::counter(
+                "hanse_tenant_auto_deletions_total",
+                "Tenant clusters deleted for inactivity.",
+            ),
+            purges: metrics::counter_vec(
+                "hanse_deleted_tenant_purges_total",
+                "Deleted tenant clusters that the server purged, by reason.",
+                &["reason"],
+            ),
+            dropped: metrics::counter("hanse_tenant_key_spaces_dropped_total", "Key spaces dropped for good."),
+            retained: metrics::gauge(
+                "hanse_deleted_tenants",
+                "Restorable tenant clusters, on the holder of the fleet lease.",
+            ),
+        }
+    }
+}
+
+impl DeletionMetrics {
+    /// Exports the metrics.
+    pub fn register(&self, registry: &Registry) {
+        metrics::register(registry, self.auto_deletions.clone());
+        metrics::register(registry, self.purges.clone());
+        metrics::register(registry, self.dropped.clone());
+        metrics::register(registry, self.retained.clone());
+    }
+}
+
+/// The parts of a `DeletedVirtualCluster` that decide when it is purged.
+#[derive(Clone, Debug)]
+pub struct Record {
+    name: String,
+    revision: i64,
+    created: Option<Timestamp>,
+    expires: Timestamp,
+    owners: Owners,
+}
+
+/// What is retained in one project, by name.
+#[derive(Debug, Default)]
+struct Retained {
+    /// The records. `None` for one that cannot be decoded, which is kept until a user deletes it.
+    records: BTreeMap<String, Option<Record>>,
+    /// Revisions of the `RetainedStore` objects.
+    stores: BTreeMap<String, i64>,
+}
+
+/// Cache of the retained tenant clusters, by namespace.
+#[derive(Debug)]
+pub struct RetentionCache {
+    namespaces: BTreeMap<String, Retained>,
+    count: IntGauge,
+}
+
+impl RetentionCache {
+    /// Creates an empty cache, which reports its size to `metrics`.
+    pub fn new(metrics: &DeletionMetrics) -> Self {
+        Self {
+            namespaces: BTreeMap::new(),
+            count: metrics.retained.clone(),
+        }
+    }
+}
+
+impl Drop for RetentionCache {
+    fn drop(&mut self) {
+        self.count.set(0);
+    }
+}
+
+impl Cache for RetentionCache {
+    /// The namespace of the object.
+    type Change = String;
+
+    fn kinds(&self) -> Vec<KindName> {
+        vec![DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES]
+    }
+
+    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<String> {
+        self.namespaces.clear();
+        self.count.set(0);
+        for (kind, raw) in objects {
+            self.on_put(*kind, raw);
+        }
+        self.namespaces.keys().cloned().collect()
+    }
+
+    fn on_put(&mut self, kind: KindName, raw: &RawObject) -> Vec<String> {
+        let ObjectRef { namespace, name } = raw.object_ref.clone();
+        let retained = self.namespaces.entry(namespace.clone()).or_default();
+        if kind == RETAINED_STORES {
+            retained.stores.insert(name, raw.revision);
+            return vec![namespace];
+        }
+        let decoded = hanse_api::json::from_slice::<DeletedVirtualCluster>(&raw.value).ok();
+        let record = decoded.map(|record| Record {
+            name: name.clone(),
+            revision: raw.revision,
+            created: record.metadata.creation_timestamp,
+            expires: record.spec.expires,
+            owners: Owners::of(&record),
+        });
+        if retained.records.insert(name, record).is_none() {
+            self.count.inc();
+        }
+        vec![namespace]
+    }
+
+    fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<String> {
+        let ObjectRef { namespace, name } = &raw.object_ref;
+        let Some(retained) = self.namespaces.get_mut(namespace) else {
+            return Vec::new();
+        };
+        if kind == RETAINED_STORES {
+            retained.stores.remove(name);
+        } else if retained.records.remove(name).is_some() {
+            self.count.dec();
+        }
+        if retained.stores.is_empty() && retained.records.is_empty() {
+            self.namespaces.remove(namespace);
+        }
+        vec![namespace.clone()]
+    }
+}
+
+/// Reconciler that purges deleted tenant clusters. Its keys are the namespaces of projects.
+#[derive(Debug)]
+pub struct Retention {
+    /// Name of this server, for audit events.
+    pub server: String,
+    /// Counters of the purges.
+    pub metrics: DeletionMetrics,
+}
+
+/// A step of the `retention` controller.
+#[derive(Debug)]
+pub enum Step {
+    /// Drops the key space of the `RetainedStore` with this revision, and deletes that.
+    DropSpace(ObjectRef, i64),
+    /// Deletes the expired record with this revision.
+    Expire(ObjectRef, i64),
+    /// Deletes those of a namespace's records that exceed the project's limits. They are ordered oldest first.
+    Trim(String, Vec<Record>),
+}
+
+#[async_trait]
+impl Reconciler for Retention {
+    type Cache = RetentionCache;
+    type Key = String;
+    type Step = Step;
+
+    const NAME: &'static str = "retention";
+
+    fn affected_keys(&self, _cache: &RetentionCache, namespace: &String) -> Vec<String> {
+        vec![namespace.clone()]
+    }
+
+    fn keys(&self, cache: &RetentionCache) -> Vec<String> {
+        cache.namespaces.keys().cloned().collect()
+    }
+
+    fn plan(&self, cache: &RetentionCache, namespace: &String, now: Timestamp) -> Plan<Step> {
+        let Some(retained) = cache.namespaces.get(namespace) else {
+            return Plan::converged();
+        };
+        let mut plan = Plan::converged();
+        let records = retained.records.values().flatten().cloned();
+        let (expired, mut kept): (Vec<Record>, Vec<Record>) = records.partition(|record| record.expires <= now);
+        for record in expired {
+            let step = Step::Expire(ObjectRef::new(namespace, record.name), record.revision);
+            plan = plan.then("its retention has expired", step);
+        }
+        kept.sort_by_key(|record| (record.created, record.revision));
+        let next_expiry = kept.iter().map(|record| record.expires).min();
+        if !kept.is_empty() {
+            plan = plan.then("the project retains too many", Step::Trim(namespace.clone(), kept));
+        }
+        for (name, revision) in &retained.stores {
+            if !retained.records.contains_key(name) {
+                let step = Step::DropSpace(ObjectRef::new(namespace, name), *revision);
+                plan = plan.then("it cannot be restored: drop its key space", step);
+            }
+        }
+        plan.with_requeue(next_expiry)
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::DropSpace(object_ref, revision) => self.drop_space(ctx, object_ref, *revision).await,
+            Step::Expire(object_ref, revision) => self.purge(ctx, object_ref, *revision, "expired").await,
+            Step::Trim(namespace, records) => self.trim(ctx, namespace, records).await,
+        }
+    }
+}
+
+impl Retention {
+    async fn purge(
+        &self,
+        ctx: &StepCtx,
+        object_ref: &ObjectRef,
+        expected: i64,
+        reason: &str,
+    ) -> Result<StepOutcome, StepError> {
+        let key = object_ref.key(DELETED_VIRTUAL_CLUSTERS);
+        let audited = with_deletion_reason(ctx, &self.server, &key, reason);
+        let outcome = audited.commit(vec![Op::Delete { key, expected }]).await?;
+        self.metrics.purges.with_label_values(&[reason]).inc();
+        Ok(outcome)
+    }
+
+    async fn trim(&self, ctx: &StepCtx, namespace: &str, records: &[Record]) -> Result<StepOutcome, StepError> {
+        let (_, limits) = project_limits(ctx, namespace).await?;
+        let count = |limit: &Limit| usize::try_from(limits.get(limit)).unwrap_or(usize::MAX);
+        let owners: Vec<&Owners> = records.iter().map(|record| &record.owners).collect();
+        let mut outcome = StepOutcome::Converged;
+        for position in excess(&owners, count(&DELETED_TENANTS_PER_OWNER), count(&DELETED_TENANTS)) {
+            let record = &records[position];
+            let object_ref = ObjectRef::new(namespace, &record.name);
+            outcome = self.purge(ctx, &object_ref, record.revision, "limit").await?;
+        }
+        Ok(outcome)
+    }
+
+    async fn drop_space(&self, ctx: &StepCtx, object_ref: &ObjectRef, expected: i64) -> Result<StepOutcome, StepError> {
+        // This step is irreversible. A store that is unchanged since before its record was found missing can never get
+        // one, so the order of these reads matters.
+        let record = ctx.objects.get(&object_ref.key(DELETED_VIRTUAL_CLUSTERS)).await;
+        if record.map_err(StepError::Management)?.is_some() {
+            return Ok(StepOutcome::Converged);
+        }
+        let key = object_ref.key(RETAINED_STORES);
+        let stored = ctx.objects.get(&key).await.map_err(StepError::Management)?;
+        let Some(stored) = stored.filter(|stored| stored.revision == expected) else {
+            return Ok(StepOutcome::Converged);
+        };
+        let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
+            what: format!("the retained store {object_ref}"),
+            source,
+        })?;
+        ctx.tenants
+            .drop_space(&store.spec.tenant)
+            .await
+            .map_err(StepError::TenantStore)?;
+        let outcome = ctx.commit(vec![Op::Delete { key, expected }]).await?;
+        self.metrics.dropped.inc();
+        Ok(outcome)
+    }
+}
+
+/// The fields of a project or a ConfigMap that set limits.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LimitSource {
+    metadata: ObjectMeta,
+    data: StringMap,
+}
+
+async fn read_local(ctx: &StepCtx, key: &ObjectKey) -> Result<LimitSource, StepError> {
+    let stored = ctx.objects.get_local(key).await.map_err(StepError::Management)?;
+    Ok(stored
+        .and_then(|stored| serde_json::from_slice(&stored.value).ok())
+        .unwrap_or_default())
+}
+
+/// Reads the metadata and the limits of the project with this namespace. The metadata is empty if there is none.
+pub(crate) async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<(ObjectMeta, LimitValues), StepError> {
+    let defaults = read_local(ctx, &ObjectKey::new(&CONFIG_MAPS, PLATFORM_NAMESPACE, DEFAULTS_NAME)).await?;
+    let project = match project_of_namespace(namespace) {
+        Some(name) => read_local(ctx, &ObjectKey::new(&PROJECTS, "", name)).await?,
+        None => LimitSource::default(),
+    };
+    let limits = LimitValues::resolve(LimitScope::Project, &defaults.data, &project.metadata.annotations);
+    Ok((project.metadata, limits))
+}
