@@ -1,0 +1,260 @@
+//! Renders a definition for a tenant cluster, or one text for a preview.
+
+use crate::budget::{Result, check_size};
+use crate::definition::{Source, for_each_source};
+use crate::error::{MAX_CAUSES, PARAMETER_ERROR, RENDER_ERROR, TemplateError, invalid};
+use crate::evaluator;
+use crate::parameters::{self, Argument, BUILT_INS, field_of};
+use crate::program::Program;
+use crate::text::Text;
+use crate::value::{Context, Value};
+use crate::versions::Selected;
+use crate::yaml::{self, Scalars};
+use hanse_api::name::project_of_namespace;
+use hanse_api::resources::{Cluster, VirtualClusterInstance};
+use hanse_api::tenant_config::TenantConfig;
+use serde_json::Value as Json;
+use std::collections::BTreeMap;
+
+/// Units of work for parsing one byte of a template.
+const PARSE_COST: usize = 16;
+
+/// The facts about a tenant cluster that templates read from `.Values.loft`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BuiltIns<'a> {
+    /// Name of the tenant cluster.
+    pub name: &'a str,
+    /// Name of its project.
+    pub project: &'a str,
+    /// Name of its host.
+    pub cluster: &'a str,
+    /// Its namespace on the host.
+    pub namespace: &'a str,
+    /// Its name on the host, if that differs from `name`.
+    pub name_on_host: &'a str,
+    /// The user who owns it, if any.
+    pub user: &'a str,
+    /// The team that owns it, if any.
+    pub team: &'a str,
+    /// Annotations of its host.
+    pub cluster_annotations: Option<&'a BTreeMap<String, String>>,
+}
+
+impl<'a> BuiltIns<'a> {
+    fn of(tenant: &'a VirtualClusterInstance, cluster: Option<&'a Cluster>) -> Self {
+        let reference = &tenant.spec.cluster_ref;
+        let owner = tenant.spec.other.get("owner");
+        let namespace = tenant.metadata.namespace.as_deref();
+        Self {
+            name: &tenant.metadata.name,
+            project: namespace.and_then(project_of_namespace).unwrap_or_default(),
+            cluster: cluster.map_or(reference.cluster.as_str(), |host| host.metadata.name.as_str()),
+            namespace: &reference.namespace,
+            name_on_host: &reference.virtual_cluster,
+            user: owner.and_then(|owner| owner["user"].as_str()).unwrap_or_default(),
+            team: owner.and_then(|owner| owner["team"].as_str()).unwrap_or_default(),
+            cluster_annotations: cluster.map(|host| &host.metadata.annotations),
+        }
+    }
+
+    /// Adds the built-in values to `values`, and returns the data of a template.
+    fn data(&self, cx: &mut Context, values: Value) -> Result<Value> {
+        // Users choose these strings, too.
+        cx.saw_untrusted = true;
+        let mut annotations = Vec::new();
+        for (key, value) in self.cluster_annotations.into_iter().flatten() {
+            annotations.push((cx.new_text(key)?, cx.new_string(value)?));
+        }
+        let annotations = cx.new_map(annotations)?;
+        let loft = cx.new_map([(Text::trusted("clusterAnnotations"), annotations)])?;
+        let name_on_host = if self.name_on_host.is_empty() {
+            self.name
+        } else {
+            self.name_on_host
+        };
+        for (path, text) in [
+            ("name", self.name),
+            ("project", self.project),
+            ("cluster", self.cluster),
+            ("space", self.namespace),
+            ("virtualClusterName", name_on_host),
+            ("virtualClusterNamespace", self.namespace),
+            ("user.name", self.user),
+            ("team.name", self.team),
+        ] {
+            // Without an owner of that kind, `if .Values.loft.team` is false.
+            if !(text.is_empty() && path.contains('.')) {
+                let value = cx.new_string(text)?;
+                set_path(cx, &loft, path, value)?;
+            }
+        }
+        cx.set(&values, Text::trusted(BUILT_INS), loft)?;
+        cx.new_map([(Text::trusted("Values"), values)])
+    }
+}
+
+/// Sets the value at a path with dots, and creates the dictionaries on the way.
+fn set_path(cx: &mut Context, map: &Value, path: &str, value: Value) -> Result<()> {
+    let mut keys = path.split('.');
+    let last = keys.next_back().unwrap_or_default();
+    let mut map = map.clone();
+    for key in keys {
+        let inner = match cx.get(&map, key)? {
+            Some(inner) => inner,
+            None => cx.new_map([])?,
+        };
+        cx.set(&map, Text::trusted(key), inner.clone())?;
+        map = inner;
+    }
+    cx.set(&map, Text::trusted(last), value)
+}
+
+fn injection(field: String, path: &str) -> TemplateError {
+    let message = format!(
+        "a value would change the structure of the YAML in {path}; remove its special characters, or change the \
+         template to use quote or toYaml"
+    );
+    TemplateError::new(PARAMETER_ERROR, vec![invalid(field, message)])
+}
+
+fn check_yaml(cx: &mut Context, text: &Text) -> Result<bool> {
+    yaml::keeps_structure(&mut cx.budget, text).map_err(|error| format!("in the rendered text: {error}"))
+}
+
+struct Renderer<'a> {
+    cx: Context,
+    arguments: Vec<Argument<'a>>,
+    built_ins: BuiltIns<'a>,
+    rendered_bytes: usize,
+}
+
+impl Renderer<'_> {
+    /// Runs `program` on fresh data, since a template can change its data. If there is a `suspect`, all other
+    /// parameters are trusted.
+    fn run(&mut self, program: &Program, suspect: Option<usize>) -> Result<Text> {
+        let values = self.cx.new_map([])?;
+        for (index, argument) in self.arguments.iter().enumerate() {
+            let value = match &argument.value {
+                Value::Text(text) if suspect.is_some_and(|s| s != index) => {
+                    Value::Text(Text::trusted(text.form(false)))
+                }
+                other => other.clone(),
+            };
+            set_path(&mut self.cx, &values, &argument.parameter.variable, value)?;
+        }
+        let data = self.built_ins.data(&mut self.cx, values)?;
+        evaluator::run(&mut self.cx, program, &data)
+    }
+
+    /// Returns the field of the first parameter that changes the structure on its own.
+    fn blame(&mut self, program: &Program) -> String {
+        for index in 0..self.arguments.len() {
+            if !matches!(&self.arguments[index].value, Value::Text(text) if text.real() != text.masked()) {
+                continue;
+            }
+            let text = self.run(program, Some(index));
+            if text.and_then(|text| check_yaml(&mut self.cx, &text)) == Ok(false) {
+                return field_of(&self.arguments[index].parameter.variable);
+            }
+        }
+        parameters::FIELD.to_owned()
+    }
+
+    fn render(&mut self, source: Source<'_>) -> std::result::Result<(), TemplateError> {
+        match self.try_render(source.text, source.is_yaml) {
+            Ok(None) => Ok(()),
+            Ok(Some(field)) => Err(injection(field, source.path)),
+            Err(message) => Err(self.error([(source.path, message.as_str())])),
+        }
+    }
+
+    /// Replaces `text` with its output, or returns the field of a parameter that changes its structure.
+    fn try_render(&mut self, text: &mut String, is_yaml: bool) -> Result<Option<String>> {
+        let program = Program::parse(text)?;
+        self.cx.budget.charge(text.len() * PARSE_COST)?;
+        let output = self.run(&program, None)?;
+        self.rendered_bytes += output.real().len();
+        check_size(self.rendered_bytes)?;
+        if is_yaml && !check_yaml(&mut self.cx, &output)? {
+            return Ok(Some(self.blame(&program)));
+        }
+        output.real().clone_into(text);
+        Ok(None)
+    }
+
+    /// Returns the error for messages about paths of the definition, without the values of passwords.
+    fn error<'m>(&self, messages: impl IntoIterator<Item = (&'m str, &'m str)>) -> TemplateError {
+        let mut passwords: Vec<String> = Vec::new();
+        for argument in self.arguments.iter().filter(|a| a.parameter.kind == "password") {
+            if let Value::Text(text) = &argument.value {
+                let escaped = format!("{:?}", text.real());
+                passwords.extend([text.real().trim().to_owned(), escaped[1..escaped.len() - 1].to_owned()]);
+            }
+        }
+        passwords.retain(|password| !password.is_empty());
+        // One password may be a part of another.
+        passwords.sort_by_key(|password| std::cmp::Reverse(password.len()));
+        let causes = messages.into_iter().map(|(path, message)| {
+            let mut message = format!("the template's {path}: {message}");
+            // A single character never makes the message longer, whatever the passwords are.
+            for password in &passwords {
+                message = message.replace(password.as_str(), "*");
+            }
+            invalid("spec.templateRef", message)
+        });
+        TemplateError::new(RENDER_ERROR, causes.take(MAX_CAUSES).collect())
+    }
+}
+
+/// Validates the parameters of `tenant`, and renders the definition for it. `cluster` is its host, if it has one yet.
+/// The result has no [`hanse_api::tenant_config::TenantConfig::errors`].
+///
+/// # Errors
+///
+/// Returns an error if a parameter is invalid, or if rendering fails, exceeds a limit or gives an invalid definition.
+pub fn render(
+    selected: Selected<'_>,
+    tenant: &VirtualClusterInstance,
+    cluster: Option<&Cluster>,
+) -> std::result::Result<Json, TemplateError> {
+    let mut cx = Context::new();
+    let arguments = parameters::resolve(&mut cx, selected.parameters, &tenant.spec.parameters);
+    let mut renderer = Renderer {
+        cx,
+        arguments: arguments.map_err(|causes| TemplateError::new(PARAMETER_ERROR, causes))?,
+        built_ins: BuiltIns::of(tenant, cluster),
+        rendered_bytes: 0,
+    };
+    let mut definition = selected.definition.clone();
+    for_each_source::<TemplateError>(&mut definition, &mut |source| renderer.render(source))?;
+    let errors = TenantConfig::parse(&definition).errors;
+    if !errors.is_empty() {
+        return Err(renderer.error(
+            errors
+                .iter()
+                .map(|cause| (cause.field.as_str(), cause.message.as_str())),
+        ));
+    }
+    Ok(definition)
+}
+
+/// Renders one YAML text for a preview. There are no parameter definitions, so each value in `parameters` has the type
+/// that YAML gives it.
+///
+/// # Errors
+///
+/// Returns an error for the field `spec.parameters` if the parameters are not a YAML mapping or change the structure
+/// of the result, and for `spec.values` if rendering fails, exceeds a limit or does not give YAML.
+pub fn preview(source: &str, parameters: &str, built_ins: BuiltIns<'_>) -> std::result::Result<String, TemplateError> {
+    let mut cx = Context::new();
+    let values = parameters::parse(&mut cx, parameters, Scalars::Typed)
+        .map_err(|message| TemplateError::new(PARAMETER_ERROR, vec![invalid(parameters::FIELD, message)]))?;
+    let failed = |message: String| TemplateError::new(RENDER_ERROR, vec![invalid("spec.values", message)]);
+    let program = Program::parse(source).map_err(failed)?;
+    let data = built_ins.data(&mut cx, values).map_err(failed)?;
+    let output = evaluator::run(&mut cx, &program, &data).map_err(failed)?;
+    if !check_yaml(&mut cx, &output).map_err(failed)? {
+        return Err(injection(parameters::FIELD.to_owned(), "spec.values"));
+    }
+    Ok(output.real().to_owned())
+}

@@ -1,0 +1,90 @@
+//! Versions of a template, and the patterns that select them.
+
+use crate::error::{TemplateError, invalid};
+use hanse_api::resources::{Parameter, TemplateSpec};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+const FIELD: &str = "spec.templateRef.version";
+
+/// The version of a template that a reference selects.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Selected<'a> {
+    /// The version. Empty if the template is unversioned.
+    pub version: &'a str,
+    /// Its definition, not yet rendered.
+    pub definition: &'a Value,
+    /// Its parameters.
+    pub parameters: &'a [Parameter],
+}
+
+impl Selected<'_> {
+    /// Returns a short digest of the version, the definition and the parameters.
+    pub fn digest(&self) -> String {
+        let content = json!([self.version, self.definition, self.parameters]).to_string();
+        let mut digest = format!("{:x}", Sha256::digest(content.as_bytes()));
+        digest.truncate(16);
+        digest
+    }
+}
+
+/// Parses a pattern such as `1.x.x`. `None` is a wildcard.
+fn parse_pattern(text: &str) -> Option<[Option<u64>; 3]> {
+    let component = |part: &str| match part {
+        "x" | "X" => Some(None),
+        _ => part.parse::<u64>().ok().filter(|n| n.to_string() == part).map(Some),
+    };
+    let mut parts = text.strip_prefix('v').unwrap_or(text).split('.').map(component);
+    let pattern = [parts.next()??, parts.next()??, parts.next()??];
+    parts.next().is_none().then_some(pattern)
+}
+
+/// Parses a version such as `1.2.0`.
+pub(crate) fn parse_version(text: &str) -> Option<[u64; 3]> {
+    let [major, minor, patch] = parse_pattern(text)?;
+    Some([major?, minor?, patch?])
+}
+
+/// Selects the highest version that matches `pattern`. An empty pattern selects the latest version. An unversioned
+/// template matches only the empty pattern and `x.x.x` in either case.
+///
+/// # Errors
+///
+/// Returns an error if the pattern is invalid or matches no version.
+pub fn select<'a>(spec: &'a TemplateSpec, pattern: &str) -> Result<Selected<'a>, TemplateError> {
+    let error = |reason: &'static str, message: String| TemplateError::new(reason, vec![invalid(FIELD, message)]);
+    let Some(wanted) = parse_pattern(if pattern.is_empty() { "x.x.x" } else { pattern }) else {
+        let message = format!("{pattern:?} is not a version; use three numbers or wildcards, such as 1.2.0 or 1.x.x");
+        return Err(error("VersionError", message));
+    };
+    if spec.versions.is_empty() {
+        if wanted.iter().any(Option::is_some) {
+            let message = format!("the template has no versions, so {pattern} matches none; leave the version empty");
+            return Err(error("VersionNotFound", message));
+        }
+        return Ok(Selected {
+            version: "",
+            definition: &spec.template,
+            parameters: &spec.parameters,
+        });
+    }
+    let parsed = spec
+        .versions
+        .iter()
+        .filter_map(|v| Some((parse_version(&v.version)?, v)));
+    let mut versions: Vec<_> = parsed.collect();
+    versions.sort_by_key(|(numbers, _)| std::cmp::Reverse(*numbers));
+    let matches = |numbers: &[u64; 3]| wanted.iter().zip(numbers).all(|(want, n)| want.is_none_or(|w| w == *n));
+    match versions.iter().find(|(numbers, _)| matches(numbers)) {
+        Some(&(_, found)) => Ok(Selected {
+            version: &found.version,
+            definition: &found.template,
+            parameters: &found.parameters,
+        }),
+        None => {
+            let known: Vec<&str> = versions.iter().map(|(_, v)| v.version.as_str()).collect();
+            let message = format!("no version matches {pattern}; the template has {}", known.join(", "));
+            Err(error("VersionNotFound", message))
+        }
+    }
+}
