@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS, KindName, PROJECTS,
-    REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, RevokedKey,
@@ -21,12 +21,14 @@ use hanse_api::tenant_config::TenantConfig;
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
 use crate::observation::{OBSERVATIONS, Observation};
+use crate::template_cache::TemplateCache;
 
 /// All kinds that are cached.
-const CACHED_KINDS: [KindName; 13] = [
+const CACHED_KINDS: [KindName; 14] = [
     PROJECTS,
     CLUSTERS,
     VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
     REGIONS,
     SERVERS,
     TENANT_STORES,
@@ -59,6 +61,13 @@ pub enum Change {
     Tenant(ObjectRef),
     /// A tenant's `TenantStore`, with the names of its previous and current host.
     Store(ObjectRef, Vec<String>),
+    /// A template.
+    Template {
+        /// Name of the template.
+        name: String,
+        /// True if the change concerns all of its tenant clusters, and not only its rollout's current batch.
+        all: bool,
+    },
     /// A region.
     Region(String),
     /// A server by its name, or the revoked key of a removed server by its hash.
@@ -84,6 +93,8 @@ pub struct ManagementCache {
     pub clusters: KindCache<Cluster>,
     /// Tenant clusters.
     pub tenants: KindCache<VirtualClusterInstance>,
+    /// Templates of tenant clusters.
+    pub templates: TemplateCache,
     /// Regions.
     pub regions: KindCache<Region>,
     /// Servers.
@@ -132,6 +143,10 @@ impl ManagementCache {
                 .put_with(kind, raw, |project| project.metadata.other = BTreeMap::new()),
             p if p == CLUSTERS.plural => self.clusters.put(kind, raw),
             p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.put_tenant(kind, raw),
+            p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => {
+                let all = self.templates.put(raw);
+                return Some(Change::Template { name: name(), all });
+            }
             p if p == REGIONS.plural => self.regions.put(kind, raw),
             p if p == SERVERS.plural => self.servers.put(kind, raw),
             p if p == INTENTS.plural => self.intents.put(kind, raw),
@@ -155,6 +170,8 @@ impl ManagementCache {
 
     fn put_tenant(&mut self, kind: KindName, raw: &RawObject) {
         self.tenants.put(kind, raw);
+        let tenant = self.tenants.get(&raw.object_ref).map(|t| t.object.as_ref());
+        self.templates.index(&raw.object_ref, tenant);
         match self.tenants.get(&raw.object_ref) {
             Some(tenant) => self
                 .configs
@@ -176,8 +193,10 @@ impl ManagementCache {
             p if p == CLUSTERS.plural => self.clusters.delete(object_ref),
             p if p == VIRTUAL_CLUSTER_INSTANCES.plural => {
                 self.tenants.delete(object_ref);
+                self.templates.index(object_ref, None);
                 self.configs.remove(object_ref);
             }
+            p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.delete(object_ref),
             p if p == REGIONS.plural => self.regions.delete(object_ref),
             p if p == SERVERS.plural => self.servers.delete(object_ref),
             p if p == INTENTS.plural => self.intents.delete(object_ref),
@@ -217,6 +236,7 @@ impl ManagementCache {
             p if p == PROJECTS.plural => self.projects.object_refs(),
             p if p == CLUSTERS.plural => self.clusters.object_refs(),
             p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.object_refs(),
+            p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.object_refs(),
             p if p == REGIONS.plural => self.regions.object_refs(),
             p if p == SERVERS.plural => self.servers.object_refs(),
             p if p == INTENTS.plural => self.intents.object_refs(),
@@ -311,6 +331,21 @@ impl ManagementCache {
             .and_then(|object_ref| self.stores.get(object_ref))
     }
 
+    /// Returns the namespace and name of the placed tenant cluster with the UID `tenant`.
+    pub fn tenant_ref(&self, tenant: &str) -> Option<&ObjectRef> {
+        self.by_tenant.get(tenant)
+    }
+
+    /// Returns a tenant cluster and its `TenantStore`, if it has a host and is not being deleted.
+    pub fn placed(&self, object_ref: &ObjectRef) -> Option<(&CachedObject<VirtualClusterInstance>, &TenantStore)> {
+        let (tenant, store) = (
+            self.tenants.get(object_ref)?,
+            self.stores.get(object_ref)?.object.as_ref(),
+        );
+        let meta = &tenant.object.metadata;
+        (meta.uid == store.spec.tenant && meta.deletion_timestamp.is_none()).then_some((tenant, store))
+    }
+
     /// Iterates over the names of the servers in `region`.
     pub fn servers_of<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a str> {
         self.servers
@@ -382,6 +417,7 @@ fn change(kind: KindName, object_ref: &ObjectRef, name: String) -> Option<Change
         p if p == PROJECTS.plural => Change::Project(name),
         p if p == CLUSTERS.plural || p == AGENT_KEYS.plural => Change::Cluster(name),
         p if p == VIRTUAL_CLUSTER_INSTANCES.plural => Change::Tenant(object_ref.clone()),
+        p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => Change::Template { name, all: true },
         p if p == REGIONS.plural => Change::Region(name),
         p if p == SERVERS.plural || p == REVOKED_KEYS.plural => Change::Server(name),
         p if p == INTENTS.plural => Change::Intent(name),

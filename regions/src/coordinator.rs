@@ -26,7 +26,8 @@ use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
 use crate::controllers::{
-    AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, TenantLifecycle,
+    AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, Rollouts, Templates,
+    TenantLifecycle,
 };
 use crate::controllers::{AutoDeletion, DeletionMetrics, Retention, RetentionCache};
 use hanse_controller::lease::{
@@ -296,6 +297,7 @@ impl Coordinators {
         let mut statuses = vec![
             spawner.spawn(IntentCompiler { scope: scope.clone() }),
             spawner.spawn(TenantLifecycle { scope: scope.clone() }),
+            spawner.spawn(Templates { scope: scope.clone() }),
             spawner.spawn(health),
         ];
         if *scope == Scope::Fleet {
@@ -303,6 +305,7 @@ impl Coordinators {
             let graph = collector.new_graph();
             statuses.extend([
                 spawner.spawn(Placement),
+                spawner.spawn(Rollouts),
                 spawner.spawn(KeyRotation),
                 spawner.spawn_with_own_cache(collector, graph),
                 spawner.spawn_with_own_cache(Expiry, NoCache),

@@ -6,6 +6,8 @@
 //! - [`controllers`]: the reconcilers. Most plan from the [`cache`] of management objects.
 //! - [`conditions`]: status conditions of tenant clusters. `tenant_conditions` derives them from the host's
 //!   observation, and `tenant_events` records their changes as Kubernetes events.
+//! - [`template_cache`], [`template_conditions`]: the cached templates, and how a tenant cluster relates to its own.
+//!   `object_events` records the events of templates and rollouts.
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
 //!   their content and rate.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
@@ -25,10 +27,13 @@ pub mod controllers;
 pub mod coordinator;
 pub mod intent_sender;
 pub mod key_audit;
+mod object_events;
 pub mod observation;
 pub mod report_limits;
 pub mod server_join;
 pub mod service;
+pub mod template_cache;
+pub mod template_conditions;
 mod tenant_conditions;
 mod tenant_events;
 pub mod tenant_hosts;

@@ -378,10 +378,16 @@ async fn serve(
         supervisor: context.supervisor.clone(),
     });
     regions.deletion_metrics().register(&context.metrics);
-    let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
-    debug_assert!(first, "both are started once");
+    install(context, &handlers, regions, gateway);
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
     signals::wait_for_shutdown(&context.supervisor.shutdown_token()).await
+}
+
+/// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
+fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
+    hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
+    let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
+    debug_assert!(first, "both are started once");
 }
 
 /// Opens the administrators' etcd endpoint, if it is configured.

@@ -11,6 +11,7 @@ pub mod internal;
 pub mod oidc;
 pub mod project;
 pub mod region;
+pub mod rollout;
 pub mod secret;
 pub mod server;
 pub mod template;

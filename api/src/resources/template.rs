@@ -3,6 +3,7 @@
 //! A definition is a JSON object in the format of vCluster Platform. Its `helmRelease.values` and `objects` are YAML
 //! text, and in a template they may contain Go template actions.
 
+use super::rollout::RolloutStatus;
 use crate::meta::{Condition, Object, add_preserved_fields};
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -129,6 +130,9 @@ pub struct Parameter {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TemplateStatus {
+    /// Progress of the latest rollout. Absent until a change of the template has affected a tenant cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutStatus>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -159,6 +163,20 @@ pub struct AppliedTemplate {
     /// Version of the template. Empty if it is unversioned.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub version: String,
+    /// Digests of the inputs from which the definition was rendered.
+    pub inputs: RenderInputs,
+}
+
+/// Digests of the inputs of one rendering. A template is rendered again only if one of them changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RenderInputs {
+    /// Digest of the selected version of the template.
+    pub template: String,
+    /// Digest of the tenant cluster's `templateRef` and `parameters`.
+    pub request: String,
+    /// Digest of its owner, its host and the host's annotations.
+    pub context: String,
 }
 
 /// Returns the `vcluster.yaml` of a definition.

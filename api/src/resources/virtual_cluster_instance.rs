@@ -3,7 +3,7 @@
 use super::StoreLimits;
 use super::deletion::{DeletionStatus, delete_after};
 use super::invalid;
-use super::template::{AppliedTemplate, TemplateRef};
+use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
 use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
 use crate::kinds::{
     ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
@@ -118,6 +118,9 @@ pub struct VciStatus {
     /// Template from which the definition was rendered. Absent until the template is resolved for the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_template: Option<AppliedTemplate>,
+    /// Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_render: Option<RenderInputs>,
     /// Sleep state and last activity.
     pub sleep: SleepStatus,
     /// Automatic deletion, and earlier deletions.

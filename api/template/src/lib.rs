@@ -5,6 +5,7 @@
 //! - `program`: parses a Go template; `evaluator`: runs it; `functions`: what it can call; `value`: its data.
 //! - `budget`: the limits; `pattern`: regular expressions within them.
 //! - `text`: strings that record their untrusted parts; `yaml`: detects YAML injection with them.
+//! - [`update`]: decides when a template reaches a tenant cluster, and applies it.
 //!
 //! # Cost
 //!
@@ -23,6 +24,7 @@ mod pattern;
 mod program;
 mod rendering;
 mod text;
+pub mod update;
 mod validation;
 mod value;
 mod versions;

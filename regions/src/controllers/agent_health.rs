@@ -104,6 +104,7 @@ impl Reconciler for AgentHealth {
             Change::Region(_) => self.keys(cache),
             Change::Server(_) => region().into_iter().collect(),
             Change::Project(_)
+            | Change::Template { .. }
             | Change::Tenant(_)
             | Change::Store(..)
             | Change::Intent(_)

@@ -37,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::{Change, ManagementCache};
 use crate::controllers::key_rotation::{key_version, set_key_version, total_key_version};
+use crate::template_conditions::awaits_template;
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -90,6 +91,7 @@ impl Reconciler for IntentCompiler {
             | Change::Server(_)
             | Change::Lease(_)
             | Change::Observation(_)
+            | Change::Template { .. }
             | Change::SessionState(_) => Vec::new(),
         };
         clusters
@@ -290,7 +292,7 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
 }
 
 fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
-    tenant.metadata.deletion_timestamp.is_none() && tenant.metadata.uid == store.spec.tenant
+    tenant.metadata.deletion_timestamp.is_none() && tenant.metadata.uid == store.spec.tenant && !awaits_template(tenant)
 }
 
 /// Builds the intent of one tenant. An invalid annotation is treated as absent, and a condition of the tenant cluster

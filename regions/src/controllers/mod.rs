@@ -8,6 +8,8 @@ pub mod intents;
 pub mod key_rotation;
 pub mod placement;
 pub mod retention;
+pub mod rollouts;
+pub mod templates;
 pub mod tenant_lifecycle;
 
 pub use agent_health::AgentHealth;
@@ -18,4 +20,6 @@ pub use intents::IntentCompiler;
 pub use key_rotation::KeyRotation;
 pub use placement::Placement;
 pub use retention::{DeletionMetrics, Retention, RetentionCache};
+pub use rollouts::Rollouts;
+pub use templates::Templates;
 pub use tenant_lifecycle::TenantLifecycle;

@@ -99,6 +99,7 @@ impl Reconciler for Placement {
             | Change::Lease(_)
             | Change::Role(_)
             | Change::Observation(_)
+            | Change::Template { .. }
             | Change::SessionState(_) => Vec::new(),
         }
     }

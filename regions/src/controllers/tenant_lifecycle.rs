@@ -34,6 +34,7 @@ use crate::conditions::{
     self, ISOLATED, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
 };
 use crate::controllers::intents::tenant_intent;
+use crate::template_conditions::start_blocker;
 use crate::tenant_conditions::{HostState, deployed, isolated, online, ready};
 use crate::tenant_events::update_tenant;
 
@@ -85,6 +86,7 @@ impl Reconciler for TenantLifecycle {
                 .map(|(object_ref, _)| object_ref.clone())
                 .collect(),
             Change::Region(_) => return self.keys(cache),
+            Change::Template { .. } => Vec::new(),
             Change::Project(_) | Change::Server(_) | Change::Lease(_) | Change::Role(_) | Change::SessionState(_) => {
                 Vec::new()
             }
@@ -310,6 +312,9 @@ fn synced_condition(
     if let Some(error) = errors.into_iter().flatten().next() {
         let message = format!("{}: {}; the default is used", error.field, error.message);
         return ObservedCondition::no(SYNCED, "InvalidAnnotation", message);
+    }
+    if let Some(blocker) = start_blocker(tenant) {
+        return blocker;
     }
     let desired = tenant_intent(cache, object_ref, tenant, store);
     let written = cache

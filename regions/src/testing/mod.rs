@@ -213,7 +213,7 @@ impl Fixture {
                 self.cache.tenants.get(&tenant_ref(name)).unwrap(),
                 self.cache.stores.get(&tenant_ref(name)).unwrap(),
             );
-            crate::controllers::intents::tenant_intent(&tenant_ref(name), &vci.object, &store.object)
+            crate::controllers::intents::tenant_intent(&self.cache, &tenant_ref(name), &vci.object, &store.object)
         });
         let spec = IntentSpec {
             epoch: 7,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::intent::{AgentReport, Intent, TenantReport, TenantState};
+use hanse_api::intent::{AgentReport, ApplyResult, Intent, TenantReport, TenantState};
 use hanse_api::kinds::{CLUSTERS, KindName, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Object;
 use hanse_api::resources::{Cluster, Region, RegionLease, ServerSpec, TenantStore, VirtualClusterInstance};
@@ -55,6 +55,10 @@ pub(crate) enum AgentBehaviour {
     Slow,
     /// Never stops a tenant.
     NeverStops,
+    /// Never reports a result for a tenant's objects.
+    IgnoresObjects,
+    /// Reports that it cannot apply a tenant's objects.
+    FailsObjects,
 }
 
 /// Fake agent that keeps the newest intent and reports according to its behaviour.
@@ -96,7 +100,16 @@ impl Agent {
         } else {
             TenantState::Ready
         };
+        let desired = |tenant: &str| intent.tenants.iter().find(|t| t.tenant == tenant);
+        let objects = |tenant: &str| {
+            let digest = desired(tenant)?.objects_digest.clone();
+            let fails = behaviour == AgentBehaviour::FailsObjects;
+            let error = if fails { "denied" } else { "" }.to_owned();
+            (behaviour != AgentBehaviour::IgnoresObjects && !digest.is_empty()).then_some(ApplyResult { digest, error })
+        };
         let tenants = running.iter().map(|(tenant, epoch)| TenantReport {
+            config_digest: desired(tenant).map(|t| t.config_digest()).unwrap_or_default(),
+            objects: objects(tenant),
             tenant: tenant.clone(),
             epoch: *epoch,
             state,

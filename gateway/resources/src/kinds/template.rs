@@ -6,6 +6,7 @@ use crate::limits;
 use async_trait::async_trait;
 use hanse_api::access::changes_grants;
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::resources::rollout::validate_annotations;
 use hanse_api::resources::{TemplateSpec, TemplateStatus, VirtualClusterTemplate, instance_metadata};
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -74,9 +75,11 @@ impl Kind for VirtualClusterTemplates {
         ]
     }
 
-    /// Checks only the types. Parsing the template is too slow for an async worker, so admission does it.
+    /// Checks the types and the rollout settings. Parsing is too slow for an async worker, so admission does it.
     fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |_: &VirtualClusterTemplate| Vec::new())
+        check(object, |template: &VirtualClusterTemplate| {
+            validate_annotations(&template.metadata)
+        })
     }
 }
 

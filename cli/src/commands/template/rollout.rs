@@ -1,0 +1,328 @@
+//! `hanse template rollout`: shows, pauses and resumes the rollout of a template.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::duration::parse_timeout;
+use crate::error::{Error, ErrorClass, Result};
+use crate::flags::OutputArgs;
+use crate::objects;
+use crate::output::progress::{Step, age};
+use crate::output::table::Table;
+use clap::Subcommand;
+use hanse_api::kinds::{VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::resources::rollout::{ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutPolicy, RolloutStatus};
+use hanse_api::resources::virtual_cluster_instance::template_name;
+use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_template::update::{Digests, Target, pattern};
+use serde::Serialize;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Interval at which `--watch` reads the template.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Conditions of a tenant cluster that explain a failed update, most specific first.
+const EXPLANATIONS: [&str; 4] = ["TemplateResolved", "ConfigurationApplied", "ObjectsSynced", "Ready"];
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RolloutCommand {
+    /// Show the progress of a template's latest rollout, and the tenant clusters that are updating or have failed
+    Status {
+        /// Name of the template
+        name: String,
+        /// Wait until the rollout is complete; fail if it pauses
+        #[arg(short, long)]
+        watch: bool,
+        /// Maximum time to wait with --watch, such as 90s or 5m
+        #[arg(long, default_value = "1h", value_name = "TIME", value_parser = parse_timeout)]
+        timeout: Duration,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Start no further batch, of this change or a later one, until the rollout is resumed
+    Pause {
+        /// Name of the template
+        name: String,
+    },
+    /// Continue a paused rollout, and skip the tenant clusters whose failures have paused it
+    Resume {
+        /// Name of the template
+        name: String,
+    },
+}
+
+/// Runs a `template rollout` subcommand.
+pub(crate) async fn rollout(app: &App, command: &RolloutCommand) -> Result<()> {
+    let management = app.management()?;
+    match command {
+        RolloutCommand::Status {
+            name,
+            watch,
+            timeout,
+            output,
+        } => {
+            let mut template = read_template(&management, name).await?;
+            if *watch {
+                template = wait(app, &management, template, *timeout).await?;
+            }
+            let report = Report::new(&template, &list_tenants(&management, name).await?);
+            if !app.output.print_document(output.output, &report)? {
+                app.output.print(&report.describe(app))?;
+            }
+            if *watch && report.phase == RolloutPhase::Paused {
+                let error = Error::failed(format!("the rollout of template {name} is paused"));
+                return Err(error.with_hint(remedy(&template)));
+            }
+            Ok(())
+        }
+        RolloutCommand::Pause { name } => {
+            annotate(&management, name, |template| {
+                template["metadata"]["annotations"][ANNOTATION_PAUSED] = "true".into();
+            })
+            .await?;
+            app.output.line(&format!("rollout of template {name} paused"))
+        }
+        RolloutCommand::Resume { name } => {
+            let token = app.rng.uuid();
+            annotate(&management, name, |template| {
+                let annotations = &mut template["metadata"]["annotations"];
+                annotations[ANNOTATION_RESUME] = token.as_str().into();
+                if let Some(annotations) = annotations.as_object_mut() {
+                    annotations.remove(ANNOTATION_PAUSED);
+                }
+            })
+            .await?;
+            app.output.line(&format!("rollout of template {name} resumed"))
+        }
+    }
+}
+
+async fn annotate(management: &ManagementClient, name: &str, edit: impl Fn(&mut Value)) -> Result<()> {
+    let edit = |template: &mut Value| {
+        edit(template);
+        Ok(())
+    };
+    objects::update_with_retry(management, &VIRTUAL_CLUSTER_TEMPLATES, "template", name, edit).await
+}
+
+/// Returns the template called `name`.
+pub(super) async fn read_template(management: &ManagementClient, name: &str) -> Result<VirtualClusterTemplate> {
+    if check_subdomain(name).is_ok()
+        && let Some(template) = management.get(&VIRTUAL_CLUSTER_TEMPLATES, None, name).await?
+    {
+        return Ok(template);
+    }
+    Err(objects::not_found_error(management, &VIRTUAL_CLUSTER_TEMPLATES, "template", name).await)
+}
+
+/// Returns the tenant clusters of a template that the caller can see, without those that are being deleted.
+pub(super) async fn list_tenants(management: &ManagementClient, name: &str) -> Result<Vec<VirtualClusterInstance>> {
+    let mut tenants: Vec<VirtualClusterInstance> = management.list(&VIRTUAL_CLUSTER_INSTANCES, None).await?;
+    tenants.retain(|tenant| template_name(tenant) == Some(name) && tenant.metadata.deletion_timestamp.is_none());
+    Ok(tenants)
+}
+
+/// Returns `project/name`.
+pub(super) fn qualified_name(tenant: &VirtualClusterInstance) -> String {
+    let namespace = tenant.metadata.namespace.as_deref().unwrap_or_default();
+    let project = project_of_namespace(namespace).unwrap_or(namespace);
+    format!("{project}/{}", tenant.metadata.name)
+}
+
+/// Returns the rollout of the template's current content, if the controller has started it.
+fn current(template: &VirtualClusterTemplate) -> Option<&RolloutStatus> {
+    let rollout = template.status.rollout.as_ref();
+    rollout.filter(|rollout| rollout.revision == Digests::of(&template.spec).revision)
+}
+
+/// Returns the phase of the rollout. The controller may not have seen the latest change of the template yet.
+fn phase(template: &VirtualClusterTemplate, tenants: &[VirtualClusterInstance]) -> RolloutPhase {
+    let policy = RolloutPolicy::of(&template.metadata);
+    let Some(rollout) = current(template) else {
+        // A template gets its first status only when a change affects a tenant cluster.
+        let digests = Digests::of(&template.spec);
+        let is_waiting = |tenant: &VirtualClusterInstance| {
+            Target::find(&template.spec, &digests, pattern(tenant)).is_ok_and(|target| target.is_awaited_by(tenant))
+        };
+        if template.status.rollout.is_none() && !tenants.iter().any(is_waiting) {
+            return RolloutPhase::Complete;
+        }
+        return RolloutPhase::Progressing;
+    };
+    let is_resumed = !policy.resume.is_empty() && policy.resume != rollout.observed_resume;
+    let is_halted = rollout.failures.len() > policy.max_failures && !is_resumed;
+    match rollout.phase {
+        RolloutPhase::Paused if !policy.paused && !is_halted => RolloutPhase::Progressing,
+        phase => phase,
+    }
+}
+
+/// Reads the template until its rollout is complete or paused, and shows the progress.
+async fn wait(
+    app: &App,
+    management: &ManagementClient,
+    mut template: VirtualClusterTemplate,
+    timeout: Duration,
+) -> Result<VirtualClusterTemplate> {
+    let name = template.metadata.name.clone();
+    let mut step = Step::start(app.output, &app.clock, &format!("rollout of template {name}"));
+    loop {
+        let mut tenants = Vec::new();
+        if template.status.rollout.is_none() {
+            tenants = list_tenants(management, &name).await?;
+        }
+        if let Some(rollout) = current(&template) {
+            step.set_status(&progress(rollout));
+        }
+        match phase(&template, &tenants) {
+            RolloutPhase::Complete => {
+                step.done("complete");
+                return Ok(template);
+            }
+            RolloutPhase::Paused => return Ok(template),
+            RolloutPhase::Progressing if step.elapsed() >= timeout => {
+                let message = format!("the rollout of template {name} is not complete yet");
+                return Err(Error::new(ErrorClass::TimedOut, message).with_hint("it continues in the background"));
+            }
+            RolloutPhase::Progressing => app.clock.sleep(POLL_INTERVAL).await,
+        }
+        match read_template(management, &name).await {
+            Ok(latest) => template = latest,
+            // A rollout survives the loss of a server, so the wait does too.
+            Err(error) if error.kind().retryable() => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn progress(rollout: &RolloutStatus) -> String {
+    let counts = [
+        (rollout.verified, "verified"),
+        (rollout.batch.len(), "updating"),
+        (rollout.failures.len(), "failed"),
+        (rollout.skipped.len(), "skipped"),
+        (rollout.render_errors, "cannot be rendered"),
+    ];
+    let shown = counts.into_iter().filter(|(count, _)| *count > 0);
+    let details: String = shown.map(|(count, state)| format!(", {count} {state}")).collect();
+    format!("{} of {} processed{details}", rollout.processed(), rollout.total)
+}
+
+fn remedy(template: &VirtualClusterTemplate) -> String {
+    let resume = format!("`hanse template rollout resume {}`", template.metadata.name);
+    let max_failures = RolloutPolicy::of(&template.metadata).max_failures;
+    if current(template).is_some_and(|rollout| rollout.failures.len() > max_failures) {
+        format!("correct or revert the template, or skip the failures with {resume}")
+    } else {
+        format!("continue with {resume}")
+    }
+}
+
+/// Output of `status`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    template: String,
+    phase: RolloutPhase,
+    /// What to do about a paused rollout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remedy: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rollout: Option<RolloutStatus>,
+    /// The tenant clusters that are updating or need attention.
+    tenants: Vec<Row>,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    name: String,
+    cluster: String,
+    state: &'static str,
+    reason: String,
+    message: String,
+}
+
+impl Report {
+    fn new(template: &VirtualClusterTemplate, tenants: &[VirtualClusterInstance]) -> Self {
+        let (rollout, phase) = (current(template), phase(template, tenants));
+        Self {
+            template: template.metadata.name.clone(),
+            phase,
+            remedy: (phase == RolloutPhase::Paused).then(|| remedy(template)),
+            rollout: rollout.cloned(),
+            tenants: tenants.iter().filter_map(|tenant| row(rollout?, tenant)).collect(),
+        }
+    }
+
+    fn describe(&self, app: &App) -> String {
+        let mut text = format!("Template:  {}\nPhase:     {:?}\n", self.template, self.phase);
+        match &self.rollout {
+            Some(rollout) if rollout.total > 0 => {
+                let started = age(app.clock.wall().since(rollout.started_at));
+                text.push_str(&format!("Started:   {started} ago\nProgress:  {}\n", progress(rollout)));
+            }
+            _ if self.phase == RolloutPhase::Complete => text.push_str("Progress:  no tenant cluster to update\n"),
+            _ => text.push_str("Progress:  starting\n"),
+        }
+        if let Some(remedy) = &self.remedy {
+            text.push_str(&format!("Next:      {remedy}\n"));
+        }
+        if self.tenants.is_empty() {
+            return text;
+        }
+        let mut table = Table::new(&["TENANT", "CLUSTER", "STATE", "REASON", "MESSAGE"]);
+        for row in &self.tenants {
+            let cells: [&str; 5] = [&row.name, &row.cluster, row.state, &row.reason, &row.message];
+            table.row(cells.map(str::to_owned).to_vec());
+        }
+        format!("{text}\n{}", table.render(app.output.out))
+    }
+}
+
+fn row(rollout: &RolloutStatus, tenant: &VirtualClusterInstance) -> Option<Row> {
+    let uid = &tenant.metadata.uid;
+    let (state, reason) = match rollout.failures.iter().find(|failure| failure.uid == *uid) {
+        Some(failure) => ("Failed", failure.reason.as_str()),
+        None if rollout.is_updating(uid) => ("Updating", ""),
+        None if rollout.skipped.contains(uid) => ("Skipped", ""),
+        None if tenant.status.failed_render.is_some() => ("Unchanged", "RenderFailed"),
+        None => return None,
+    };
+    let conditions = &tenant.status.conditions;
+    let unmet = |kind: &&str| conditions.iter().find(|c| c.kind == **kind && !c.is_true());
+    let explanation = EXPLANATIONS.iter().find_map(unmet);
+    Some(Row {
+        name: qualified_name(tenant),
+        cluster: tenant.spec.cluster_ref.cluster.clone(),
+        state,
+        reason: reason.to_owned(),
+        message: explanation.map(|c| c.message.clone()).unwrap_or_default(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::resources::rollout::RolloutFailure;
+    use serde_json::json;
+
+    #[test]
+    fn status_that_the_controller_has_not_updated_yet_counts_as_progressing() {
+        let mut template = VirtualClusterTemplate::default();
+        template.spec.template = json!({ "objects": "" });
+        assert_eq!(phase(&template, &[]), RolloutPhase::Complete);
+        template.status.rollout = Some(RolloutStatus {
+            revision: Digests::of(&template.spec).revision,
+            phase: RolloutPhase::Paused,
+            failures: vec![RolloutFailure::default()],
+            ..RolloutStatus::default()
+        });
+        assert_eq!(phase(&template, &[]), RolloutPhase::Paused);
+        let mut resumed = template.clone();
+        let annotations = &mut resumed.metadata.annotations;
+        annotations.insert(ANNOTATION_RESUME.into(), "1".into());
+        assert_eq!(phase(&resumed, &[]), RolloutPhase::Progressing);
+        template.spec.template = json!({ "objects": "# corrected" });
+        assert_eq!(phase(&template, &[]), RolloutPhase::Progressing);
+    }
+}

@@ -1,0 +1,308 @@
+//! The `templates` controller: renders the template of each placed tenant cluster into its status.
+//!
+//! **Flow.** [`hanse_template::update`] decides whether the template has to be applied. A new tenant cluster, or one
+//! whose user has changed it, is rendered at once. A change of the template waits until the `rollouts` controller lists
+//! the tenant cluster in the template's status, or releases all.
+//!
+//! **Guarantees.** The status records digests of the inputs of the last success and the last failure, so the same
+//! inputs are never rendered twice. Rendering runs on a blocking thread, outside the cache's lock. If the template is
+//! missing or cannot be rendered, the definition stays as it is.
+//!
+//! **Caveats.** Only the rendered definition is stored. New parameters are therefore rendered with the template's
+//! current content, even if its rollout has not reached the tenant cluster.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::kinds::{VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::resources::virtual_cluster_instance::template_name;
+use hanse_api::resources::{Cluster, VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_state::objects::Op;
+use hanse_template::update::{Action, pattern};
+use serde_json::Value;
+
+use crate::cache::{Change, ManagementCache};
+use crate::conditions::{self, ObservedCondition};
+use crate::object_events::Event;
+use crate::template_cache::CachedTemplate;
+use crate::template_conditions::{TEMPLATE_RESOLVED, TEMPLATE_SYNCED, describe, failed, not_found, resolved};
+
+/// Reconciler that applies templates to the tenant clusters of one scope.
+#[derive(Debug)]
+pub struct Templates {
+    /// Scope whose tenant clusters are reconciled.
+    pub scope: Scope,
+}
+
+/// A step of the `templates` controller.
+#[derive(Debug)]
+pub enum Step {
+    /// Renders the template, and writes the result or the failure.
+    Render(Render),
+    /// Writes a tenant cluster whose conditions have changed.
+    Report {
+        /// Namespace and name of the tenant cluster.
+        object_ref: ObjectRef,
+        /// The tenant cluster, with its new status.
+        tenant: Box<VirtualClusterInstance>,
+        /// Revision of the tenant cluster that the plan is based on.
+        revision: i64,
+        /// Reason and message of a new failure, for an event.
+        warning: Option<ObservedCondition>,
+    },
+}
+
+/// The inputs of [`Step::Render`].
+#[derive(Clone, Debug)]
+pub struct Render {
+    object_ref: ObjectRef,
+    tenant: CachedObject<VirtualClusterInstance>,
+    template: CachedTemplate,
+    cluster: Option<Arc<Cluster>>,
+}
+
+#[async_trait]
+impl Reconciler for Templates {
+    type Cache = ManagementCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "templates";
+    // Each run may occupy a blocking thread.
+    const CONCURRENCY: usize = 4;
+
+    fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
+        let mut keys: Vec<ObjectRef> = match change {
+            Change::Tenant(object_ref) | Change::Store(object_ref, _) => vec![object_ref.clone()],
+            Change::Template { name, all: true } => cache.templates.tenants_of(name).cloned().collect(),
+            Change::Template { name, all: false } => {
+                let rollout = cache.templates.get(name).and_then(CachedTemplate::rollout);
+                let batch = rollout.into_iter().flat_map(|rollout| &rollout.batch);
+                batch
+                    .filter_map(|member| cache.tenant_ref(&member.uid))
+                    .cloned()
+                    .collect()
+            }
+            Change::Cluster(cluster) => cache.hosted_by(cluster).map(|(key, _)| key.clone()).collect(),
+            Change::Region(_) => return self.keys(cache),
+            _ => Vec::new(),
+        };
+        keys.retain(|key| self.is_responsible(cache, key));
+        keys
+    }
+
+    fn keys(&self, cache: &ManagementCache) -> Vec<ObjectRef> {
+        let all = cache.tenants.iter().map(|(key, _)| key);
+        all.filter(|key| self.is_responsible(cache, key)).cloned().collect()
+    }
+
+    fn plan(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let Some((cached, store)) = cache.placed(key).filter(|_| self.is_responsible(cache, key)) else {
+            return Plan::converged();
+        };
+        let tenant = cached.object.as_ref();
+        let Some(name) = template_name(tenant) else {
+            return plan_detachment(key, cached);
+        };
+        if cache.templates.is_unreadable(name) {
+            return Plan::converged();
+        }
+        let Some(template) = cache.templates.get(name) else {
+            return plan_report(key, cached, &not_found(tenant, name), now);
+        };
+        let target = match template.target(pattern(tenant)) {
+            Ok(target) => target,
+            Err(error) => return plan_report(key, cached, &failed(tenant, &error), now),
+        };
+        let cluster = cache.clusters.get_by_name(&store.spec.cluster).map(|c| &c.object);
+        let inputs = target.inputs(tenant, cluster.map(Arc::as_ref));
+        if tenant.status.failed_render.as_ref() == Some(&inputs) {
+            return Plan::converged();
+        }
+        let in_batch = template.rollout().is_some_and(|r| r.is_updating(&tenant.metadata.uid));
+        let reason = match target.action(tenant, &inputs) {
+            Action::Apply => "it is new, or its inputs have changed",
+            Action::AwaitRollout if in_batch || template.is_released() => "the rollout has reached it",
+            action => return plan_report(key, cached, &resolved(template, &target, action), now),
+        };
+        let render = Render {
+            object_ref: key.clone(),
+            tenant: cached.clone(),
+            template: template.clone(),
+            cluster: cluster.cloned(),
+        };
+        Plan::one(reason, Step::Render(render))
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match step {
+            Step::Render(render) => render.run(ctx).await,
+            Step::Report {
+                object_ref,
+                tenant,
+                revision,
+                warning,
+            } => {
+                let event = warning.as_ref().map(warning_event);
+                let ops = update_ops(ctx, object_ref, tenant, *revision, event).await?;
+                ctx.commit(ops).await
+            }
+        }
+    }
+
+    fn on_give_up(&self, cache: &ManagementCache, key: &ObjectRef, now: Timestamp, failure: &str) -> Plan<Step> {
+        let Some((cached, _)) = cache.placed(key) else {
+            return Plan::converged();
+        };
+        let condition = ObservedCondition::no(TEMPLATE_SYNCED, "ErrorModifyingTemplate", failure);
+        plan_report(key, cached, &[condition], now)
+    }
+}
+
+impl Templates {
+    /// Returns true if the tenant cluster is in this scope, and has a template or still has the traces of one.
+    fn is_responsible(&self, cache: &ManagementCache, key: &ObjectRef) -> bool {
+        let has_template = |tenant: &VirtualClusterInstance| {
+            template_name(tenant).is_some() || tenant.status.conditions.iter().any(|c| c.kind == TEMPLATE_SYNCED)
+        };
+        cache.tenants.get(key).is_some_and(|t| has_template(&t.object)) && cache.scope_of_tenant(key) == self.scope
+    }
+}
+
+fn set_conditions(tenant: &mut VirtualClusterInstance, observed: &[ObservedCondition], now: Timestamp) {
+    for condition in observed {
+        let generation = tenant.metadata.generation;
+        conditions::set(&mut tenant.status.conditions, generation, now, condition.clone());
+    }
+}
+
+/// Returns a plan that writes `observed`, or an empty plan if the tenant cluster already has these conditions.
+fn plan_report(
+    key: &ObjectRef,
+    cached: &CachedObject<VirtualClusterInstance>,
+    observed: &[ObservedCondition],
+    now: Timestamp,
+) -> Plan<Step> {
+    let mut tenant = Box::new(cached.object.as_ref().clone());
+    set_conditions(&mut tenant, observed, now);
+    // The conditions no longer describe the failure, so it has to be reproduced if the same inputs return.
+    tenant.status.failed_render = None;
+    let before = &cached.object.status;
+    if tenant.status == *before {
+        return Plan::converged();
+    }
+    let is_new = |new: &ObservedCondition| {
+        let mut old = before.conditions.iter();
+        !old.any(|old| old.kind == new.kind && old.reason == new.reason)
+    };
+    let mut failures = observed.iter().filter(|c| c.kind == TEMPLATE_RESOLVED && !c.is_true());
+    let step = Step::Report {
+        object_ref: key.clone(),
+        tenant,
+        revision: cached.revision,
+        warning: failures.find(|failure| is_new(failure)).cloned(),
+    };
+    Plan::one("its template conditions have changed", step)
+}
+
+/// Plans to remove what an earlier template left in the status of a tenant cluster that now has an inline definition.
+fn plan_detachment(key: &ObjectRef, cached: &CachedObject<VirtualClusterInstance>) -> Plan<Step> {
+    let mut tenant = Box::new(cached.object.as_ref().clone());
+    let status = &mut tenant.status;
+    (status.virtual_cluster, status.applied_template, status.failed_render) = (Value::Null, None, None);
+    conditions::clear(&mut status.conditions, TEMPLATE_RESOLVED);
+    conditions::clear(&mut status.conditions, TEMPLATE_SYNCED);
+    let step = Step::Report {
+        object_ref: key.clone(),
+        tenant,
+        revision: cached.revision,
+        warning: None,
+    };
+    Plan::one("it no longer has a template", step)
+}
+
+fn warning_event(failure: &ObservedCondition) -> Event {
+    Event {
+        is_warning: true,
+        reason: failure.reason,
+        message: failure.message.clone(),
+    }
+}
+
+async fn update_ops(
+    ctx: &StepCtx,
+    object_ref: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    expected: i64,
+    event: Option<Event>,
+) -> Result<Vec<Op>, StepError> {
+    let mut ops = vec![Op::Update {
+        key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
+        value: encode(tenant)?,
+        expected,
+    }];
+    if let Some(event) = event {
+        ops.push(event.record(ctx, VIRTUAL_CLUSTER_INSTANCES, &tenant.metadata).await?);
+    }
+    Ok(ops)
+}
+
+impl Render {
+    async fn run(&self, ctx: &StepCtx) -> Result<StepOutcome, StepError> {
+        self.require_current_template(ctx).await?;
+        let (inputs, now) = (self.clone(), ctx.clock.wall());
+        let rendered = tokio::task::spawn_blocking(move || inputs.render(now)).await;
+        let Ok(Some((tenant, event))) = rendered else {
+            return Err(StepError::Timeout("rendering the template"));
+        };
+        let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
+        let quota_ops = hanse_quota::admit(&ctx.objects, &ops).await;
+        ops.extend(quota_ops.map_err(StepError::Management)?);
+        ctx.commit(ops).await
+    }
+
+    /// Fails if the cached template is older than the request that is being served, which `syncOnce` would never
+    /// correct. A precondition on its revision would also fail for each update of the rollout's status.
+    async fn require_current_template(&self, ctx: &StepCtx) -> Result<(), StepError> {
+        let name = &self.template.object.metadata.name;
+        let key = ObjectRef::cluster_scoped(name).key(VIRTUAL_CLUSTER_TEMPLATES);
+        let stored = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+        let is_current = stored.is_some_and(|stored| {
+            stored.revision == self.template.revision
+                || serde_json::from_slice::<VirtualClusterTemplate>(&stored.value)
+                    .is_ok_and(|template| template.spec == self.template.object.spec)
+        });
+        if is_current {
+            return Ok(());
+        }
+        Err(StepError::Conflict(format!("template {name}")))
+    }
+
+    /// Returns the tenant cluster after the attempt, and the event that describes the outcome.
+    fn render(&self, now: Timestamp) -> Option<(Box<VirtualClusterInstance>, Event)> {
+        let (before, cluster) = (self.tenant.object.as_ref(), self.cluster.as_deref());
+        let target = self.template.target(pattern(before)).ok()?;
+        let (mut tenant, observed, event) = match target.apply(before, cluster) {
+            Ok(tenant) => {
+                let content = describe(&self.template.object.metadata.name, target.selected.version);
+                let event = Event {
+                    is_warning: false,
+                    reason: "TemplateApplied",
+                    message: format!("applied {content}"),
+                };
+                (tenant, resolved(&self.template, &target, Action::Keep), event)
+            }
+            Err(error) => {
+                let mut tenant = before.clone();
+                tenant.status.failed_render = Some(target.inputs(before, cluster));
+                let observed = failed(before, &error);
+                let event = warning_event(&observed[0]);
+                (tenant, observed, event)
+            }
+        };
+        set_conditions(&mut tenant, &observed, now);
+        Some((Box::new(tenant), event))
+    }
+}
