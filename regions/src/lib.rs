@@ -40,6 +40,8 @@ pub mod tenant_hosts;
 pub mod tenant_pki;
 
 #[cfg(test)]
+mod deletion_tests;
+#[cfg(test)]
 mod simulation_tests;
 #[cfg(test)]
 mod testing;

@@ -24,7 +24,7 @@ fn region(name: &str) -> Scope {
     Scope::Region(name.into())
 }
 
-async fn put(sim: &Simulation, tenant: &str, epoch: u64) -> Result<pb::TxnResponse, StoreError> {
+pub(crate) async fn put(sim: &Simulation, tenant: &str, epoch: u64) -> Result<pb::TxnResponse, StoreError> {
     let put = pb::PutRequest {
         key: "/registry/x".into(),
         value: "y".into(),
@@ -134,7 +134,7 @@ async fn unplaceable_tenant_is_reported_and_placed_once_an_agent_connects() {
 }
 
 #[tokio::test]
-async fn deletion_removes_processes_then_keys_then_objects() {
+async fn deletion_stops_processes_then_fences_keys_then_removes_objects() {
     let sim = Simulation::three_regions().await;
     sim.create_vci("demo", Some("eu")).await;
     sim.run_until_quiet().await;

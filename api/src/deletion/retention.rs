@@ -210,7 +210,7 @@ mod tests {
         // Tenant clusters that were given to the victim do not count as the victim's.
         assert_eq!(purged("vv vv av av av", 2, 10), [2]);
         assert_eq!(purged("vv vv aa av ax", 2, 3), [2, 3]);
-        // Whoever has filled the project with gifts makes room for others.
+        // A member who has filled the project with gifts cannot keep others out.
         assert_eq!(purged("aa ax ay vv", 2, 3), [0]);
         assert_eq!(purged("aa bb cc vv", 2, 3), [3]);
         assert_eq!(purged("aa bb", 0, 3), [0, 1]);

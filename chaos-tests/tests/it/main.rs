@@ -44,5 +44,6 @@ mod store_watches;
 mod tenant_grants;
 mod tenant_isolation;
 mod total_outage;
+mod undelete;
 #[path = "../../../gateway/tests/it/webhook_receiver.rs"]
 mod webhook_receiver;

@@ -26,6 +26,7 @@ mod compression;
 mod controllers;
 mod credential_binding;
 mod credentials;
+mod deletion;
 mod differences;
 mod e2e_soak;
 mod e2e_vcluster;

@@ -36,6 +36,8 @@ pub(crate) struct FaultyStore {
     in_flight: AtomicUsize,
     /// Number of transactions that changed anything other than leases. Shared by all servers.
     writes: Arc<AtomicU64>,
+    /// Value of `writes` from which all requests fail.
+    write_limit: AtomicU64,
 }
 
 impl FaultyStore {
@@ -45,11 +47,18 @@ impl FaultyStore {
             link: watch::Sender::new(LinkState::Open),
             in_flight: AtomicUsize::new(0),
             writes,
+            write_limit: AtomicU64::new(u64::MAX),
         })
     }
 
     pub(crate) fn set(&self, link: LinkState) {
         self.link.send_replace(link);
+    }
+
+    /// Fails all requests once `count` more writes have been made, as if the server died right after them.
+    pub(crate) fn fail_after(&self, count: u64) {
+        self.write_limit
+            .store(self.writes.load(Ordering::Relaxed) + count, Ordering::Relaxed);
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -66,7 +75,8 @@ impl FaultyStore {
         let mut link = self.link.subscribe();
         // `self` owns the sender, so the wait cannot fail.
         let link = *link.wait_for(|link| *link != LinkState::Paused).await.unwrap();
-        if link == LinkState::Partitioned {
+        let is_dead = self.writes.load(Ordering::Relaxed) >= self.write_limit.load(Ordering::Relaxed);
+        if link == LinkState::Partitioned || is_dead {
             return Err(StoreError::NoLeader);
         }
         self.in_flight.fetch_add(1, Ordering::Relaxed);

@@ -224,7 +224,7 @@ impl Simulation {
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
         let regions = Regions::start(RegionsDeps {
             server: server.clone(),
-            objects,
+            objects: objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng)),
             tenants: Arc::clone(&tenants) as Arc<dyn Store>,
             hub: Arc::clone(&hub) as Arc<dyn hanse_tunnel::AgentHub>,
             api_server: Arc::new(NoApiServer),
