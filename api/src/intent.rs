@@ -93,6 +93,18 @@ pub struct ControlPlaneConfig {
     /// Extra arguments of kube-apiserver, each as `--name=value`. They follow the agent's own arguments.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_server_args: Vec<String>,
+    /// Extra arguments of kube-controller-manager, in the same form.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub controller_manager_args: Vec<String>,
+    /// Extra arguments of kube-scheduler, in the same form.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scheduler_args: Vec<String>,
+    /// IPv4 address range of Services. Empty for the default.
+    #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
+    pub service_cidr: String,
+    /// Pod Security Standard that namespaces enforce by default: `baseline`, `restricted`, or empty for none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub pod_security: String,
 }
 
 impl ControlPlaneConfig {

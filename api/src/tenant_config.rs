@@ -1,13 +1,46 @@
 //! The settings that Hanse reads from the definition of a tenant cluster, most of them from its `vcluster.yaml`.
+//!
+//! Each section takes the settings that it understands out of the document. Whatever remains is reported as
+//! unsupported, so no setting can be ignored silently.
+//!
+//! - `reader`, `yaml`, `duration`: bounded parsing, and typed access to settings.
+//! - `control_plane`, `arguments`, `policies`, `lifecycle`: the sections of `vcluster.yaml`.
+//! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
+//! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
 
+pub mod admission;
+mod arguments;
+mod control_plane;
+mod duration;
+mod lifecycle;
+pub mod objects;
+mod policies;
+mod reader;
+mod unsupported;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+pub use control_plane::DEFAULT_SERVICE_CIDR;
+pub use duration::parse_duration;
+
+use self::objects::ObjectBundle;
+use self::reader::Reader;
 use crate::intent::ControlPlaneConfig;
 use crate::resources::VirtualClusterInstance;
+use crate::resources::invalid;
 use crate::resources::virtual_cluster_instance::definition;
 use crate::sleep::AutoSleep;
 use crate::status::Cause;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Maximum size of `vcluster.yaml` in bytes.
+pub const MAX_VALUES_BYTES: usize = 256 << 10;
+/// Maximum number of errors, and of unsupported settings, that are kept of one definition.
+pub const MAX_FINDINGS: usize = 32;
 
 /// Parsed definition of a tenant cluster. A setting that is invalid has its default, and is named in `errors`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -18,6 +51,8 @@ pub struct TenantConfig {
     pub control_plane: ControlPlaneConfig,
     /// SHA-256 of everything that is applied inside the tenant cluster. Empty if there is nothing.
     pub objects_digest: String,
+    /// JSON manifest of the LimitRange that every namespace has. Empty if there is none.
+    pub limit_range: String,
     /// Limits of `policies.resourceQuota`, by resource name. They apply to the whole tenant cluster.
     pub resource_quota: BTreeMap<String, String>,
     /// Automatic sleep.
@@ -34,12 +69,97 @@ pub struct TenantConfig {
 
 impl TenantConfig {
     /// Parses a definition, which may be null.
-    pub fn parse(_definition: &Value) -> Self {
-        Self::default() // PLACEHOLDER(config)
+    pub fn parse(definition: &Value) -> Self {
+        let mut errors = Vec::new();
+        let mut values = Reader::new(parse_values(definition).unwrap_or_else(|reason| {
+            errors.push(invalid("helmRelease.values", format!("Invalid value: {reason}")));
+            Value::Null
+        }));
+        let mut config = Self {
+            kubernetes_version: control_plane::version(&mut values),
+            control_plane: control_plane::settings(&mut values),
+            sleep: lifecycle::sleep(&mut values),
+            prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),
+            delete_after: lifecycle::delete_after(&mut values),
+            ..Self::default()
+        };
+        (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
+        let mut bundle = config.bundle(definition);
+        if let Err(reason) = text(&definition["objects"]).and_then(objects::parse_manifests) {
+            errors.push(invalid("objects", format!("Invalid value: {reason}")));
+            bundle.manifests.clear();
+        }
+        config.objects_digest = bundle.digest();
+        config.unsupported = unsupported::in_definition(definition);
+        config.unsupported.extend(unsupported::in_values(&mut values));
+        config.unsupported.truncate(MAX_FINDINGS);
+        errors.append(&mut values.errors);
+        errors.truncate(MAX_FINDINGS);
+        config.errors = errors;
+        config
+    }
+
+    /// Returns what is applied inside the tenant cluster. `definition` is the one that was parsed.
+    pub fn bundle(&self, definition: &Value) -> ObjectBundle {
+        let is_valid = self.errors.iter().all(|error| error.field != "objects");
+        let manifests = definition["objects"].as_str().filter(|_| is_valid);
+        ObjectBundle {
+            manifests: manifests.unwrap_or_default().to_owned(),
+            limit_range: self.limit_range.clone(),
+        }
+    }
+
+    /// Returns the address range of Services that the definition requests.
+    pub fn service_cidr(&self) -> &str {
+        match self.control_plane.service_cidr.as_str() {
+            "" => DEFAULT_SERVICE_CIDR,
+            cidr => cidr,
+        }
+    }
+
+    /// Returns the settings that the control plane of `vci` runs with. It keeps the address range that it started with,
+    /// because its Services have addresses from that range.
+    pub fn control_plane_of(&self, vci: &VirtualClusterInstance) -> ControlPlaneConfig {
+        let mut config = self.control_plane.clone();
+        match vci.status.service_cidr.as_str() {
+            "" => {}
+            DEFAULT_SERVICE_CIDR => config.service_cidr.clear(),
+            cidr => cidr.clone_into(&mut config.service_cidr),
+        }
+        config
+    }
+
+    /// Returns the paths in `vci`, whose definition this is, of all fields that have no effect.
+    pub fn unsupported_fields(&self, vci: &VirtualClusterInstance) -> Vec<String> {
+        let mut paths = unsupported::in_spec(vci);
+        let prefix = admission::definition_path(vci);
+        if !vci.status.service_cidr.is_empty() && vci.status.service_cidr != self.service_cidr() {
+            paths.push(format!("{prefix}.{}", reader::field(control_plane::SERVICE_CIDR)));
+        }
+        paths.extend(self.unsupported.iter().map(|path| format!("{prefix}.{path}")));
+        paths
     }
 
     /// Parses the definition of a tenant cluster.
     pub fn of(vci: &VirtualClusterInstance) -> Self {
         Self::parse(definition(vci))
+    }
+}
+
+/// Returns the text of an optional field.
+fn text(value: &Value) -> Result<&str, String> {
+    match value {
+        Value::Null => Ok(""),
+        Value::String(text) => Ok(text),
+        _ => Err("must be a string that contains YAML".to_owned()),
+    }
+}
+
+fn parse_values(definition: &Value) -> Result<Value, String> {
+    let mut documents = yaml::parse(text(&definition["helmRelease"]["values"])?, MAX_VALUES_BYTES)?;
+    match documents.pop() {
+        None => Ok(Value::Null),
+        Some(values) if values.is_object() && documents.is_empty() => Ok(values),
+        Some(_) => Err("must be a single YAML mapping".to_owned()),
     }
 }

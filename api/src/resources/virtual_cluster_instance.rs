@@ -110,6 +110,9 @@ pub struct VciStatus {
     /// Version that the tenant's API server reports.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kubernetes_version: String,
+    /// Address range of Services. It is recorded when the control plane is first deployed, and never changes.
+    #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
+    pub service_cidr: String,
     /// True if the cluster's API is reachable through its agent.
     pub online: bool,
     /// Definition that was rendered from the template.
@@ -356,15 +359,12 @@ fn extend_spec_schema(schema: &mut Schema) {
             ),
             ("template", "Inline template that defines the tenant cluster."),
             ("extraAccessRules", "Rules that grant roles inside the tenant cluster."),
-            (
-                "networkPeer",
-                "True if the tenant cluster is reached through its own tunnel.",
-            ),
         ],
     );
     add_ignored_fields(
         schema,
         &[
+            ("networkPeer", "True if the tenant cluster is reached through its own tunnel."),
             ("external", "True if the tenant cluster is managed externally."),
             ("standalone", "True if the tenant cluster has no host cluster."),
         ],
