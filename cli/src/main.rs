@@ -18,6 +18,7 @@ mod app;
 mod client;
 mod commands;
 mod daemon;
+mod definition_report;
 mod duration;
 mod error;
 mod files;

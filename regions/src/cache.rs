@@ -13,6 +13,7 @@ use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS, KindName, PROJECTS,
     REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
+use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, RevokedKey,
     Server, TenantStore, VirtualClusterInstance,
@@ -169,10 +170,18 @@ impl ManagementCache {
     }
 
     fn put_tenant(&mut self, kind: KindName, raw: &RawObject) {
+        let before = self.tenants.get(&raw.object_ref).map(|tenant| tenant.object.clone());
         self.tenants.put(kind, raw);
         let tenant = self.tenants.get(&raw.object_ref).map(|t| t.object.as_ref());
         self.templates.index(&raw.object_ref, tenant);
         match self.tenants.get(&raw.object_ref) {
+            Some(tenant)
+                if before
+                    .as_ref()
+                    .is_some_and(|old| definition(old) == definition(&tenant.object)) =>
+            {
+                None
+            }
             Some(tenant) => self
                 .configs
                 .insert(raw.object_ref.clone(), TenantConfig::of(&tenant.object)),

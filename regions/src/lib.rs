@@ -5,7 +5,8 @@
 //! - [`coordinator`]: acquires leases, and runs the controllers of each lease that this server holds.
 //! - [`controllers`]: the reconcilers. Most plan from the [`cache`] of management objects.
 //! - [`conditions`]: status conditions of tenant clusters. `tenant_conditions` derives them from the host's
-//!   observation, and `tenant_events` records their changes as Kubernetes events.
+//!   observation, and `tenant_events` records their changes as Kubernetes events. `tenant_settings` reports how a
+//!   definition is honoured.
 //! - [`template_cache`], [`template_conditions`]: the cached templates, and how a tenant cluster relates to its own.
 //!   `object_events` records the events of templates and rollouts.
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
@@ -38,6 +39,7 @@ mod tenant_conditions;
 mod tenant_events;
 pub mod tenant_hosts;
 pub mod tenant_pki;
+mod tenant_settings;
 
 #[cfg(test)]
 mod deletion_tests;

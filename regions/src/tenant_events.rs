@@ -95,6 +95,11 @@ pub(crate) async fn update_tenant(
     // If the stored revision differs, the commit fails anyway.
     let before = before.filter(|before| before.revision == expected);
     let before = before.and_then(|before| serde_json::from_slice::<VirtualClusterInstance>(&before.value).ok());
+    if let Some(before) = &before {
+        for (kind, reason, message) in crate::tenant_settings::events(&before.status, &tenant.status) {
+            ops.push(event_op(ctx, object_ref, tenant, &StatusEvent { kind, reason, message }).await?);
+        }
+    }
     if let Some(news) = before.as_ref().and_then(|before| status_event(&before.status, tenant)) {
         ops.push(event_op(ctx, object_ref, tenant, &news).await?);
     }

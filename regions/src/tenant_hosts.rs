@@ -4,7 +4,9 @@
 //! not know the caller, whereas this check gets the cluster name from the tunnel's client certificate. The cache may be
 //! slightly stale, so anything unknown is rejected with a retryable error.
 
-use hanse_controller::SharedCache;
+use hanse_api::resources::virtual_cluster_instance::definition;
+use hanse_api::tenant_config::objects::ObjectBundle;
+use hanse_controller::{ObjectRef, SharedCache};
 use std::sync::Arc;
 
 use crate::cache::ManagementCache;
@@ -82,6 +84,17 @@ impl Hosts {
         self.cache.read(|cache| {
             let metadata = &cache.host_of(tenant)?.object.metadata;
             Some((metadata.namespace.clone()?, metadata.name.clone()))
+        })
+    }
+
+    /// Returns the objects to apply inside the tenant cluster with the ID `tenant`, if they have this digest.
+    pub fn objects(&self, tenant: &str, digest: &str) -> Option<ObjectBundle> {
+        let (namespace, name) = self.namespaced_name(tenant)?;
+        let object_ref = ObjectRef { namespace, name };
+        self.cache.read(|cache| {
+            let (vci, config) = (&cache.tenants.get(&object_ref)?.object, cache.config(&object_ref));
+            // A newer tenant cluster of the same name may have another host.
+            (vci.metadata.uid == tenant && config.objects_digest == digest).then(|| config.bundle(definition(vci)))
         })
     }
 

@@ -11,6 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const MAX_REQUEST_BYTES_PER_AGENT: usize = 512 << 20;
 /// Maximum number of secret streams per tenant. An agent needs one, and a few more while it reconnects.
 const MAX_SECRET_STREAMS_PER_TENANT: usize = 4;
+/// Maximum number of concurrent calls of one agent for the objects of its tenants.
+const MAX_OBJECT_CALLS_PER_AGENT: usize = 16;
 /// Size of the header of a gRPC message: a compression flag and the length.
 const GRPC_HEADER_BYTES: usize = 5;
 
@@ -36,6 +38,7 @@ impl Semaphores {
 pub(crate) struct AgentBudgets {
     request_bytes: Semaphores,
     secret_streams: Semaphores,
+    object_calls: Semaphores,
 }
 
 impl AgentBudgets {
@@ -45,6 +48,12 @@ impl AgentBudgets {
             budget: self.request_bytes.get(cluster, MAX_REQUEST_BYTES_PER_AGENT),
             state: Mutex::default(),
         })
+    }
+
+    /// Reserves a call for the objects of a tenant of `cluster`. Returns `None` if its agent has too many.
+    pub(crate) fn object_call(&self, cluster: &str) -> Option<OwnedSemaphorePermit> {
+        let calls = self.object_calls.get(cluster, MAX_OBJECT_CALLS_PER_AGENT);
+        calls.try_acquire_owned().ok()
     }
 
     /// Reserves a secret stream for `tenant`. Returns `None` if it has too many.

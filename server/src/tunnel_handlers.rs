@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::kinds::AGENT_KEYS;
 use hanse_api::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
+use hanse_api::tenant_config::objects as tenant_objects;
 use hanse_etcd::Services;
 use hanse_gateway::Gateway;
 use hanse_regions::agent_reports::ReportError;
@@ -113,6 +114,30 @@ impl TunnelHandlers {
         }
     }
 
+    /// Returns the objects of a tenant cluster's definition to its host.
+    async fn get_objects(&self, cluster: &str, tenant: &str, body: Body) -> http::Response<Body> {
+        let Some(permit) = self.budgets.object_call(cluster) else {
+            return empty_response(http::StatusCode::TOO_MANY_REQUESTS);
+        };
+        let Ok(collected) = Limited::new(body, tenant_objects::MAX_REQUEST_BYTES).collect().await else {
+            return empty_response(http::StatusCode::PAYLOAD_TOO_LARGE);
+        };
+        let digest = String::from_utf8_lossy(&collected.to_bytes()).into_owned();
+        let bundle = self
+            .regions
+            .get()
+            .and_then(|regions| regions.hosts().objects(tenant, &digest));
+        let Some(json) = bundle.and_then(|bundle| serde_json::to_vec(&bundle).ok()) else {
+            return empty_response(http::StatusCode::NOT_FOUND);
+        };
+        let body = hanse_tunnel::full_body(json).map_err(move |error| {
+            // The call counts until its response body is dropped.
+            let _permit = &permit;
+            error
+        });
+        http::Response::new(body.boxed_unsync())
+    }
+
     async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> Result<http::Response<Body>, http::Error> {
         let charge = self.budgets.store_call(cluster);
         let request_charge = Arc::clone(&charge);
@@ -192,6 +217,9 @@ impl ServerEvents for TunnelHandlers {
         }
         if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
+        }
+        if head.path == tenant_objects::GET_OBJECTS_PATH {
+            return self.get_objects(cluster, &head.tenant, body).await;
         }
         match self.call_etcd(cluster, head, body).await {
             Ok(response) => response,

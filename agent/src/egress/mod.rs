@@ -99,13 +99,15 @@ pub(crate) fn selector_config(store_socket: &Path) -> String {
     format!("{config:#}\n")
 }
 
-/// What the proxy knows about its tenant. The tenant's administrator controls none of it.
+/// What the proxy knows about its tenant. Nothing in the tenant cluster can change it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TenantInfo {
     /// The tenant's CA.
     pub(crate) ca: KeyPair,
     /// The tenant's simulated nodes, if it has any.
     pub(crate) kubelet: Option<SimulatedKubelet>,
+    /// The tenant's range of Services. Its definition chooses it, so it only adds to what is denied.
+    pub(crate) services: Option<ipnet::IpNet>,
 }
 
 /// The egress proxy of one tenant.
@@ -180,7 +182,8 @@ impl Egress {
         }
         let info = self.info.lock().clone();
         let address = info.kubelet.as_ref().map(|kubelet| kubelet.address);
-        match self.policy.route(address, &target, &addresses) {
+        let route = self.policy.route(address, &target, &addresses);
+        match route.and_then(|destination| destination.outside(info.services)) {
             Ok(Destination::SimulatedKubelet) => {
                 let kubelet = info.kubelet.as_ref().ok_or("the tenant has no simulated nodes")?;
                 Box::pin(kubelet.serve(client, &info.ca, &*self.clock)).await

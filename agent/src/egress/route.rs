@@ -34,6 +34,20 @@ pub(super) enum Destination {
     Allowed(Vec<SocketAddr>),
 }
 
+impl Destination {
+    /// Removes the addresses in a tenant's own range of Services. The host's network may use them for other things.
+    pub(super) fn outside(self, services: Option<IpNet>) -> Result<Self, Denial> {
+        let Self::Allowed(mut addresses) = self else {
+            return Ok(self);
+        };
+        addresses.retain(|address| services.is_none_or(|range| !range.contains(&address.ip())));
+        if addresses.is_empty() {
+            return Err(Denial::Simulated);
+        }
+        Ok(Self::Allowed(addresses))
+    }
+}
+
 /// Why a connection is denied. The tenant's users see the message, so it reveals nothing about the host's network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Denial {
@@ -181,6 +195,15 @@ mod tests {
         assert_eq!(route(&allow, "[2600::1]:443", &[]), allowed("[2600::1]:443"));
         assert_eq!(route(&allow, "[::ffff:10.0.0.1]:443", &[]), allowed("10.0.0.1:443"));
         assert_eq!(route(&allow, "10.0.0.1:444", &[]), Err(Denial::NotAllowed));
+    }
+
+    #[test]
+    fn own_service_range_only_narrows_the_rules() {
+        let with_range = |target: &str| route(&["10.0.0.0/8:443"], target, &[])?.outside("10.128.0.0/16".parse().ok());
+        assert_eq!(with_range("10.128.0.5:443"), Err(Denial::Simulated));
+        assert_eq!(with_range("10.128.0.5:444"), Err(Denial::NotAllowed));
+        assert_eq!(with_range("10.96.0.5:443"), Err(Denial::Simulated));
+        assert_eq!(with_range("10.129.0.5:443"), allowed("10.129.0.5:443"));
     }
 
     #[test]

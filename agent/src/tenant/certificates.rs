@@ -26,6 +26,12 @@ const RECORD_FILE: &str = "issued.json";
 struct IssuanceRecord {
     authority: String,
     address: IpAddr,
+    #[serde(default = "default_service_ip")]
+    service_ip: IpAddr,
+}
+
+const fn default_service_ip() -> IpAddr {
+    KUBERNETES_SERVICE_IP
 }
 
 /// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
@@ -35,6 +41,7 @@ pub(super) fn ensure(
     dir: &TenantDir,
     pki: &TenantPki,
     address: IpAddr,
+    service_ip: IpAddr,
     now: Timestamp,
 ) -> Result<(), AgentError> {
     let state = dir.conf().join(RECORD_FILE);
@@ -47,7 +54,7 @@ pub(super) fn ensure(
     if let Some(bytes) = files::read_optional(&state)?
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
-        && issued.address == address
+        && (issued.address, issued.service_ip) == (address, service_ip)
         && dir.pki().join("front-proxy-client.crt").exists()
         && from_intent.iter().all(|(name, _)| dir.pki().join(name).exists())
     {
@@ -61,7 +68,7 @@ pub(super) fn ensure(
         front_proxy_ca.cert_pem().as_bytes(),
     )?;
     for (name, ca, spec) in [
-        ("apiserver", &ca, apiserver(address)),
+        ("apiserver", &ca, apiserver(address, service_ip)),
         ("kubelet", &ca, kubelet(address)),
         ("kwok", &ca, kwok()),
         ("front-proxy-client", &front_proxy_ca, front_proxy_client()),
@@ -73,7 +80,11 @@ pub(super) fn ensure(
     for (name, cert) in from_intent {
         files::write_atomic(&dir.pki().join(name), cert.as_bytes())?;
     }
-    let issued = IssuanceRecord { authority, address };
+    let issued = IssuanceRecord {
+        authority,
+        address,
+        service_ip,
+    };
     let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
         reason: error.to_string(),
@@ -87,7 +98,7 @@ pub(super) fn invalidate(dir: &TenantDir) -> Result<(), AgentError> {
     files::remove_file(&dir.conf().join(RECORD_FILE))
 }
 
-fn apiserver(address: IpAddr) -> LeafSpec {
+fn apiserver(address: IpAddr, service_ip: IpAddr) -> LeafSpec {
     let names = [
         "kubernetes",
         "kubernetes.default",
@@ -95,7 +106,7 @@ fn apiserver(address: IpAddr) -> LeafSpec {
         "kubernetes.default.svc.cluster.local",
         "localhost",
     ];
-    let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), KUBERNETES_SERVICE_IP];
+    let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip];
     ips.dedup();
     LeafSpec {
         common_name: "kube-apiserver".into(),
@@ -158,12 +169,12 @@ mod tests {
             let dir = Layout::new(&root.path().join(host)).tenant("t");
             dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
             let address = IpAddr::from([127, 0, 0, 1]);
-            ensure("t", &dir, pki, address, now).unwrap();
+            ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, now).unwrap();
             // An older agent left current certificates, but none for the front proxy.
             for name in ["front-proxy-ca.crt", "front-proxy-client.crt", "front-proxy-client.key"] {
                 std::fs::remove_file(dir.pki().join(name)).unwrap();
             }
-            ensure("t", &dir, pki, address, now).unwrap();
+            ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, now).unwrap();
             std::fs::read_to_string(dir.pki().join("front-proxy-ca.crt")).unwrap()
         };
         let first = issue("a", &one, NOW);
@@ -183,13 +194,21 @@ mod tests {
         let cert = || std::fs::read_to_string(dir.pki().join("apiserver.crt")).unwrap();
         let one = pki("one");
         let (here, there) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
-        ensure("t", &dir, &one, here, NOW).unwrap();
+        ensure("t", &dir, &one, here, KUBERNETES_SERVICE_IP, NOW).unwrap();
         let first = cert();
-        ensure("t", &dir, &one, here, NOW.plus(Duration::from_secs(86_400))).unwrap();
+        ensure(
+            "t",
+            &dir,
+            &one,
+            here,
+            KUBERNETES_SERVICE_IP,
+            NOW.plus(Duration::from_secs(86_400)),
+        )
+        .unwrap();
         assert_eq!(cert(), first);
         let mut last = first;
         for (pki, address, at) in [(&one, there, NOW), (&pki("two"), there, NOW), (&one, here, NOW)] {
-            ensure("t", &dir, pki, address, at).unwrap();
+            ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, at).unwrap();
             assert_ne!(cert(), last);
             last = cert();
         }

@@ -5,11 +5,13 @@ mod certificates;
 pub mod health;
 pub mod logs;
 mod network;
+mod objects;
 mod readiness_gate;
 pub mod render;
 mod renewal;
 pub mod roles;
 pub mod secret_sync;
+mod settings;
 pub mod simulated_nodes;
 mod worker;
 
@@ -19,7 +21,7 @@ use crate::api_proxy::Targets;
 use crate::egress;
 use crate::isolation::Isolation;
 use crate::ports::PortAllocator;
-use hanse_api::intent::TenantReport;
+use hanse_api::intent::{ApplyResult, TenantReport};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -90,11 +92,21 @@ impl StatusCache {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores `report`, and notifies subscribers if it has changed.
-    pub fn set(&self, report: TenantReport) {
+    /// Stores `report`, and notifies subscribers if it has changed. The result for the tenant's objects is kept.
+    pub fn set(&self, mut report: TenantReport) {
         let mut reports = self.lock();
+        report.objects = reports.get(&report.tenant).and_then(|old| old.objects.clone());
         if reports.get(&report.tenant) != Some(&report) {
             reports.insert(report.tenant.clone(), report);
+            self.changed.send_modify(|n| *n += 1);
+        }
+    }
+
+    /// Stores the result of applying the objects of `tenant`, if it has a report.
+    fn set_objects(&self, tenant: &str, result: Option<ApplyResult>) {
+        let mut reports = self.lock();
+        if let Some(report) = reports.get_mut(tenant).filter(|report| report.objects != result) {
+            report.objects = result;
             self.changed.send_modify(|n| *n += 1);
         }
     }

@@ -65,7 +65,8 @@ impl Network {
             exec_on_host: host.info.exec_on_host,
         });
         let ca = intent.pki.as_ref().map(|pki| pki.ca.clone()).unwrap_or_default();
-        self.egress.set_info(TenantInfo { ca, kubelet });
+        let services = Some(super::settings::service_cidr(&intent.control_plane));
+        self.egress.set_info(TenantInfo { ca, kubelet, services });
     }
 
     fn spawn(&self, host: &Host, name: String, serve: impl Future<Output = ()> + Send + 'static) {

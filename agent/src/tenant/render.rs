@@ -1,5 +1,6 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
+use super::settings;
 use crate::egress;
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
@@ -15,14 +16,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// Address range of Services. It is not routed on a host with simulated nodes.
-const SERVICE_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16));
-/// The first address of [`SERVICE_CIDR`]: the `kubernetes` Service.
+/// Address of the `kubernetes` Service, unless the tenant has its own range.
 pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
 /// Address range of simulated pods.
 const POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
 /// Address ranges that exist only inside a tenant.
-pub const CLUSTER_NETWORKS: [IpNet; 2] = [SERVICE_CIDR, POD_CIDR];
+pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CIDR];
 /// Issuer of service account tokens. It is the same on every host, so that tokens stay valid when the tenant moves.
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
@@ -193,6 +192,7 @@ impl RenderContext<'_> {
         }
         let store_socket = self.host_info.layout.socket(&self.intent.tenant);
         files.insert(self.egress_config_path(), egress::selector_config(&store_socket));
+        files.extend(settings::admission_file(&self.intent.control_plane, &self.dir));
         if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());
             files.insert(self.pod_log_path(), pod_log());
@@ -325,7 +325,8 @@ impl RenderContext<'_> {
     fn apiserver(&self) -> ProcessSpec {
         let socket = self.host_info.layout.socket(&self.intent.tenant);
         let address = self.host_info.address;
-        let args = vec![
+        let config = &self.intent.control_plane;
+        let mut args = vec![
             format!("--etcd-servers=unix://{}", socket.display()),
             // Polling object counts every minute would cross regions, for metrics that are not collected here.
             "--etcd-count-metric-poll-period=0".to_owned(),
@@ -343,7 +344,7 @@ impl RenderContext<'_> {
             format!("--service-account-issuer={ISSUER}"),
             format!("--service-account-key-file={}", self.pki_path("sa.pub")),
             format!("--service-account-signing-key-file={}", self.pki_path("sa.key")),
-            format!("--service-cluster-ip-range={SERVICE_CIDR}"),
+            format!("--service-cluster-ip-range={}", settings::service_cidr(config)),
             "--authorization-mode=Node,RBAC".to_owned(),
             "--enable-admission-plugins=NodeRestriction".to_owned(),
             "--allow-privileged=true".to_owned(),
@@ -363,6 +364,7 @@ impl RenderContext<'_> {
             "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
             "--profiling=false".to_owned(),
         ];
+        args.extend(settings::api_server_args(config, &self.dir));
         self.spec(
             Component::ApiServer,
             &self.host_info.tools.apiserver,
@@ -394,6 +396,7 @@ impl RenderContext<'_> {
             .concat(),
         ];
         args.extend(self.host_info.portworx.then(|| NO_PORTWORX.to_owned()));
+        args.extend_from_slice(&self.intent.control_plane.controller_manager_args);
         self.spec(
             Component::ControllerManager,
             &self.host_info.tools.controller_manager,
@@ -403,11 +406,12 @@ impl RenderContext<'_> {
     }
 
     fn scheduler(&self) -> ProcessSpec {
-        let args = vec![
+        let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("scheduler").display()),
             "--leader-elect=false".to_owned(),
             "--secure-port=0".to_owned(),
         ];
+        args.extend_from_slice(&self.intent.control_plane.scheduler_args);
         self.spec(Component::Scheduler, &self.host_info.tools.scheduler, args, Vec::new())
     }
 
@@ -543,6 +547,31 @@ mod tests {
             assert_eq!(changed(&base, &other), components, "{name}");
         }
         assert_eq!(base.desired.epoch, 3);
+    }
+
+    #[test]
+    fn setting_changes_only_the_processes_that_it_affects() {
+        use Component::{ApiServer, ControllerManager, Scheduler};
+        let with =
+            |config: serde_json::Value| rendered(|i, _, _| i.control_plane = serde_json::from_value(config).unwrap());
+        let (base, baseline) = (with(json!({})), with(json!({ "podSecurity": "baseline" })));
+        for (config, component) in [
+            (json!({ "apiServerArgs": ["--v=2"] }), ApiServer),
+            (json!({ "controllerManagerArgs": ["--v=2"] }), ControllerManager),
+            (json!({ "schedulerArgs": ["--v=2"] }), Scheduler),
+            (json!({ "serviceCIDR": "10.128.0.0/20" }), ApiServer),
+            (json!({ "podSecurity": "restricted" }), ApiServer),
+        ] {
+            assert_eq!(changed(&base, &with(config.clone())), [component], "{config}");
+        }
+        let restricted = with(json!({ "podSecurity": "restricted" }));
+        assert_eq!(changed(&baseline, &restricted), [ApiServer]);
+        for (path, content) in &restricted.files {
+            assert!(
+                baseline.files.get(path).is_none_or(|other| other == content),
+                "{path:?} is overwritten"
+            );
+        }
     }
 
     #[test]

@@ -348,6 +348,7 @@ impl Worker {
         let (pki, address) = (intent.pki.clone().unwrap_or_default(), self.host.info.address);
         let (host, now) = (self.host.clone(), self.host.clock.wall());
         let running = Vec::from_iter(self.running.values().map(|running| running.record.clone()));
+        let service_ip = super::settings::kubernetes_service_ip(&intent.control_plane);
         // Even a failed attempt may leave something to remove.
         self.observed.removed = false;
         // This does many small synced writes, so keep it off the runtime's worker threads.
@@ -356,7 +357,7 @@ impl Worker {
             for (path, content) in &files {
                 files::write_if_changed(path, content.as_bytes())?;
             }
-            certificates::ensure(&tenant, &dir, &pki, address, now)?;
+            certificates::ensure(&tenant, &dir, &pki, address, service_ip, now)?;
             renewal::renew(&tenant, &dir, &pki, host.certificate_lifetime, now).map(|renewed| (sandbox, renewed))
         });
         let (sandbox, renewed) = written.await.unwrap_or_else(|error| {
@@ -564,6 +565,8 @@ impl Worker {
         let stop = CancellationToken::new();
         self.spawn_scoped("probe", &stop, async move { probe.run(health_tx).await });
         self.spawn_scoped("roles", &stop, role_reconciler.run(client.clone()));
+        let object_syncer = super::objects::ObjectSyncer::new(host, &self.tenant, &self.desired, &health);
+        self.spawn_scoped("objects", &stop, object_syncer.run(client.clone()));
         self.spawn_scoped("secrets", &stop, secret_syncer.run(client));
         self.api_tasks = Some(ApiServerTasks {
             key,

@@ -294,7 +294,13 @@ pub(crate) fn canonical_role_name(role: &str) -> String {
 }
 
 /// Fields of a tenant cluster's `spec` that grant permissions. The objects of a definition may include role bindings.
-const GRANT_FIELDS: &[&str] = &["/owner", "/access", "/extraAccessRules", "/template/access", "/template/objects"];
+const GRANT_FIELDS: &[&str] = &[
+    "/owner",
+    "/access",
+    "/extraAccessRules",
+    "/template/access",
+    "/template/objects",
+];
 
 /// Returns true if a change to `spec` affects permissions.
 pub fn changes_grants(old: &Value, new: &Value) -> bool {

@@ -364,7 +364,10 @@ fn extend_spec_schema(schema: &mut Schema) {
     add_ignored_fields(
         schema,
         &[
-            ("networkPeer", "True if the tenant cluster is reached through its own tunnel."),
+            (
+                "networkPeer",
+                "True if the tenant cluster is reached through its own tunnel.",
+            ),
             ("external", "True if the tenant cluster is managed externally."),
             ("standalone", "True if the tenant cluster has no host cluster."),
         ],

@@ -1,7 +1,7 @@
 //! The errors and warnings with which the API answers a change of a tenant cluster's definition.
 
 use super::control_plane::SERVICE_CIDR;
-use super::{TenantConfig, reader};
+use super::{TenantConfig, reader, unsupported};
 use crate::resources::virtual_cluster_instance::{definition, template_name};
 use crate::resources::{VirtualClusterInstance, invalid};
 use crate::status::Cause;
@@ -62,11 +62,13 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     if old.is_some_and(|old| old.spec == new.spec) {
         return Vec::new();
     }
-    let unsupported = |vci: &VirtualClusterInstance| TenantConfig::of(vci).unsupported_fields(vci);
+    let fields = |vci: &VirtualClusterInstance| TenantConfig::of(vci).unsupported_fields(vci);
     let prefix = definition_path(new);
-    let mut known = old.map(unsupported).unwrap_or_default();
+    let mut known = old.map(fields).unwrap_or_default();
+    // The API server warns about these itself, because the schema marks them.
+    known.extend(unsupported::SPEC_FLAGS.map(|name| format!("spec.{name}")));
     known.extend(ALWAYS_SENT.map(|path| format!("{prefix}.{path}")));
-    let mut paths = unsupported(new);
+    let mut paths = fields(new);
     paths.retain(|path| !known.contains(path));
     let warning = |path: &String| format!("{path} is not supported and has no effect");
     let mut warnings: Vec<String> = paths.iter().take(MAX_WARNINGS).map(warning).collect();
@@ -74,7 +76,11 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
         warnings.push("more fields have no effect; see the condition SpecSupported".to_owned());
     }
     let version = chart_version(new);
-    if !version.is_empty() && old.map(chart_version).is_some_and(|old| !old.is_empty() && old != version) {
+    if !version.is_empty()
+        && old
+            .map(chart_version)
+            .is_some_and(|old| !old.is_empty() && old != version)
+    {
         warnings.push(format!(
             "{prefix}.{CHART_VERSION} has no effect, because no chart is installed; to upgrade Kubernetes, set \
              controlPlane.distro.k8s.version"
@@ -84,5 +90,7 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
 }
 
 fn chart_version(vci: &VirtualClusterInstance) -> &str {
-    definition(vci)["helmRelease"]["chart"]["version"].as_str().unwrap_or_default()
+    definition(vci)["helmRelease"]["chart"]["version"]
+        .as_str()
+        .unwrap_or_default()
 }

@@ -132,7 +132,10 @@ pub(super) const CONTROLLER_MANAGER: AllowList = AllowList {
         ("concurrent-namespace-syncs", Rule::Integer(1, 50)),
         ("concurrent-replicaset-syncs", Rule::Integer(1, 50)),
         ("concurrent-statefulset-syncs", Rule::Integer(1, 50)),
-        ("horizontal-pod-autoscaler-downscale-stabilization", Rule::Duration("0s", "1h")),
+        (
+            "horizontal-pod-autoscaler-downscale-stabilization",
+            Rule::Duration("0s", "1h"),
+        ),
         ("horizontal-pod-autoscaler-sync-period", Rule::Duration("5s", "1h")),
         ("kube-api-burst", Rule::Integer(10, 400)),
         ("kube-api-qps", Rule::Integer(5, 200)),
@@ -177,7 +180,10 @@ impl AllowList {
         let rules = self.rules.iter().chain(COMMON);
         let Some((_, rule)) = rules.clone().find(|(allowed, _)| *allowed == name) else {
             let allowed = Vec::from_iter(rules.map(|(allowed, _)| *allowed)).join(", ");
-            return Err(format!("{} is not allowed; the allowed arguments are {allowed}", printable(flag)));
+            return Err(format!(
+                "{} is not allowed; the allowed arguments are {allowed}",
+                printable(flag)
+            ));
         };
         if rule.accepts(value) {
             return Ok(());
@@ -198,11 +204,13 @@ impl Rule {
             Self::Duration(min, max) => (parse_duration(min)..=parse_duration(max)).contains(&parse_duration(value)),
             Self::OneOf(words) => words.contains(&value),
             Self::List(words) => value.split(',').all(|word| words.contains(&word)),
-            Self::Switches(names) => value.split(',').all(|switch| {
-                matches!(switch.split_once('='), Some((name, "true" | "false")) if names.contains(&name))
-            }),
+            Self::Switches(names) => value.split(',').all(
+                |switch| matches!(switch.split_once('='), Some((name, "true" | "false")) if names.contains(&name)),
+            ),
             Self::PortRange => {
-                let ports = value.split_once('-').map(|(first, last)| (integer(first), integer(last)));
+                let ports = value
+                    .split_once('-')
+                    .map(|(first, last)| (integer(first), integer(last)));
                 matches!(ports, Some((Some(first), Some(last))) if first > 0 && first < last && last <= 65_535)
             }
         }

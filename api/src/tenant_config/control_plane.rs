@@ -87,7 +87,8 @@ fn service_cidr(values: &mut Reader) -> Option<String> {
 }
 
 fn parse_service_network(text: &str) -> Result<Network, &'static str> {
-    let parse = |(address, length): (&str, &str)| -> Option<Network> { Some((address.parse().ok()?, length.parse().ok()?)) };
+    let parse =
+        |(address, length): (&str, &str)| -> Option<Network> { Some((address.parse().ok()?, length.parse().ok()?)) };
     let network = text.split_once('/').and_then(parse);
     let network = network.ok_or("must be one IPv4 range, such as 10.128.0.0/16")?;
     let (address, length) = network;

@@ -44,10 +44,18 @@ fn scaled(number: &str, scale: u128) -> Option<u128> {
     if whole.is_empty() && fraction.is_empty() || fraction.contains('.') {
         return None;
     }
-    let digits = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<u128>().ok() };
+    let digits = |text: &str| {
+        if text.is_empty() {
+            Some(0)
+        } else {
+            text.parse::<u128>().ok()
+        }
+    };
     let fraction = &fraction[..fraction.len().min(MAX_FRACTION_DIGITS)];
     let divisor = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
-    digits(whole)?.checked_mul(scale)?.checked_add(digits(fraction)? * scale / divisor)
+    digits(whole)?
+        .checked_mul(scale)?
+        .checked_add(digits(fraction)? * scale / divisor)
 }
 
 #[cfg(test)]
@@ -68,7 +76,9 @@ mod tests {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
         }
         let huge = format!("{}h", "9".repeat(60));
-        for text in ["", "5", "h", ".s", "7d", "-1s", "1h 5m", "1h5", "1.2.3s", "2562048h", &huge] {
+        for text in [
+            "", "5", "h", ".s", "7d", "-1s", "1h 5m", "1h5", "1.2.3s", "2562048h", &huge,
+        ] {
             assert_eq!(parse_duration(text), None, "{text}");
         }
     }

@@ -43,13 +43,20 @@ const PLATFORM: SleepForm = SleepForm {
 
 impl SleepForm {
     fn paths(&self) -> [&'static str; 4] {
-        [self.after_inactivity, self.schedule, self.wakeup_schedule, self.timezone]
+        [
+            self.after_inactivity,
+            self.schedule,
+            self.wakeup_schedule,
+            self.timezone,
+        ]
     }
 
     /// Translates a path of the current form into this one.
     fn translate(&self, path: &str) -> &'static str {
         let mut pairs = CURRENT.paths().into_iter().zip(self.paths());
-        pairs.find(|(current, _)| *current == path).map_or(self.section, |(_, own)| own)
+        pairs
+            .find(|(current, _)| *current == path)
+            .map_or(self.section, |(_, own)| own)
     }
 }
 

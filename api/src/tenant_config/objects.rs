@@ -1,8 +1,8 @@
 //! The objects that a definition applies inside its tenant cluster, and the store call that delivers them.
 //!
 //! They may be large and may contain Secrets, so an intent has only their digest. The agent sends that digest as the
-//! body of a store call, and the response is an [`ObjectBundle`] as JSON. A server that has other objects for the tenant
-//! cluster responds with 404.
+//! body of a store call, and the response is an [`ObjectBundle`] as JSON. A server that has other objects for the
+//! tenant cluster responds with 404.
 
 use super::reader::printable;
 use super::yaml;
@@ -179,7 +179,13 @@ impl Manifest {
             return Err("metadata.labels must be a mapping");
         }
         if let Some(metadata) = body["metadata"].as_object_mut() {
-            for name in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "uid"] {
+            for name in [
+                "creationTimestamp",
+                "generation",
+                "managedFields",
+                "resourceVersion",
+                "uid",
+            ] {
                 metadata.remove(name);
             }
         }
@@ -208,7 +214,10 @@ pub fn parse_manifests(text: &str) -> Result<Vec<Manifest>, String> {
     for (index, body) in bodies.into_iter().enumerate() {
         let manifest = Manifest::new(body).map_err(|reason| format!("object {}: {reason}", index + 1))?;
         let id = &manifest.id;
-        if matches!((id.kind.as_str(), id.name.as_str()), ("ConfigMap", INVENTORY_NAME) | ("LimitRange", LIMIT_RANGE_NAME)) {
+        if matches!(
+            (id.kind.as_str(), id.name.as_str()),
+            ("ConfigMap", INVENTORY_NAME) | ("LimitRange", LIMIT_RANGE_NAME)
+        ) {
             return Err(format!("{id} has a name that is reserved for Hanse"));
         }
         if !names.insert([id.group(), id.kind.as_str(), id.namespace.as_str(), id.name.as_str()].join("/")) {

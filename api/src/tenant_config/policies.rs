@@ -52,7 +52,10 @@ impl Enabled {
 /// Reads the limits of the quota, and the JSON manifest of the LimitRange, which is empty if there is none.
 pub(super) fn quota_and_limit_range(values: &mut Reader) -> (StringMap, String) {
     let (has_quota, has_range) = (Enabled::read(values, QUOTA), Enabled::read(values, LIMIT_RANGE));
-    for (section, applies) in [(QUOTA, has_quota.applies(has_range)), (LIMIT_RANGE, has_range.applies(has_quota))] {
+    for (section, applies) in [
+        (QUOTA, has_quota.applies(has_range)),
+        (LIMIT_RANGE, has_range.applies(has_quota)),
+    ] {
         if !applies {
             values.take(section);
         }
@@ -85,7 +88,10 @@ fn quota(values: &mut Reader) -> StringMap {
         let Some(error) = check_limit(resource, amount) else {
             return true;
         };
-        values.errors.push(Cause { field: field(&path), ..error });
+        values.errors.push(Cause {
+            field: field(&path),
+            ..error
+        });
         false
     });
     limits
@@ -132,7 +138,10 @@ fn check_amounts(values: &mut Reader, amounts: &[(&str, StringMap)]) {
             if !is_container_resource(resource) {
                 values.reject::<()>(&path, "must be cpu, memory, ephemeral-storage or an extended resource");
             } else if let Some(error) = check_limit("requests.cpu", amount) {
-                values.errors.push(Cause { field: field(&path), ..error });
+                values.errors.push(Cause {
+                    field: field(&path),
+                    ..error
+                });
             }
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn printable(text: &str) -> String {
     characters.map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The settings that have not been read yet, and the findings about those that have. Paths have dots between their parts.
+/// The settings that have not been read yet, and the findings about those that have. A path is keys joined by dots.
 pub(super) struct Reader {
     pub(super) remaining: Value,
     pub(super) errors: Vec<Cause>,
@@ -61,7 +61,8 @@ impl Reader {
 
     /// Records an error. It returns `None`, so that the setting has its default.
     pub(super) fn reject<T>(&mut self, path: &str, reason: &str) -> Option<T> {
-        self.errors.push(invalid(&field(path), format!("Invalid value: {reason}")));
+        self.errors
+            .push(invalid(&field(path), format!("Invalid value: {reason}")));
         None
     }
 
@@ -93,7 +94,10 @@ impl Reader {
     /// Reads a Go duration. Zero counts as absent.
     pub(super) fn duration(&mut self, path: &str) -> Option<Duration> {
         let text = self.string(path)?;
-        let reason = format!("{:?}: must be a duration in h, m or s, such as 90m or 168h", printable(&text));
+        let reason = format!(
+            "{:?}: must be a duration in h, m or s, such as 90m or 168h",
+            printable(&text)
+        );
         let duration = parse_duration(&text).or_else(|| self.reject(path, &reason));
         duration.filter(|duration| !duration.is_zero())
     }
@@ -109,7 +113,11 @@ impl Reader {
     pub(super) fn string_map(&mut self, path: &str) -> BTreeMap<String, String> {
         let entries = match self.take(path) {
             None => return BTreeMap::new(),
-            Some(Value::Object(map)) if map.len() <= MAX_ENTRIES && map.keys().all(|key| key.len() <= MAX_SCALAR_BYTES) => map,
+            Some(Value::Object(map))
+                if map.len() <= MAX_ENTRIES && map.keys().all(|key| key.len() <= MAX_SCALAR_BYTES) =>
+            {
+                map
+            }
             Some(_) => {
                 let reason = format!("must be a mapping with at most {MAX_ENTRIES} entries and short keys");
                 return self.reject(path, &reason).unwrap_or_default();

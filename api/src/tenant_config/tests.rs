@@ -9,7 +9,9 @@ fn parse(values: &str) -> TenantConfig {
 
 /// Returns a `vcluster.yaml` with one setting.
 fn setting(path: &str, value: Value) -> String {
-    path.rsplit('.').fold(value, |value, key| json!({ key: value })).to_string()
+    path.rsplit('.')
+        .fold(value, |value, key| json!({ key: value }))
+        .to_string()
 }
 
 fn error_fields(errors: &[Cause]) -> Vec<&str> {
@@ -34,8 +36,14 @@ fn block_flow_and_json_have_the_same_meaning() {
     let block = parse("sleep:\n  auto:\n    afterInactivity: 1h30m\ndeletion:\n  prevent: true\n");
     assert_eq!(block.sleep.after_inactivity, Some(Duration::from_secs(5400)));
     assert!(block.prevent_deletion && block.errors.is_empty() && block.unsupported.is_empty());
-    assert_eq!(parse("{sleep: {auto: {afterInactivity: 90m}}, deletion: {prevent: true}}"), block);
-    assert_eq!(parse(r#"{"sleep":{"auto":{"afterInactivity":"1.5h"}},"deletion":{"prevent":true}}"#), block);
+    assert_eq!(
+        parse("{sleep: {auto: {afterInactivity: 90m}}, deletion: {prevent: true}}"),
+        block
+    );
+    assert_eq!(
+        parse(r#"{"sleep":{"auto":{"afterInactivity":"1.5h"}},"deletion":{"prevent":true}}"#),
+        block
+    );
 }
 
 #[test]
@@ -92,7 +100,10 @@ fn invalid_setting_is_named_and_has_its_default() {
 #[test]
 fn only_arguments_on_the_allow_list_are_accepted() {
     let with = |process: &str, argument: &str| {
-        parse(&setting(&format!("controlPlane.distro.k8s.{process}.extraArgs"), json!([argument])))
+        parse(&setting(
+            &format!("controlPlane.distro.k8s.{process}.extraArgs"),
+            json!([argument]),
+        ))
     };
     for argument in [
         "--event-ttl=30m",
@@ -117,13 +128,19 @@ fn only_arguments_on_the_allow_list_are_accepted() {
         ("apiServer", "--event-ttl=30m --anonymous-auth=true"),
         ("apiServer", "--max-requests-inflight=0100"),
         ("apiServer", "--feature-gates=AllAlpha=true"),
-        ("apiServer", "--feature-gates=ImageVolume=true,CBORServingAndStorage=true"),
+        (
+            "apiServer",
+            "--feature-gates=ImageVolume=true,CBORServingAndStorage=true",
+        ),
         ("apiServer", "--runtime-config=api/all=true"),
         ("apiServer", "--runtime-config=/v1/componentstatuses=true"),
         ("apiServer", "--disable-admission-plugins=NodeRestriction"),
         ("apiServer", "--service-cluster-ip-range=10.0.0.0/16"),
         ("controllerManager", "--controllers=*"),
-        ("controllerManager", "--feature-gates=InTreePluginPortworxUnregister=false"),
+        (
+            "controllerManager",
+            "--feature-gates=InTreePluginPortworxUnregister=false",
+        ),
         ("scheduler", "--config=/etc/SECRET"),
         ("scheduler", "--event-ttl=30m"),
     ] {
@@ -146,7 +163,10 @@ fn legacy_forms_apply_unless_the_current_form_is_present() {
     assert_eq!(parse(legacy).delete_after, Some(Duration::from_secs(7200)));
     let both = parse(&format!("deletion: {{auto: {{afterInactivity: 3h}}}}\n{legacy}"));
     assert_eq!(both.delete_after, Some(Duration::from_secs(10_800)));
-    assert_eq!(both.unsupported, ["helmRelease.values[external.platform.autoDelete.afterInactivity]"]);
+    assert_eq!(
+        both.unsupported,
+        ["helmRelease.values[external.platform.autoDelete.afterInactivity]"]
+    );
 }
 
 #[test]
@@ -163,7 +183,11 @@ fn policies_apply_according_to_their_enabled_settings() {
             "policies:\n  resourceQuota: {{enabled: {quota}, quota: {{requests.cpu: 2}}}}\n  \
              limitRange: {{enabled: {range}, default: {{cpu: 1}}}}"
         ));
-        assert_eq!((!config.resource_quota.is_empty(), !config.limit_range.is_empty()), expected, "{quota} {range}");
+        assert_eq!(
+            (!config.resource_quota.is_empty(), !config.limit_range.is_empty()),
+            expected,
+            "{quota} {range}"
+        );
         assert_eq!(config.objects_digest.is_empty(), config.limit_range.is_empty());
         assert!(config.errors.is_empty() && config.unsupported.is_empty(), "{config:?}");
     }
@@ -205,13 +229,29 @@ fn every_field_that_asks_for_something_unsupported_is_named() {
 fn large_input_and_alias_bombs_are_rejected() {
     let mut laughs = "a0: &a0 [x, x, x, x, x, x, x, x]\n".to_owned();
     for n in 1..12 {
-        laughs.push_str(&format!("a{n}: &a{n} [{}]\n", vec![format!("*a{}", n - 1); 8].join(", ")));
+        laughs.push_str(&format!(
+            "a{n}: &a{n} [{}]\n",
+            vec![format!("*a{}", n - 1); 8].join(", ")
+        ));
     }
     let wide = format!("a: &a {}\nb: [{}]\n", "x".repeat(100_000), ["*a"; 50].join(", "));
     let deep = format!("a: {}{}", "[".repeat(5000), "]".repeat(5000));
     let long = format!("# {}", "x".repeat(MAX_VALUES_BYTES));
-    for values in [laughs.as_str(), &wide, &deep, &long, "a: 1\n---\nb: 2", "[a]", "a: 1\na: 2", "a: ["] {
-        assert_eq!(error_fields(&parse(values).errors), ["helmRelease.values"], "{values:.80}");
+    for values in [
+        laughs.as_str(),
+        &wide,
+        &deep,
+        &long,
+        "a: 1\n---\nb: 2",
+        "[a]",
+        "a: 1\na: 2",
+        "a: [",
+    ] {
+        assert_eq!(
+            error_fields(&parse(values).errors),
+            ["helmRelease.values"],
+            "{values:.80}"
+        );
     }
     let many = String::from_iter((0..1000).map(|n| format!("key{n}: 1\n")));
     assert_eq!(parse(&many).unsupported.len(), MAX_FINDINGS);
@@ -224,7 +264,12 @@ fn manifest(kind: &str, name: &str) -> String {
 #[test]
 fn objects_are_ordered_by_their_dependencies() {
     let list = "---\nkind: List\nitems: [{apiVersion: v1, kind: Secret, metadata: {name: s}, mode: 0644}]\n";
-    let kinds = ["ValidatingWebhookConfiguration", "Widget", "CustomResourceDefinition", "Namespace"];
+    let kinds = [
+        "ValidatingWebhookConfiguration",
+        "Widget",
+        "CustomResourceDefinition",
+        "Namespace",
+    ];
     let manifests = parse_manifests(&(kinds.map(|kind| manifest(kind, "a")).concat() + list)).unwrap();
     let order = Vec::from_iter(manifests.iter().map(|manifest| manifest.id.kind.as_str()));
     assert_eq!(order, [kinds[3], kinds[2], "Secret", kinds[1], kinds[0]]);
@@ -241,8 +286,14 @@ fn invalid_objects_are_rejected_and_not_delivered() {
         (manifest("a/b", "x"), "kind"),
         (manifest("Secret", "a").repeat(2), "twice"),
         (manifest("ConfigMap", objects::INVENTORY_NAME), "reserved"),
-        (String::from_iter((0..=MAX_OBJECTS).map(|n| manifest("Secret", &n.to_string()))), "200 objects"),
-        (String::from_iter((0..40).map(|n| manifest(&format!("K{n}"), "a"))), "kinds"),
+        (
+            String::from_iter((0..=MAX_OBJECTS).map(|n| manifest("Secret", &n.to_string()))),
+            "200 objects",
+        ),
+        (
+            String::from_iter((0..40).map(|n| manifest(&format!("K{n}"), "a"))),
+            "kinds",
+        ),
     ] {
         let definition = json!({ "objects": objects });
         let config = TenantConfig::parse(&definition);
@@ -254,13 +305,20 @@ fn invalid_objects_are_rejected_and_not_delivered() {
 
 #[test]
 fn service_range_cannot_change_once_it_is_in_use() {
-    let with = |cidr: &str| tenant(json!({ "helmRelease": { "values": setting("networking.serviceCIDR", json!(cidr)) } }));
+    let with =
+        |cidr: &str| tenant(json!({ "helmRelease": { "values": setting("networking.serviceCIDR", json!(cidr)) } }));
     let mut old = with("10.128.0.0/20");
-    assert!(admission::validate(Some(&old), &with("")).is_empty(), "it has not been deployed");
+    assert!(
+        admission::validate(Some(&old), &with("")).is_empty(),
+        "it has not been deployed"
+    );
     old.status.service_cidr = "10.128.0.0/20".into();
     for mut new in [with(""), with("172.20.0.0/16")] {
         let errors = admission::validate(Some(&old), &new);
-        assert_eq!(error_fields(&errors), ["spec.template.helmRelease.values[networking.serviceCIDR]"]);
+        assert_eq!(
+            error_fields(&errors),
+            ["spec.template.helmRelease.values[networking.serviceCIDR]"]
+        );
         // A template can change the definition without admission.
         new.status = old.status.clone();
         let config = TenantConfig::of(&new);

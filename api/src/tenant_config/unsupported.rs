@@ -6,8 +6,16 @@ use crate::name::project_of_namespace;
 use crate::resources::VirtualClusterInstance;
 use serde_json::Value;
 
+/// Flags of `spec` that ask for another runtime.
+pub(super) const SPEC_FLAGS: [&str; 3] = ["external", "networkPeer", "standalone"];
 /// Fields of a definition that are implemented.
-const IMPLEMENTED: [&str; 5] = ["access", "helmRelease.values", "instanceTemplate", "metadata", "objects"];
+const IMPLEMENTED: [&str; 5] = [
+    "access",
+    "helmRelease.values",
+    "instanceTemplate",
+    "metadata",
+    "objects",
+];
 /// Fields of a definition, each with the value that describes what Hanse does anyway.
 const DEFINITION_FACTS: [(&str, &str); 3] = [
     ("forwardTokenMode", "Off"),
@@ -37,7 +45,7 @@ const WITHOUT_REQUEST: [&str; 5] = [
 /// Returns the unsupported fields of `spec`, outside the definition.
 pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<String> {
     let is_set = |name: &&str| vci.spec.other.get(*name).and_then(Value::as_bool) == Some(true);
-    let set = ["external", "networkPeer", "standalone"].into_iter().filter(is_set);
+    let set = SPEC_FLAGS.into_iter().filter(is_set);
     let mut paths: Vec<String> = set.map(|name| format!("spec.{name}")).collect();
     // Placement fills in this name for the clients that display it. No namespace is created.
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
@@ -52,7 +60,10 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<String> {
 /// Returns the unsupported fields of a definition, outside `vcluster.yaml`.
 pub(super) fn in_definition(definition: &Value) -> Vec<String> {
     let is_honoured = |path: &str, value: &Value| {
-        IMPLEMENTED.contains(&path) || value.as_str().is_some_and(|text| DEFINITION_FACTS.contains(&(path, text)))
+        IMPLEMENTED.contains(&path)
+            || value
+                .as_str()
+                .is_some_and(|text| DEFINITION_FACTS.contains(&(path, text)))
     };
     let mut paths = Vec::new();
     collect_leaves(definition, "", &is_honoured, &mut paths);
@@ -91,7 +102,12 @@ fn collect_leaves(value: &Value, path: &str, is_honoured: &dyn Fn(&str, &Value) 
         Value::Object(fields) => {
             let separator = if path.is_empty() { "" } else { "." };
             for (key, child) in fields {
-                collect_leaves(child, &printable(&format!("{path}{separator}{key}")), is_honoured, paths);
+                collect_leaves(
+                    child,
+                    &printable(&format!("{path}{separator}{key}")),
+                    is_honoured,
+                    paths,
+                );
             }
         }
         _ => paths.push(path.to_owned()),

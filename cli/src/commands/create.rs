@@ -3,6 +3,7 @@
 use super::definition::DefinitionArgs;
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::definition_report;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs};
 use crate::objects;
@@ -101,7 +102,10 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
         args.timeout.timeout,
     )
     .await?;
+    let names = (new_tenant.project.as_str(), new_tenant.name.as_str());
+    let warnings = definition_report::wait_applied(app, &management, names, &mut step, args.timeout.timeout).await?;
     step.done("ready");
+    warnings.iter().for_each(|warning| app.output.note(warning));
     let project = if new_tenant.project == "default" {
         String::new()
     } else {

@@ -138,9 +138,10 @@ pub trait Kind: Send + Sync + 'static {
         None
     }
 
-    /// Returns the path of a field that `object` sets and Hanse ignores, unless the schema already marks it as ignored.
-    fn ignored_field(&self, _object: &Value) -> Option<&'static str> {
-        None
+    /// Returns warnings about a stored change, besides those for the fields that the schema marks as ignored. For a
+    /// create, `old` is null.
+    fn warnings(&self, _old: &Value, _new: &Value) -> Vec<String> {
+        Vec::new()
     }
 
     /// Returns true if objects have top-level fields besides `metadata`, `spec` and `status`.

@@ -131,8 +131,21 @@ async fn ignored_fields_produce_a_warning() {
     let values = |text: &str| json!({ "template": { "helmRelease": { "values": text } } });
     for (spec, warned) in [
         (
-            values("telemetry:\n  machineID: x\nsync: {}\n"),
-            "spec.template.helmRelease.values ",
+            values("telemetry:\n  machineID: x\nsync: {toHost: {ingresses: {enabled: true}}}\n"),
+            "spec.template.helmRelease.values[sync.toHost.ingresses.enabled] ",
+        ),
+        (
+            json!({ "template": { "charts": [{ "name": "a" }] } }),
+            "spec.template.charts ",
+        ),
+        (json!({ "networkPeer": true }), "spec.networkPeer "),
+        (
+            json!({ "clusterRef": { "namespace": "mine" } }),
+            "spec.clusterRef.namespace ",
+        ),
+        (
+            json!({ "template": { "forwardToken": true, "pro": { "enabled": true } } }),
+            "",
         ),
         (values("telemetry:\n  machineID: x\n"), ""),
     ] {

@@ -65,6 +65,7 @@ mod secrets;
 mod smuggling;
 mod templates;
 mod tenant_authority;
+mod tenant_config;
 mod tenant_impersonation;
 mod throttle;
 mod undecodable;

@@ -315,7 +315,7 @@ pub(crate) fn tenant_intent(
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: hanse_api::resources::virtual_cluster_instance::custom_roles(tenant),
         kubernetes_version: String::new(), // PLACEHOLDER(runtime)
-        control_plane: config.control_plane.clone(),
+        control_plane: config.control_plane_of(tenant),
         objects_digest: config.objects_digest.clone(),
         pki: None,
     }

@@ -281,6 +281,11 @@ fn compute_status(
         deployed(&host, report),
         ready(&host, report),
     ];
+    observed.extend(crate::tenant_settings::observe(
+        cache.config(object_ref),
+        tenant,
+        report,
+    ));
     match limits_condition(&tenant.metadata, spec.limits) {
         Some(condition) => observed.push(condition),
         None => conditions::clear(&mut tenant.status.conditions, STORE_LIMITED),

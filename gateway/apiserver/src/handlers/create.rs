@@ -38,8 +38,8 @@ pub(crate) async fn create(
     warnings.extend(object::deduplicate_owners(&mut object));
     check_type(call, &object)?;
     conformance::check(call, &object)?;
-    warnings.extend(ignored_fields::warnings(call, &Value::Null, &object));
     let created = insert(server, call, object, None).await?;
+    warnings.extend(ignored_fields::warnings(call, &Value::Null, &created));
     let response = response::json(
         StatusCode::CREATED,
         &renderer.object(created, server.backend.clock.wall()),

@@ -11,14 +11,8 @@ pub(crate) fn warnings(call: &ResourceRequest<'_>, old: &Value, new: &Value) -> 
         !is_unset(new_value) && new_value != old_value
     };
     let fields = schema::for_kind(call.kind).ignored_fields.iter().filter(is_new);
-    let mut paths: Vec<String> = fields.map(|name| format!("spec.{name}")).collect();
-    let extra = call
-        .kind
-        .ignored_field(new)
-        .filter(|_| call.kind.ignored_field(old).is_none());
-    paths.extend(extra.map(str::to_owned));
-    let warning = |path: String| format!("{path} is stored but has no effect in this version");
-    paths.into_iter().map(warning).collect()
+    let warnings = fields.map(|name| format!("spec.{name} is stored but has no effect in this version"));
+    warnings.chain(call.kind.warnings(old, new)).collect()
 }
 
 /// Returns true if a value is empty or disables its feature.

@@ -142,6 +142,10 @@ impl Kind for StorageAlias {
         self.inner.prepare_update(old, new);
     }
 
+    fn warnings(&self, old: &Value, new: &Value) -> Vec<String> {
+        self.inner.warnings(old, new)
+    }
+
     fn validate(&self, object: &Value) -> Vec<Cause> {
         self.inner.validate(object)
     }

@@ -13,6 +13,7 @@ use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance as rules;
 use hanse_api::status::{Cause, Status};
+use hanse_api::tenant_config::admission as config_rules;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -93,15 +94,9 @@ impl Kind for VirtualClusterInstances {
         KindSchemas::of::<hanse_api::resources::VciSpec, hanse_api::resources::VciStatus>()
     }
 
-    /// Reports Helm values as ignored, except for the `telemetry` section that the `vcluster` CLI always sends.
-    fn ignored_field(&self, object: &Value) -> Option<&'static str> {
-        let values = object["spec"]["template"]["helmRelease"]["values"].as_str()?;
-        let is_user_value =
-            |line: &str| line.starts_with(|c: char| c.is_alphabetic()) && !line.starts_with("telemetry:");
-        values
-            .lines()
-            .any(is_user_value)
-            .then_some("spec.template.helmRelease.values")
+    fn warnings(&self, old: &Value, new: &Value) -> Vec<String> {
+        let old = typed(old).ok();
+        typed(new).map_or_else(|_| Vec::new(), |new| config_rules::warnings(old.as_ref(), &new))
     }
 
     fn is_served_as_stored(&self, extended: bool) -> bool {
@@ -164,14 +159,20 @@ impl Kind for VirtualClusterInstances {
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, rules::validate)
+        check(object, |new| {
+            [rules::validate(new), config_rules::validate(None, new)].concat()
+        })
     }
 
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
         match (typed(old), typed(new)) {
-            (Ok(old), Ok(new)) => rules::validate_update(&old, &new),
+            (Ok(old), Ok(new)) => [
+                rules::validate_update(&old, &new),
+                config_rules::validate(Some(&old), &new),
+            ]
+            .concat(),
             // An undecodable stored object must remain repairable.
-            (Err(_), Ok(new)) => rules::validate(&new),
+            (Err(_), Ok(new)) => [rules::validate(&new), config_rules::validate(None, &new)].concat(),
             (_, Err(error)) => vec![error],
         }
     }

@@ -1,0 +1,354 @@
+//! Requests to a tenant's API server. Its administrator can register webhooks and aggregated APIs, and so controls the
+//! responses. Each is bounded in time and size, and only metadata is decoded.
+
+use bytes::BytesMut;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use hanse_api::tenant_config::objects::ObjectId;
+use hanse_runtime::clock::{SharedClock, timeout};
+use http::Method;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use kube::Client;
+use kube::client::Body;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// Label of every object that the agent applies.
+pub(super) const APPLIED_LABEL: &str = "hanse.dev/applied";
+/// Timeout of one request, and of the start of a watch.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum size in bytes of a response, and of one event of a watch.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+/// Maximum number of characters that are kept of the API server's reason for a rejection.
+const MAX_MESSAGE_CHARS: usize = 200;
+
+const JSON: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+/// Characters that are escaped in a segment of a path.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+/// A failed request.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ApiError {
+    #[error("{message} (status {code})")]
+    Rejected { code: u16, message: String },
+    #[error("the connection to the API server failed")]
+    Connection,
+    #[error("the API server did not respond in time")]
+    Timeout,
+    #[error("the API server's response is malformed or too large")]
+    Malformed,
+}
+
+/// Turns the error for an object that does not exist into `None`.
+pub(super) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+    match result {
+        Err(ApiError::Rejected { code: 404, .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// The metadata that the agent reads.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Metadata {
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) uid: String,
+    pub(super) resource_version: String,
+    pub(super) deletion_timestamp: Option<IgnoredAny>,
+    pub(super) labels: Labels,
+}
+
+/// The labels that the agent reads.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Labels {
+    #[serde(rename = "hanse.dev/applied")]
+    pub(super) applied: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Object {
+    metadata: Metadata,
+}
+
+/// An added, modified or deleted object.
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) metadata: Metadata,
+    pub(super) is_deleted: bool,
+}
+
+/// The resource that serves a kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Resource {
+    /// Path of its group and version.
+    prefix: String,
+    plural: String,
+    pub(super) is_namespaced: bool,
+}
+
+impl Resource {
+    /// Returns a resource of the core group.
+    pub(super) fn core(plural: &str, is_namespaced: bool) -> Self {
+        Self {
+            prefix: "/api/v1".to_owned(),
+            plural: plural.to_owned(),
+            is_namespaced,
+        }
+    }
+
+    /// Returns the path of its objects in all namespaces.
+    pub(super) fn collection(&self) -> String {
+        format!("{}/{}", self.prefix, self.plural)
+    }
+
+    /// Returns the path of one object.
+    pub(super) fn path(&self, namespace: &str, name: &str) -> String {
+        let (prefix, plural, name) = (&self.prefix, &self.plural, utf8_percent_encode(name, ESCAPED));
+        if self.is_namespaced {
+            format!(
+                "{prefix}/namespaces/{}/{plural}/{name}",
+                utf8_percent_encode(namespace, ESCAPED)
+            )
+        } else {
+            format!("{prefix}/{plural}/{name}")
+        }
+    }
+}
+
+/// Client of one tenant's API server.
+#[derive(Clone)]
+pub(super) struct TenantApi {
+    client: Client,
+    pub(super) clock: SharedClock,
+}
+
+impl TenantApi {
+    pub(super) const fn new(client: Client, clock: SharedClock) -> Self {
+        Self { client, clock }
+    }
+
+    /// Returns the resource for the kind of `id`, or `None` if the API server does not serve it.
+    pub(super) async fn discover(&self, id: &ObjectId) -> Result<Option<Resource>, ApiError> {
+        #[derive(Deserialize)]
+        struct Entry {
+            name: String,
+            kind: String,
+            namespaced: bool,
+        }
+        #[derive(Deserialize)]
+        struct Version {
+            resources: Option<Vec<Entry>>,
+        }
+        let root = if id.group().is_empty() { "api" } else { "apis" };
+        let prefix = format!("/{root}/{}", id.api_version);
+        let version: Option<Version> = optional(self.get(&prefix).await)?;
+        let mut entries = version.and_then(|version| version.resources).into_iter().flatten();
+        // This also leaves out subresources, whose names contain a slash.
+        let entry = entries.find(|entry| entry.kind == id.kind && hanse_api::name::check_label(&entry.name).is_ok());
+        Ok(entry.map(|entry| Resource {
+            prefix,
+            plural: entry.name,
+            is_namespaced: entry.namespaced,
+        }))
+    }
+
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+        self.call(Method::GET, path, JSON, None).await
+    }
+
+    pub(super) async fn get_metadata(&self, path: &str) -> Result<Metadata, ApiError> {
+        let object: Object = self.call(Method::GET, path, METADATA, None).await?;
+        Ok(object.metadata)
+    }
+
+    /// Lists at most `limit` objects.
+    pub(super) async fn list(&self, resource: &Resource, limit: usize) -> Result<Vec<Metadata>, ApiError> {
+        #[derive(Deserialize)]
+        struct List {
+            items: Option<Vec<Object>>,
+        }
+        let path = format!("{}?limit={limit}", resource.collection());
+        let list: List = self.call(Method::GET, &path, METADATA_LIST, None).await?;
+        Ok(list
+            .items
+            .into_iter()
+            .flatten()
+            .take(limit)
+            .map(|object| object.metadata)
+            .collect())
+    }
+
+    /// Applies an object, and takes over the fields that it sets. Returns the object's resource version.
+    pub(super) async fn apply(&self, path: &str, body: &Value) -> Result<String, ApiError> {
+        let path = format!("{path}?fieldManager=hanse&force=true");
+        let object: Object = self.call(Method::PATCH, &path, METADATA, Some(body)).await?;
+        Ok(object.metadata.resource_version)
+    }
+
+    /// Deletes an object, unless it has been replaced by another of the same name.
+    pub(super) async fn delete(&self, path: &str, uid: &str) -> Result<(), ApiError> {
+        let options = json!({ "preconditions": { "uid": uid }, "propagationPolicy": "Background" });
+        let deleted: Result<IgnoredAny, ApiError> = self.call(Method::DELETE, path, JSON, Some(&options)).await;
+        optional(deleted).map(|_gone| ())
+    }
+
+    /// Starts a watch, of all objects or only of those with [`APPLIED_LABEL`]. The stream ends at the first error.
+    pub(super) async fn watch(
+        &self,
+        resource: &Resource,
+        only_applied: bool,
+    ) -> Result<BoxStream<'static, Change>, ApiError> {
+        let selector = if only_applied { APPLIED_LABEL } else { "" };
+        let path = format!(
+            "{}?watch=true&resourceVersion=0&labelSelector={selector}",
+            resource.collection()
+        );
+        let started = timeout(
+            &*self.clock,
+            REQUEST_TIMEOUT,
+            self.send(Method::GET, &path, METADATA, None),
+        )
+        .await;
+        let body = started.unwrap_or(Err(ApiError::Timeout))?;
+        let changes = futures::stream::unfold((body, BytesMut::new()), |(mut body, mut buffer)| async move {
+            let change = next_change(&mut body, &mut buffer).await?;
+            Some((change, (body, buffer)))
+        });
+        Ok(changes.boxed())
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<&Value>,
+    ) -> Result<T, ApiError> {
+        let exchange = async { read(self.send(method, path, accept, body).await?).await };
+        let bytes = timeout(&*self.clock, REQUEST_TIMEOUT, exchange).await;
+        serde_json::from_slice(&bytes.unwrap_or(Err(ApiError::Timeout))?)
+            .map_err(|_may_quote_secret| ApiError::Malformed)
+    }
+
+    /// Sends a request, and returns the body of a successful response.
+    async fn send(&self, method: Method, path: &str, accept: &str, body: Option<&Value>) -> Result<Body, ApiError> {
+        #[derive(Default, Deserialize)]
+        struct Status {
+            message: String,
+        }
+        let content_type = if method == Method::PATCH {
+            "application/apply-patch+yaml"
+        } else {
+            JSON
+        };
+        let bytes = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
+        let request = http::Request::builder().method(method).uri(path);
+        let request = request
+            .header(ACCEPT, accept)
+            .header(CONTENT_TYPE, content_type)
+            .body(Body::from(bytes));
+        let request = request.map_err(|_invalid| ApiError::Malformed)?;
+        let response = self
+            .client
+            .send(request)
+            .await
+            .map_err(|_failed| ApiError::Connection)?;
+        let code = response.status();
+        if code.is_success() {
+            return Ok(response.into_body());
+        }
+        let status: Status = serde_json::from_slice(&read(response.into_body()).await?).unwrap_or_default();
+        let message = status.message.chars().take(MAX_MESSAGE_CHARS).collect();
+        Err(ApiError::Rejected {
+            code: code.as_u16(),
+            message,
+        })
+    }
+}
+
+async fn read(body: Body) -> Result<bytes::Bytes, ApiError> {
+    match Limited::new(body, MAX_RESPONSE_BYTES).collect().await {
+        Ok(collected) => Ok(collected.to_bytes()),
+        Err(error) if error.is::<LengthLimitError>() => Err(ApiError::Malformed),
+        Err(_failed) => Err(ApiError::Connection),
+    }
+}
+
+/// Reads the next event of a watch. Returns `None` if the watch has ended or failed.
+async fn next_change(body: &mut Body, buffer: &mut BytesMut) -> Option<Change> {
+    #[derive(Deserialize)]
+    struct Event {
+        #[serde(rename = "type")]
+        kind: String,
+        object: Object,
+    }
+    let mut searched = 0;
+    while !buffer[searched..].contains(&b'\n') {
+        searched = buffer.len();
+        if searched > MAX_RESPONSE_BYTES {
+            return None;
+        }
+        if let Ok(data) = body.frame().await?.ok()?.into_data() {
+            buffer.extend_from_slice(&data);
+        }
+    }
+    let end = buffer.iter().position(|byte| *byte == b'\n')?;
+    let event: Event = serde_json::from_slice(&buffer.split_to(end + 1)).ok()?;
+    (event.kind != "ERROR").then(|| Change {
+        is_deleted: event.kind == "DELETED",
+        metadata: event.object.metadata,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use hanse_runtime::clock::testing::ManualClock;
+    use http_body_util::StreamBody;
+    use std::convert::Infallible;
+    use std::sync::Arc;
+
+    /// Returns a client whose responses consist of `chunks` times 64 KiB without a line break, and never end.
+    fn hostile(chunks: usize) -> (TenantApi, Arc<ManualClock>) {
+        let service = tower::service_fn(move |_request: http::Request<Body>| async move {
+            let frame = || Ok::<_, Infallible>(http_body::Frame::data(Bytes::from(vec![b' '; 64 << 10])));
+            let frames = futures::stream::repeat_with(frame)
+                .take(chunks)
+                .chain(futures::stream::pending());
+            Ok::<_, Infallible>(http::Response::new(StreamBody::new(frames)))
+        });
+        let clock = Arc::new(ManualClock::new(hanse_api::Timestamp::default()));
+        (TenantApi::new(Client::new(service, "default"), clock.clone()), clock)
+    }
+
+    #[tokio::test]
+    async fn endless_response_is_cut_off() {
+        let (api, _clock) = hostile(usize::MAX);
+        assert_eq!(api.get_metadata("/api/v1/x").await.err(), Some(ApiError::Malformed));
+        let mut changes = api.watch(&Resource::core("secrets", true), true).await.unwrap();
+        assert!(changes.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn stalled_response_times_out() {
+        let (api, clock) = hostile(1);
+        let mut request = std::pin::pin!(api.get_metadata("/api/v1/x"));
+        assert!(futures::poll!(&mut request).is_pending());
+        clock.advance(REQUEST_TIMEOUT);
+        assert_eq!(request.await.err(), Some(ApiError::Timeout));
+    }
+
+    #[test]
+    fn name_cannot_leave_its_segment() {
+        let path = Resource::core("secrets", true).path("a/b", "c?d=e#f");
+        assert_eq!(path, "/api/v1/namespaces/a%2Fb/secrets/c%3Fd%3De%23f");
+    }
+}

@@ -1,0 +1,351 @@
+//! Applies and prunes objects, and watches them for changes.
+//!
+//! The watch of a kind starts before its objects are applied, so no later change is missed. An object is applied again
+//! only if an event shows another resource version than the one that the last apply returned.
+
+use super::api::{APPLIED_LABEL, ApiError, Change, Resource, TenantApi, optional};
+use super::inventory::{self, Inventory, Removal, limit_range_id};
+use futures::StreamExt;
+use futures::stream::{BoxStream, SelectAll};
+use hanse_api::tenant_config::objects::{INVENTORY_NAME, Manifest, ObjectBundle, ObjectId, parse_manifests};
+use hanse_runtime::clock::timeout;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Maximum number of namespaces that get the LimitRange. With more, the sync reports a failure.
+const MAX_NAMESPACES: usize = 1000;
+/// Time after a CustomResourceDefinition is applied during which a missing kind is awaited instead of reported.
+const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between discovery requests during that time.
+const ESTABLISH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The parsed objects of a definition.
+#[derive(Debug, Default)]
+pub(super) struct DesiredObjects {
+    manifests: Vec<Manifest>,
+    limit_range: Option<Manifest>,
+}
+
+impl DesiredObjects {
+    pub(super) fn parse(bundle: &ObjectBundle) -> Option<Self> {
+        let limit_range = match bundle.limit_range.as_str() {
+            "" => None,
+            text => Some(Manifest::new(serde_json::from_str(text).ok()?).ok()?),
+        };
+        Some(Self {
+            manifests: parse_manifests(&bundle.manifests).ok()?,
+            limit_range,
+        })
+    }
+
+    fn ids(&self) -> BTreeSet<ObjectId> {
+        let all = self.manifests.iter().chain(&self.limit_range);
+        all.map(|manifest| manifest.id.clone()).collect()
+    }
+}
+
+/// What a watch reports.
+enum Event {
+    /// The object at a path has this resource version, or none if it was deleted or lost its label.
+    Object(String, Option<String>),
+    Namespace,
+    Ended,
+}
+
+/// API version and kind.
+type KindKey = (String, String);
+
+/// Applies the objects of one definition.
+pub(super) struct Applier {
+    api: TenantApi,
+    /// Result of discovery by kind, or the reason why the kind cannot be used. Failures last for one pass.
+    resources: BTreeMap<KindKey, Result<Option<Resource>, ApiError>>,
+    /// Whether a watch has started, by collection and by whether it has the label selector. Failures last for one pass.
+    watches: BTreeMap<(String, bool), bool>,
+    events: SelectAll<BoxStream<'static, Event>>,
+    /// Resource versions of the objects that are known to be in sync, by path.
+    applied: BTreeMap<String, String>,
+    /// The entries that the tenant cluster's inventory has. `None` until it is read.
+    recorded: Option<BTreeSet<ObjectId>>,
+    has_drifted: bool,
+    await_kinds_until: Duration,
+}
+
+impl Applier {
+    pub(super) fn new(api: TenantApi) -> Self {
+        Self {
+            api,
+            resources: BTreeMap::new(),
+            watches: BTreeMap::new(),
+            events: SelectAll::new(),
+            applied: BTreeMap::new(),
+            recorded: None,
+            has_drifted: false,
+            await_kinds_until: Duration::ZERO,
+        }
+    }
+
+    /// Returns true if a change of any object will be noticed.
+    pub(super) fn is_watching_all(&self) -> bool {
+        self.watches.values().all(|has_started| *has_started)
+    }
+
+    /// Handles the events of the watches for `duration`.
+    pub(super) async fn observe_for(&mut self, duration: Duration) {
+        let clock = self.api.clock.clone();
+        let deadline = clock.mono() + duration;
+        while clock.mono() < deadline {
+            if timeout(&*clock, deadline.saturating_sub(clock.mono()), self.observe())
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    /// Waits until another pass is necessary.
+    pub(super) async fn drifted(&mut self) {
+        while !self.has_drifted {
+            self.observe().await;
+        }
+    }
+
+    /// Handles the next event. This function is cancel safe.
+    async fn observe(&mut self) {
+        let Some(event) = self.events.next().await else {
+            return std::future::pending().await;
+        };
+        match event {
+            Event::Object(path, version) => {
+                if self
+                    .applied
+                    .get(&path)
+                    .is_some_and(|applied| Some(applied) != version.as_ref())
+                {
+                    self.applied.remove(&path);
+                    self.has_drifted = true;
+                }
+            }
+            Event::Namespace => self.has_drifted = true,
+            // Events may be lost, or a kind may be gone.
+            Event::Ended => {
+                *self = Self::new(self.api.clone());
+                self.has_drifted = true;
+            }
+        }
+    }
+
+    /// Applies the objects that are not known to be in sync, and prunes those that are no longer desired. The error
+    /// describes the first failure. An object that fails does not hold up the others.
+    pub(super) async fn pass(&mut self, desired: &DesiredObjects, inventory: &mut Inventory) -> Result<(), String> {
+        self.has_drifted = false;
+        self.resources.retain(|_, resource| matches!(resource, Ok(Some(_))));
+        self.watches.retain(|_, has_started| *has_started);
+        self.load(inventory).await?;
+        let wanted = desired.ids();
+        let stale = inventory.update(&wanted);
+        self.record(inventory).await?;
+        let mut errors = Vec::new();
+        // The LimitRange must exist before the pods and workloads of the definition.
+        let first_others = desired
+            .manifests
+            .partition_point(|manifest| manifest.id.kind == "Namespace");
+        let (namespaces, others) = desired.manifests.split_at(first_others);
+        for manifest in namespaces {
+            errors.extend(self.apply(manifest).await.err());
+        }
+        if let Some(limit_range) = &desired.limit_range {
+            errors.extend(self.apply_everywhere(limit_range).await.err());
+        }
+        for manifest in others {
+            errors.extend(self.apply(manifest).await.err());
+        }
+        for id in stale {
+            match self.prune(&id, &wanted).await {
+                Ok(()) => {
+                    inventory.ids.remove(&id);
+                }
+                Err(error) => errors.push(describe("remove", &id, error)),
+            }
+        }
+        errors.extend(self.record(inventory).await.err());
+        match errors.as_slice() {
+            [] => Ok(()),
+            [only] => Err(only.clone()),
+            [first, ..] => Err(format!("{} objects failed, the first with: {first}", errors.len())),
+        }
+    }
+
+    async fn load(&mut self, inventory: &mut Inventory) -> Result<(), String> {
+        if self.recorded.is_none() {
+            let stored = optional(self.api.get::<inventory::Stored>(&inventory_path()).await);
+            let mut recorded = Inventory::default();
+            if let Some(stored) = stored.map_err(|error| describe("read", &inventory::id(), error))? {
+                recorded.merge(&stored);
+            }
+            inventory.ids.extend(recorded.ids.iter().cloned());
+            self.recorded = Some(recorded.ids);
+        }
+        Ok(())
+    }
+
+    /// Writes the inventory, or deletes it if it has become empty.
+    async fn record(&mut self, inventory: &Inventory) -> Result<(), String> {
+        let has_changed = self.recorded.as_ref() != Some(&inventory.ids);
+        if has_changed {
+            self.applied.remove(&inventory_path());
+        }
+        if !inventory.ids.is_empty() {
+            self.apply(&inventory.manifest()).await?;
+        } else if has_changed {
+            let removed = self.delete(&inventory_path()).await;
+            removed.map_err(|error| describe("remove", &inventory::id(), error))?;
+        }
+        self.recorded = Some(inventory.ids.clone());
+        Ok(())
+    }
+
+    async fn apply_everywhere(&mut self, limit_range: &Manifest) -> Result<(), String> {
+        let resource = Resource::core("namespaces", false);
+        self.watch(&resource, false).await;
+        let namespaces = self.api.list(&resource, MAX_NAMESPACES + 1).await;
+        let namespaces = namespaces.map_err(|error| format!("cannot list the namespaces: {error}"))?;
+        let too_many = namespaces.len() > MAX_NAMESPACES;
+        let mut first_error = too_many.then(|| format!("only {MAX_NAMESPACES} namespaces can get the LimitRange"));
+        for namespace in namespaces.iter().take(MAX_NAMESPACES) {
+            if namespace.deletion_timestamp.is_none() {
+                let manifest = Manifest {
+                    id: limit_range_id(&namespace.name),
+                    body: limit_range.body.clone(),
+                };
+                let error = self.apply(&manifest).await.err();
+                first_error = first_error.or(error);
+            }
+        }
+        first_error.map_or(Ok(()), Err)
+    }
+
+    async fn apply(&mut self, manifest: &Manifest) -> Result<(), String> {
+        let id = &manifest.id;
+        let resource = self.resource(id).await.map_err(|error| describe("apply", id, error))?;
+        let Some(resource) = resource else {
+            let (kind, version) = (&id.kind, &id.api_version);
+            return Err(format!(
+                "kind {kind} of {version} is missing; create its CustomResourceDefinition"
+            ));
+        };
+        let is_watched = self.watch(&resource, true).await;
+        let path = resource.path(&id.namespace, &id.name);
+        if self.applied.contains_key(&path) {
+            return Ok(());
+        }
+        let mut body = manifest.body.clone();
+        body["metadata"]["labels"][APPLIED_LABEL] = "true".into();
+        if let Some(metadata) = body["metadata"].as_object_mut() {
+            // The path has the namespace, if the kind has one.
+            metadata.remove("namespace");
+        }
+        let applied = self.api.apply(&path, &body).await;
+        if applied.is_err() && !is_watched {
+            // Without a watch, nothing else would show that the kind is gone.
+            self.resources.remove(&(id.api_version.clone(), id.kind.clone()));
+        }
+        let version = applied.map_err(|error| describe("apply", id, error))?;
+        if is_watched {
+            self.applied.insert(path, version);
+        }
+        if id.kind == "CustomResourceDefinition" {
+            self.await_kinds_until = self.api.clock.mono() + ESTABLISH_TIMEOUT;
+        }
+        Ok(())
+    }
+
+    async fn prune(&mut self, id: &ObjectId, wanted: &BTreeSet<ObjectId>) -> Result<(), ApiError> {
+        let Some(resource) = self.resource(id).await? else {
+            return Ok(());
+        };
+        let path = resource.path(&id.namespace, &id.name);
+        match inventory::removal(id, resource.is_namespaced, wanted) {
+            Removal::Keep => Ok(()),
+            Removal::Release => {
+                let body = json!({ "apiVersion": id.api_version, "kind": id.kind, "metadata": { "name": id.name } });
+                self.api.apply(&path, &body).await.map(|_version| ())
+            }
+            Removal::Delete if *id == limit_range_id("default") => {
+                let namespaces = self
+                    .api
+                    .list(&Resource::core("namespaces", false), MAX_NAMESPACES)
+                    .await?;
+                for namespace in namespaces {
+                    self.delete(&resource.path(&namespace.name, &id.name)).await?;
+                }
+                Ok(())
+            }
+            Removal::Delete => self.delete(&path).await,
+        }
+    }
+
+    /// Deletes an object if the agent has applied it. An entry of the inventory alone does not prove that.
+    async fn delete(&mut self, path: &str) -> Result<(), ApiError> {
+        self.applied.remove(path);
+        let metadata = optional(self.api.get_metadata(path).await)?;
+        match metadata.filter(|metadata| metadata.labels.applied.is_some()) {
+            Some(metadata) => self.api.delete(path, &metadata.uid).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn resource(&mut self, id: &ObjectId) -> Result<Option<Resource>, ApiError> {
+        let key = (id.api_version.clone(), id.kind.clone());
+        if let Some(known) = self.resources.get(&key) {
+            return known.clone();
+        }
+        let mut resource = self.api.discover(id).await;
+        while resource == Ok(None) && self.api.clock.mono() < self.await_kinds_until {
+            self.api.clock.sleep(ESTABLISH_INTERVAL).await;
+            resource = self.api.discover(id).await;
+        }
+        self.resources.insert(key, resource.clone());
+        resource
+    }
+
+    /// Starts a watch unless it runs already. Returns false if it cannot be started.
+    async fn watch(&mut self, resource: &Resource, only_applied: bool) -> bool {
+        let key = (resource.collection(), only_applied);
+        if let Some(has_started) = self.watches.get(&key) {
+            return *has_started;
+        }
+        let changes = self.api.watch(resource, only_applied).await.ok();
+        let has_started = changes.is_some();
+        if let Some(changes) = changes {
+            let resource = resource.clone();
+            let events = changes.map(move |Change { metadata, is_deleted }| {
+                if !only_applied {
+                    return Event::Namespace;
+                }
+                let path = resource.path(&metadata.namespace, &metadata.name);
+                Event::Object(path, (!is_deleted).then_some(metadata.resource_version))
+            });
+            self.events
+                .push(events.chain(futures::stream::iter([Event::Ended])).boxed());
+        }
+        self.watches.insert(key, has_started);
+        has_started
+    }
+}
+
+fn inventory_path() -> String {
+    Resource::core("configmaps", true).path(inventory::NAMESPACE, INVENTORY_NAME)
+}
+
+fn describe(verb: &str, id: &ObjectId, error: ApiError) -> String {
+    match error {
+        // The reason could quote a value.
+        ApiError::Rejected { code, .. } if id.kind == "Secret" => {
+            format!("cannot {verb} {id}: rejected with status {code}")
+        }
+        error => format!("cannot {verb} {id}: {error}"),
+    }
+}

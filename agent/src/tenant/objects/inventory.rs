@@ -1,0 +1,149 @@
+//! The list of the objects that the agent has applied, from which it prunes those that a definition no longer has.
+//!
+//! It is a ConfigMap in the tenant cluster, so it outlives the agent's files and moves with the tenant. The tenant's
+//! administrator can edit it, and so its entries are validated and bounded.
+
+use hanse_api::tenant_config::objects::{INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId};
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeSet;
+
+/// Namespace of the ConfigMap.
+pub(super) const NAMESPACE: &str = "kube-system";
+/// Maximum number of entries that wait to be pruned. Further ones are forgotten, and their objects remain.
+const MAX_STALE: usize = 2 * MAX_OBJECTS;
+
+/// The part of the ConfigMap that is read.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Stored {
+    data: StoredData,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredData {
+    objects: String,
+}
+
+/// Returns the ID of the LimitRange in `namespace`. The entry for `default` stands for all namespaces.
+pub(super) fn limit_range_id(namespace: &str) -> ObjectId {
+    core_id("LimitRange", namespace, LIMIT_RANGE_NAME)
+}
+
+/// Returns the ID of the ConfigMap.
+pub(super) fn id() -> ObjectId {
+    core_id("ConfigMap", NAMESPACE, INVENTORY_NAME)
+}
+
+fn core_id(kind: &str, namespace: &str, name: &str) -> ObjectId {
+    ObjectId {
+        api_version: "v1".to_owned(),
+        kind: kind.to_owned(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    }
+}
+
+/// The objects that may exist because the agent has applied them.
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    pub(super) ids: BTreeSet<ObjectId>,
+}
+
+impl Inventory {
+    /// Adds the valid entries of the ConfigMap.
+    pub(super) fn merge(&mut self, stored: &Stored) {
+        let ids: Vec<ObjectId> = serde_json::from_str(&stored.data.objects).unwrap_or_default();
+        let valid = ids.into_iter().filter(|entry| entry.check().is_ok() && *entry != id());
+        self.ids.extend(valid.take(MAX_OBJECTS + MAX_STALE));
+    }
+
+    /// Adds `wanted`, and returns the other entries in the order in which to prune them.
+    pub(super) fn update(&mut self, wanted: &BTreeSet<ObjectId>) -> Vec<ObjectId> {
+        let mut stale: Vec<ObjectId> = self.ids.difference(wanted).take(MAX_STALE).cloned().collect();
+        self.ids = wanted.iter().chain(&stale).cloned().collect();
+        stale.sort_by_key(|entry| std::cmp::Reverse(entry.rank()));
+        stale
+    }
+
+    /// Returns the ConfigMap.
+    pub(super) fn manifest(&self) -> Manifest {
+        let body = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": { "name": INVENTORY_NAME },
+            "data": { "objects": json!(self.ids).to_string() },
+        });
+        Manifest { id: id(), body }
+    }
+}
+
+/// How an object that is no longer in the definition is pruned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// The definition has the same object, under another API version or an irrelevant namespace.
+    Keep,
+    /// The object must stay, so only the fields that the agent has set are removed.
+    Release,
+    Delete,
+}
+
+/// Decides how to prune `stale`.
+pub(super) fn removal(stale: &ObjectId, is_namespaced: bool, wanted: &BTreeSet<ObjectId>) -> Removal {
+    let is_same = |other: &ObjectId| {
+        (other.group(), &other.kind, &other.name) == (stale.group(), &stale.kind, &stale.name)
+            && (!is_namespaced || other.namespace == stale.namespace)
+    };
+    let is_needed = || {
+        matches!(
+            stale.name.as_str(),
+            "default" | "kube-node-lease" | "kube-public" | "kube-system"
+        ) || wanted.iter().any(|other| other.namespace == stale.name)
+    };
+    if wanted.iter().any(is_same) {
+        Removal::Keep
+    } else if stale.group().is_empty() && stale.kind == "Namespace" && is_needed() {
+        Removal::Release
+    } else {
+        Removal::Delete
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn object_that_is_still_needed_is_never_deleted() {
+        let widget = |version: &str, namespace: &str| ObjectId {
+            api_version: format!("a.example/{version}"),
+            ..core_id("Widget", namespace, "w")
+        };
+        let wanted = BTreeSet::from([widget("v2", "team")]);
+        for (stale, is_namespaced, expected) in [
+            (widget("v1", "team"), true, Removal::Keep),
+            (widget("v2", "default"), false, Removal::Keep),
+            (widget("v2", "default"), true, Removal::Delete),
+            (core_id("Widget", "team", "w"), true, Removal::Delete),
+            (core_id("Namespace", "default", "team"), false, Removal::Release),
+            (core_id("Namespace", "default", "kube-system"), false, Removal::Release),
+            (core_id("Namespace", "default", "other"), false, Removal::Delete),
+        ] {
+            assert_eq!(removal(&stale, is_namespaced, &wanted), expected, "{stale:?}");
+        }
+    }
+
+    #[test]
+    fn edited_inventory_is_validated_and_bounded() {
+        let mut ids = BTreeSet::from_iter((0..5000).map(|n| core_id("Secret", "a", &n.to_string())));
+        ids.extend([id(), core_id("Node", "a", ".."), core_id("Node", "../b", "c")]);
+        let stored: Stored = serde_json::from_value(Inventory { ids }.manifest().body).unwrap();
+        let mut inventory = Inventory::default();
+        inventory.merge(&stored);
+        let wanted = BTreeSet::from([limit_range_id("default")]);
+        let stale = inventory.update(&wanted);
+        assert_eq!((stale.len(), inventory.ids.len()), (MAX_STALE, MAX_STALE + 1));
+        assert!(stale.iter().all(|entry| entry.kind == "Secret"), "{stale:?}");
+    }
+}

@@ -1,0 +1,178 @@
+//! Applies the objects of a tenant's definition, and keeps them in sync.
+//!
+//! The intent has only a digest. The objects come with a store call and stay in memory, because they may be Secrets.
+//! Once they are applied, this task sends no request until one of its watches reports a change.
+//!
+//! - `api`: requests to the tenant's API server, bounded in time and size.
+//! - `inventory`: the list of applied objects, which is kept in the tenant cluster.
+//! - `applier`: one pass over the objects, and the watches that make the next one necessary.
+
+mod api;
+mod applier;
+mod inventory;
+
+use self::api::TenantApi;
+use self::applier::{Applier, DesiredObjects};
+use self::inventory::Inventory;
+use super::Host;
+use super::health::Health;
+use crate::error::AgentError;
+use hanse_api::intent::{ApplyResult, TenantIntent};
+use hanse_api::tenant_config::objects::{GET_OBJECTS_PATH, MAX_BUNDLE_BYTES, ObjectBundle};
+use hanse_runtime::backoff::Backoff;
+use hanse_runtime::clock::timeout;
+use hanse_tunnel::{StoreHead, full_body};
+use http_body_util::{BodyExt, Limited};
+use kube::Client;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Bounds of the backoff after a failure.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(15);
+/// Timeout of the store call.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of failed store calls after which the failure is reported. A server may briefly lag behind the intent.
+const QUIET_FETCH_FAILURES: u32 = 6;
+/// Timeout of one pass. The next one continues with the objects that are not applied yet.
+const PASS_TIMEOUT: Duration = Duration::from_secs(120);
+/// Minimum time between two passes, so that a controller that reverts an object cannot keep the agent busy.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// The same time after a pass that changed the result, because the servers store each change.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The host epoch and the digest of the objects.
+type Target = (u64, String);
+
+fn target_of(intent: Option<&TenantIntent>) -> Option<Target> {
+    intent.map(|intent| (intent.epoch, intent.objects_digest.clone()))
+}
+
+/// Task that keeps the objects of one tenant in sync.
+pub(crate) struct ObjectSyncer {
+    host: Arc<Host>,
+    tenant: String,
+    desired: watch::Receiver<Option<TenantIntent>>,
+    health: watch::Receiver<Health>,
+}
+
+impl ObjectSyncer {
+    pub(crate) fn new(
+        host: &Arc<Host>,
+        tenant: &str,
+        desired: &watch::Receiver<Option<TenantIntent>>,
+        health: &watch::Receiver<Health>,
+    ) -> Self {
+        Self {
+            host: host.clone(),
+            tenant: tenant.to_owned(),
+            desired: desired.clone(),
+            health: health.clone(),
+        }
+    }
+
+    /// Runs until the future is dropped or the tenant is no longer managed. Failures are reported and retried.
+    pub(crate) async fn run(mut self, client: Client) -> Result<(), AgentError> {
+        let api = TenantApi::new(client, self.host.clock.clone());
+        let (mut desired, mut inventory) = (self.desired.clone(), Inventory::default());
+        loop {
+            let target = target_of(desired.borrow_and_update().as_ref());
+            let changed = async {
+                desired
+                    .wait_for(|intent| target_of(intent.as_ref()) != target)
+                    .await
+                    .is_ok()
+            };
+            let is_managed = match &target {
+                // A pass can be dropped at any point, because it records objects before it applies them.
+                Some(target) => tokio::select! {
+                    () = self.sync(&api, target, &mut inventory) => false,
+                    is_managed = changed => is_managed,
+                },
+                None => changed.await,
+            };
+            if !is_managed {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Keeps the objects of `target` in sync. Returns when the API server's health is no longer published.
+    async fn sync(&mut self, api: &TenantApi, target: &Target, inventory: &mut Inventory) {
+        let objects = self.fetch(target).await;
+        let (clock, mut applier) = (self.host.clock.clone(), Applier::new(api.clone()));
+        let (mut backoff, mut last_error) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
+        while self.health.wait_for(|health| health.ready).await.is_ok() {
+            let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects, inventory)).await;
+            let result =
+                passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".to_owned()));
+            let is_settled = result.is_ok() && applier.is_watching_all();
+            let error = result.err().unwrap_or_default();
+            let has_changed = last_error.replace(error.clone()).is_some_and(|last| last != error);
+            self.report(target, error);
+            let pause = if has_changed { REPORT_INTERVAL } else { PASS_INTERVAL };
+            applier.observe_for(pause).await;
+            if is_settled {
+                backoff.reset();
+                applier.drifted().await;
+            } else {
+                applier.observe_for(backoff.next(&*self.host.rng)).await;
+            }
+        }
+    }
+
+    fn report(&self, (_, digest): &Target, error: String) {
+        let result = ApplyResult {
+            digest: digest.clone(),
+            error,
+        };
+        let result = Some(result).filter(|result| *result != ApplyResult::default());
+        self.host.status_cache.set_objects(&self.tenant, result);
+    }
+
+    /// Gets the objects from a server, and retries until it succeeds.
+    async fn fetch(&self, target: &Target) -> DesiredObjects {
+        if target.1.is_empty() {
+            return DesiredObjects::default();
+        }
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        loop {
+            let fetched = timeout(&*self.host.clock, FETCH_TIMEOUT, self.fetch_once(target)).await;
+            match fetched.unwrap_or(Err("the call timed out")) {
+                Ok(objects) => return objects,
+                Err(reason) if backoff.attempts() >= QUIET_FETCH_FAILURES => {
+                    tracing::warn!(tenant = self.tenant, reason, "failed to get a tenant's objects");
+                    self.report(
+                        target,
+                        format!("the agent cannot get the objects from a server: {reason}"),
+                    );
+                }
+                Err(_transient) => {}
+            }
+            self.host.clock.sleep(backoff.next(&*self.host.rng)).await;
+        }
+    }
+
+    /// Makes the store call. The error never quotes the response, which may contain secrets.
+    async fn fetch_once(&self, (epoch, digest): &Target) -> Result<DesiredObjects, &'static str> {
+        let head = StoreHead {
+            tenant: self.tenant.clone(),
+            epoch: *epoch,
+            path: GET_OBJECTS_PATH.to_owned(),
+            headers: http::HeaderMap::new(),
+            needs_leader: false,
+        };
+        let response = self.host.uplink.store_call(head, full_body(digest.clone())).await;
+        let response = response.map_err(|_unreachable| "no server accepts the call")?;
+        if !response.status().is_success() {
+            return Err("the server is busy, or has another definition");
+        }
+        let body = Limited::new(response.into_body(), MAX_BUNDLE_BYTES).collect().await;
+        let bytes = body.map_err(|_failed| "the response is incomplete")?.to_bytes();
+        let bundle = serde_json::from_slice::<ObjectBundle>(&bytes).ok();
+        let bundle = bundle.filter(|bundle| bundle.digest() == *digest);
+        let objects = bundle.as_ref().and_then(DesiredObjects::parse);
+        objects.ok_or("the response is not understood; check that the agent and the servers have the same version")
+    }
+}

@@ -1,0 +1,53 @@
+//! The effect of a tenant's `vcluster.yaml` on its processes. The servers have validated the settings.
+
+use crate::paths::TenantDir;
+use hanse_api::intent::ControlPlaneConfig;
+use hanse_runtime::pki::sha256_hex;
+use ipnet::{IpNet, Ipv4Net};
+use serde_json::json;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
+
+/// Address range of Services, unless the tenant has its own. It is not routed on a host with simulated nodes.
+pub(super) const DEFAULT_SERVICE_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16));
+/// Number of hexadecimal digits of the digest in the name of a configuration file.
+const NAME_DIGEST_LENGTH: usize = 16;
+
+/// Returns the address range of a tenant's Services.
+pub(super) fn service_cidr(config: &ControlPlaneConfig) -> IpNet {
+    config.service_cidr.parse().unwrap_or(DEFAULT_SERVICE_CIDR)
+}
+
+/// Returns the address of the `kubernetes` Service, which is the first one of the range.
+pub(super) fn kubernetes_service_ip(config: &ControlPlaneConfig) -> IpAddr {
+    let range = service_cidr(config);
+    range.hosts().next().unwrap_or(range.addr())
+}
+
+/// Returns the path and content of the API server's admission configuration, if the tenant needs one. The name contains
+/// the digest of the content, so that API servers with different configurations can run side by side.
+pub(super) fn admission_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Option<(PathBuf, String)> {
+    let level = Some(&config.pod_security).filter(|level| !level.is_empty())?;
+    let pod_security = json!({
+        "apiVersion": "pod-security.admission.config.k8s.io/v1",
+        "kind": "PodSecurityConfiguration",
+        // The warning tells the author of a Deployment why its pods will be rejected.
+        "defaults": { "enforce": level, "warn": level },
+    });
+    let admission = json!({
+        "apiVersion": "apiserver.config.k8s.io/v1",
+        "kind": "AdmissionConfiguration",
+        "plugins": [{ "name": "PodSecurity", "configuration": pod_security }],
+    });
+    let content = format!("{admission:#}\n");
+    let mut digest = sha256_hex(content.as_bytes());
+    digest.truncate(NAME_DIGEST_LENGTH);
+    Some((dir.conf().join(format!("admission-{digest}.json")), content))
+}
+
+/// Returns the arguments that follow the agent's own. Kubernetes merges repeated lists, such as `--feature-gates`.
+pub(super) fn api_server_args(config: &ControlPlaneConfig, dir: &TenantDir) -> Vec<String> {
+    let admission = admission_file(config, dir);
+    let admission = admission.map(|(path, _)| format!("--admission-control-config-file={}", path.display()));
+    admission.into_iter().chain(config.api_server_args.clone()).collect()
+}

@@ -1,0 +1,53 @@
+//! Admission of the inline definitions of tenant clusters.
+
+use crate::fixture::{API, Fixture};
+use serde_json::{Value, json};
+
+fn tenants() -> String {
+    format!("{API}/namespaces/p-default/virtualclusterinstances")
+}
+
+fn tenant(definition: &Value) -> Value {
+    json!({ "metadata": { "name": "t" }, "spec": { "template": definition } })
+}
+
+#[tokio::test]
+async fn invalid_definition_is_rejected_with_its_field() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    let values = |text: &str| json!({ "helmRelease": { "values": text } });
+    let arguments = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--token-auth-file=/etc/passwd]}}}}";
+    let cases = [
+        (values("a: ["), "helmRelease.values"),
+        (
+            values(arguments),
+            "helmRelease.values[controlPlane.distro.k8s.apiServer.extraArgs]",
+        ),
+        (
+            values("networking: {serviceCIDR: 127.0.0.0/16}"),
+            "helmRelease.values[networking.serviceCIDR]",
+        ),
+        (json!({ "objects": "kind: Secret" }), "objects"),
+    ];
+    let check = |status: Value, field: &str| {
+        assert_eq!(status["code"], 422, "{status}");
+        assert_eq!(
+            status["details"]["causes"][0]["field"],
+            format!("spec.template.{field}"),
+            "{status}"
+        );
+    };
+    for (definition, field) in &cases {
+        check(admin.post(&tenants(), &tenant(definition)).await.json(), field);
+    }
+    admin.post(&tenants(), &tenant(&json!({}))).await.ok();
+    for (definition, field) in &cases {
+        check(
+            admin
+                .merge(&format!("{}/t", tenants()), &tenant(definition))
+                .await
+                .json(),
+            field,
+        );
+    }
+}
