@@ -50,6 +50,9 @@ pub fn record(
     let mut kept = json!({
         "kubernetesVersion": status.kubernetes_version, "deletion": { "restores": status.deletion.restores },
     });
+    if !status.service_cidr.is_empty() {
+        kept["serviceCIDR"] = status.service_cidr.as_str().into();
+    }
     if !status.virtual_cluster.is_null() {
         kept["virtualCluster"] = status.virtual_cluster.clone();
     }

@@ -12,7 +12,7 @@ use crate::versions::Selected;
 use crate::yaml::{self, Scalars};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{Cluster, VirtualClusterInstance};
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenant_config::{TenantConfig, admission};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
@@ -227,7 +227,11 @@ pub fn render(
     };
     let mut definition = selected.definition.clone();
     for_each_source::<TemplateError>(&mut definition, &mut |source| renderer.render(source))?;
-    let errors = TenantConfig::parse(&definition).errors;
+    let mut config = TenantConfig::parse(&definition);
+    let mut errors = std::mem::take(&mut config.errors);
+    if errors.is_empty() {
+        errors.extend(admission::check_service_cidr(tenant, &config));
+    }
     if !errors.is_empty() {
         return Err(renderer.error(
             errors

@@ -250,9 +250,24 @@ fn check_update(installation: &Installation, admin: &CliUser) -> Result<()> {
         let now = installation.kubectl(MANAGEMENT, &["get", "vci", name, "-n", "p-default", "-o", path])?;
         ensure!(now == "changed Ready", "{name}: {now}");
     }
+    check_chart_upgrade(installation, admin)?;
     let refused = admin.expect_failure(&["pause", "ours", "--driver", "platform", "--project", "default"])?;
     ensure!(refused.contains("cannot be put to sleep"), "{refused}");
     installation.hanse(&["delete", "ours", "--wait"]).map(|_| ())
+}
+
+/// Checks that the user is told that a new chart version has no effect, and is not warned about anything else.
+fn check_chart_upgrade(installation: &Installation, admin: &CliUser) -> Result<()> {
+    let upgrade = "create demo --upgrade --driver platform --project default --connect=false --chart-version 0.36.2";
+    let output = combined_output(&admin.attempt(&Vec::from_iter(upgrade.split(' ')))?);
+    ensure!(
+        output.contains("no chart is installed") && !output.contains("not supported"),
+        "{output}"
+    );
+    let path = "jsonpath={.status.conditions[?(@.type=='SpecSupported')].message}";
+    let message = installation.kubectl(MANAGEMENT, &["get", "vci", "demo", "-n", "p-default", "-o", path])?;
+    ensure!(message.contains("helmRelease.chart.version"), "{message}");
+    Ok(())
 }
 
 /// Writes the kubeconfig that `connect --print` outputs, and returns its path.

@@ -41,6 +41,7 @@ mod store_limits;
 mod store_rejoin;
 mod store_socket;
 mod store_watches;
+mod tenant_config;
 mod tenant_grants;
 mod tenant_isolation;
 mod total_outage;
