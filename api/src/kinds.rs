@@ -138,6 +138,9 @@ pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
 pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
 /// VirtualClusterInstance annotation: the requested Kubernetes version, if its definition does not set one.
 pub const ANNOTATION_KUBERNETES_VERSION: &str = "hanse.dev/kubernetes-version";
+/// VirtualClusterInstance annotation: seconds after a manual sleep for which clients that had a watch open cannot wake
+/// it.
+pub const ANNOTATION_IGNORE_WATCHERS: &str = "hanse.dev/ignore-watchers-seconds";
 /// VirtualClusterInstance annotation: the requested region, if no cluster is named.
 pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.

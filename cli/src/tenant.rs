@@ -25,6 +25,11 @@ pub(crate) fn phase(vci: &Value) -> &str {
     }
 }
 
+/// Returns true if the tenant cluster was put to sleep. Its control plane may still be stopping.
+pub(crate) fn is_asleep(vci: &Value) -> bool {
+    !text(vci, "/status/sleep/sleepingSince").is_empty()
+}
+
 /// Describes what the tenant cluster is waiting for: the first condition that is not true, or else the status message.
 pub(crate) fn waiting_for(vci: &Value) -> String {
     if phase(vci) == "Terminating" && !text(vci, "/status/message").is_empty() {
@@ -127,6 +132,11 @@ pub(crate) async fn wait_ready(
                     return Ok(());
                 }
                 step.set_status("waiting for its API server to be reachable through the gateway");
+            }
+            _ if is_asleep(&vci) => {
+                let message = format!("tenant cluster {tenant} is asleep");
+                return Err(Error::new(ErrorClass::Conflict, message)
+                    .with_hint(format!("wake it with `hanse wake {tenant} --project {project}`")));
             }
             _ if is_blocked_by_revoked_agent(&vci) => {
                 let message = format!("tenant cluster {tenant} cannot be placed: {}", waiting_for(&vci));

@@ -89,6 +89,8 @@ pub struct Limits {
     pub request: Duration,
     /// Timeout for the response headers of a short proxied request. Slightly above the API server's own 60 s.
     pub proxy_head: Duration,
+    /// Time for which a request waits for a tenant cluster to wake. Below the 32 s after which kubectl gives up.
+    pub wake: Duration,
     /// Grace period for long-running requests after draining begins.
     pub drain: Duration,
     /// Time for which the server keeps authenticating requests without contact with a quorum.
@@ -110,6 +112,7 @@ impl Default for Limits {
             head: Duration::from_secs(32),
             request: Duration::from_secs(60),
             proxy_head: Duration::from_secs(65),
+            wake: Duration::from_secs(30),
             drain: Duration::from_secs(2),
             staleness: DEFAULT_MAX_STALENESS,
             audit: AuditRetention::default(),

@@ -7,6 +7,7 @@ use crate::gzip::Gzip;
 use crate::limits::Limiter;
 use crate::listener;
 use crate::metrics::GatewayMetrics;
+use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
 use hanse_api::ownership::Propagation;
 use hanse_api::status::Status;
@@ -73,6 +74,7 @@ impl Gateway {
             limiter,
             context,
             hosts: LookupCache::default(),
+            sleep: SleepTracker::start(&deps),
             requests: Arc::new(Semaphore::new(deps.limits.requests)),
             streams: Arc::new(Semaphore::new(deps.limits.streams)),
             management_flow,

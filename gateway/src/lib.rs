@@ -9,6 +9,7 @@
 //! - `limits`: quotas, streams and rates per identity and project, and the reserve for administrators.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
+//! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
 //!
 //! The rest is in the crates nested in this folder: `apiserver`, `audit`, `auth`, `oidc` and `resources`. This crate
@@ -33,6 +34,7 @@ mod proxy;
 mod route;
 mod router;
 mod secret_sync;
+mod sleep;
 mod state;
 
 pub use client_address::{Network, TrustedProxies};

@@ -5,6 +5,7 @@ use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
 use crate::limits::{Account, Limiter, QuotaHook, Reservation};
 use crate::metrics::GatewayMetrics;
+use crate::sleep::SleepTracker;
 use hanse_api::status::{Reason, Status};
 use hanse_audit::context::AuditContext;
 use hanse_audit::context::writer::AuditWriter;
@@ -29,6 +30,8 @@ pub(crate) struct GatewayState {
     pub(crate) service_accounts: ServiceAccountVerifier,
     /// Cache from a tenant cluster's project and name to its host cluster and its ID.
     pub(crate) hosts: LookupCache<(String, String)>,
+    /// Sleep state and activity of the tenant clusters that are in use.
+    pub(crate) sleep: Arc<SleepTracker>,
     /// Limits the number of short requests in flight.
     pub(crate) requests: Arc<Semaphore>,
     /// Limits the number of long-running requests.

@@ -134,6 +134,7 @@ pub fn update_status(
         first_unmet.map_or_else(Default::default, |unmet| (unmet.reason.clone(), unmet.message.clone()));
     status.phase = match (failed, complete && first_unmet.is_none()) {
         (true, _) => Phase::Failed,
+        (false, _) if status.sleep.is_stopped() => Phase::Sleeping,
         (false, true) => Phase::Ready,
         (false, false) => Phase::Pending,
     };

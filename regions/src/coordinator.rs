@@ -25,6 +25,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
+use crate::controllers::sleep::Sleep;
 use crate::controllers::{
     AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, Rollouts, Templates,
     TenantLifecycle,
@@ -299,6 +300,10 @@ impl Coordinators {
             spawner.spawn(TenantLifecycle { scope: scope.clone() }),
             spawner.spawn(Templates { scope: scope.clone() }),
             spawner.spawn(health),
+            spawner.spawn(Sleep {
+                scope: scope.clone(),
+                server: self.deps.server.clone(),
+            }),
         ];
         if *scope == Scope::Fleet {
             let collector = GarbageCollector::new(Arc::clone(&self.deps.api_server));

@@ -9,6 +9,7 @@
 //!   definition is honoured.
 //! - [`template_cache`], [`template_conditions`]: the cached templates, and how a tenant cluster relates to its own.
 //!   `object_events` records the events of templates and rollouts.
+//! - `tenant_sleep`: the progress and the conditions of a sleep or a wake.
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
 //!   their content and rate.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
@@ -40,6 +41,7 @@ mod tenant_events;
 pub mod tenant_hosts;
 pub mod tenant_pki;
 mod tenant_settings;
+mod tenant_sleep;
 
 #[cfg(test)]
 mod deletion_tests;

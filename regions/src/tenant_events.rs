@@ -32,7 +32,7 @@ fn status_event<'a>(before: &VciStatus, tenant: &'a VirtualClusterInstance) -> O
     let was_ready = before.phase == Phase::Ready && tenant.metadata.deletion_timestamp.is_none();
     let kind = match now.phase {
         Phase::Failed => "Warning",
-        Phase::Pending if was_ready => "Warning",
+        Phase::Pending if was_ready && !now.is_asleep() => "Warning",
         _ => "Normal",
     };
     Some(StatusEvent { kind, reason, message })
@@ -99,6 +99,13 @@ pub(crate) async fn update_tenant(
         for (kind, reason, message) in crate::tenant_settings::events(&before.status, &tenant.status) {
             ops.push(event_op(ctx, object_ref, tenant, &StatusEvent { kind, reason, message }).await?);
         }
+    }
+    let woken = before
+        .as_ref()
+        .and_then(|before| crate::tenant_sleep::woken_message(&before.status, &tenant.status));
+    if let Some(message) = &woken {
+        let (kind, reason) = ("Normal", "Woken");
+        ops.push(event_op(ctx, object_ref, tenant, &StatusEvent { kind, reason, message }).await?);
     }
     if let Some(news) = before.as_ref().and_then(|before| status_event(&before.status, tenant)) {
         ops.push(event_op(ctx, object_ref, tenant, &news).await?);

@@ -386,6 +386,7 @@ async fn serve(
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
 fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
     hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
+    hanse_regions::controllers::sleep::export_metrics(&context.metrics, regions.cache());
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
 }

@@ -14,6 +14,7 @@ pub mod region;
 pub mod rollout;
 pub mod secret;
 pub mod server;
+pub mod sleep_status;
 pub mod template;
 pub mod user;
 pub mod virtual_cluster_instance;

@@ -3,6 +3,7 @@
 use super::StoreLimits;
 use super::deletion::{DeletionStatus, delete_after};
 use super::invalid;
+pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
 use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
 use crate::kinds::{
@@ -12,7 +13,6 @@ use crate::kinds::{
 use crate::meta::{Condition, Object, ObjectMeta, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
-use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -133,18 +133,6 @@ pub struct VciStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
-}
-
-/// Sleep state and last activity of a tenant cluster.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct SleepStatus {
-    /// Time at which it was put to sleep. Absent while it is awake.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sleeping_since: Option<Timestamp>,
-    /// Time of the last request that counts as activity. It is recorded with a delay.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_activity: Option<Timestamp>,
 }
 
 impl VciStatus {
@@ -285,24 +273,6 @@ fn validate_roles(vci: &VirtualClusterInstance) -> Vec<Cause> {
     errors
 }
 
-/// Annotation that vCluster Platform clients set to put a tenant cluster to sleep. They then wait until it sleeps.
-const ANNOTATION_FORCE_SLEEP: &str = "sleepmode.loft.sh/force";
-
-/// Rejects a sleep request. Sleep mode is not implemented, so the client would wait forever.
-fn validate_sleep(meta: &ObjectMeta) -> Option<Cause> {
-    let requested = meta
-        .annotations
-        .get(ANNOTATION_FORCE_SLEEP)
-        .is_some_and(|value| value == "true");
-    let reason = "Invalid value: \"true\": tenant clusters cannot be put to sleep in this version";
-    requested.then(|| {
-        invalid(
-            &format!("metadata.annotations[{ANNOTATION_FORCE_SLEEP}]"),
-            reason.to_owned(),
-        )
-    })
-}
-
 /// Validates a tenant cluster and returns all errors.
 pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     let mut errors = Vec::new();
@@ -317,7 +287,6 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     errors.extend(simulated_gpus(&vci.metadata).err());
     errors.extend(store_limits(&vci.metadata).err().into_iter().flatten());
     errors.extend(validate_roles(vci));
-    errors.extend(validate_sleep(&vci.metadata));
     errors
 }
 
@@ -326,7 +295,6 @@ pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
     let mut errors = validate(new);
     // Errors that the stored object already has must not block unrelated changes.
     let mut existing_errors = validate_roles(old);
-    existing_errors.extend(validate_sleep(&old.metadata));
     existing_errors.extend(delete_after(&old.metadata).err());
     errors.retain(|error| !existing_errors.contains(error));
     let (before, after) = (&old.spec.cluster_ref, &new.spec.cluster_ref);
@@ -384,7 +352,7 @@ fn extend_status_schema(schema: &mut Schema) {
             ("virtualClusterObjects", "Objects applied inside the tenant cluster."),
             ("spaceObjects", "Objects applied in the host namespace."),
             ("ignoreReconciliation", "True if reconciliation is suspended."),
-            ("sleepModeConfig", "Sleep mode, computed on request."),
+            ("sleepModeConfig", "Sleep settings and statistics. Computed on request."),
             (
                 "canUse",
                 "True if the caller may use the tenant cluster. Computed on request.",
@@ -418,22 +386,6 @@ mod tests {
                 "{bad}: {error:?}"
             );
         }
-    }
-
-    #[test]
-    fn sleep_annotation_is_rejected() {
-        let mut vci = VirtualClusterInstance::default();
-        vci.metadata.name = "demo".into();
-        let awake = vci.clone();
-        vci.metadata
-            .annotations
-            .insert(ANNOTATION_FORCE_SLEEP.into(), "true".into());
-        assert_eq!(validate(&vci)[0].field, "metadata.annotations[sleepmode.loft.sh/force]");
-        assert_eq!(validate_update(&awake, &vci).len(), 1);
-        assert!(
-            validate_update(&vci, &vci).is_empty(),
-            "an object that already has the annotation can be updated"
-        );
     }
 
     #[test]

@@ -57,7 +57,11 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     let management = ManagementClient::new(app.http(&login)?);
     if let ContextTarget::Tenant { project, name } = target {
         let vci = tenant::require(&management, project, name).await?;
-        if tenant::phase(&vci) != "Ready" {
+        if tenant::is_asleep(&vci) {
+            tenant::require_not_terminating(&vci)?;
+            let message = objects::text(&vci, "/status/message");
+            app.output.note(&format!("{name} is asleep: {message}"));
+        } else if tenant::phase(&vci) != "Ready" {
             let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
             tenant::wait_ready(&management, project, name, &mut step, args.timeout.timeout).await?;
             step.done("ready");

@@ -12,6 +12,7 @@ use crate::output::table::Table;
 use clap::{Args, Subcommand};
 use hanse_api::Timestamp;
 use hanse_api::kinds::{KindName, OWNED_ACCESS_KEYS as OWNED, STORAGE_ACCESS_KEYS, TEAMS, USERS};
+use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -84,6 +85,9 @@ pub(crate) struct KeyCreateArgs {
     /// Restrict the key to this tenant cluster (can be repeated)
     #[arg(long = "only-tenant", value_name = "PROJECT/NAME", value_parser = parse_tenant)]
     pub(crate) tenants: Vec<(String, String)>,
+    /// Requests with this key neither wake tenant clusters nor keep them awake; use it for monitoring and GitOps tools
+    #[arg(long)]
+    pub(crate) no_activity: bool,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
 }
@@ -136,6 +140,9 @@ fn body(args: &KeyCreateArgs) -> Value {
     let mut metadata = Map::new();
     if let Some(name) = &args.name {
         metadata.insert("name".to_owned(), name.as_str().into());
+    }
+    if args.no_activity {
+        metadata.insert("labels".to_owned(), json!({ IGNORE_ACTIVITY: "true" }));
     }
     json!({ "metadata": metadata, "spec": spec })
 }

@@ -133,8 +133,11 @@ fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
     line("Version", objects::text(vci, "/status/kubernetesVersion"));
     line("Template", &template(vci));
     line("Age", &objects::age(vci, now));
-    if tenant::phase(vci) != "Ready" {
+    if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
         line("Waiting for", &tenant::waiting_for(vci));
+    }
+    for (label, value) in super::sleep::describe(vci, now) {
+        line(label, &value);
     }
     let conditions = vci
         .pointer("/status/conditions")

@@ -20,6 +20,7 @@ mod project;
 mod region;
 mod restore;
 mod server;
+mod sleep;
 mod status;
 mod store;
 mod team;
@@ -89,6 +90,12 @@ pub(crate) enum Command {
     List(list::ListArgs),
     /// Show a tenant cluster and its conditions
     Get(list::GetArgs),
+    /// Stop the processes of a tenant cluster and keep its data; the next request wakes it
+    Sleep(sleep::SleepArgs),
+    /// Wake a sleeping tenant cluster and wait until its API server is ready
+    Wake(sleep::WakeArgs),
+    /// Show or set when a tenant cluster sleeps and wakes automatically, and show its last activity
+    AutoSleep(sleep::AutoSleepArgs),
     /// Print the control plane logs of a tenant cluster
     Logs(logs::LogsArgs),
     /// Delete a tenant cluster (`undelete` restores it, by default for 24 hours)
@@ -168,6 +175,9 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Disconnect(kubeconfig) => block_on(connect::disconnect(app, kubeconfig.path())),
         Command::List(args) => block_on(list::list(app, &args)),
         Command::Get(args) => block_on(list::get(app, &args)),
+        Command::Sleep(args) => block_on(sleep::sleep(app, &args)),
+        Command::Wake(args) => block_on(sleep::wake(app, &args)),
+        Command::AutoSleep(args) => block_on(sleep::auto_sleep(app, &args)),
         Command::Logs(args) => block_on(logs::logs(app, &args)),
         Command::Delete(args) => block_on(delete::delete(app, &args)),
         Command::Template(command) => block_on(template::template(app, &command)),

@@ -76,6 +76,17 @@ pub struct Subresource {
     pub description: &'static str,
 }
 
+/// Author and time of a write.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteInfo<'a> {
+    /// Name of the user.
+    pub user: &'a str,
+    /// Value of the `User-Agent` header.
+    pub user_agent: &'a str,
+    /// Time of the write.
+    pub now: Timestamp,
+}
+
 /// The parts of a kind that need no I/O: names, schema, defaulting and validation. See [`crate::hooks`] for the rest.
 pub trait Kind: Send + Sync + 'static {
     /// Returns the group, version, kind and plural name.
@@ -226,6 +237,12 @@ pub trait Kind: Send + Sync + 'static {
 
     /// Sets the server-owned fields of an update that depend on who makes it.
     fn record_caller(&self, _old: &Value, _new: &mut Value, _caller: &Principal) {}
+
+    /// Carries out the commands that a validated write gives in annotations, or returns their errors. It may change the
+    /// status and the annotations. `old` is null for a create.
+    fn apply_commands(&self, _old: &Value, _new: &mut Value, _write: WriteInfo<'_>) -> Vec<Cause> {
+        Vec::new()
+    }
 
     /// Returns all validation errors of an object.
     fn validate(&self, object: &Value) -> Vec<Cause>;

@@ -5,6 +5,7 @@ use super::redirect::rewrite_location;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
 use super::{Upstream, UpstreamRequest};
+use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, StreamPermit};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -183,11 +184,18 @@ pub(super) fn check_response(
 /// Returns a future that resolves when a long-running response must end.
 ///
 /// Loss of authorization aborts the stream. A drain ends watches cleanly at once, and aborts other streams after a
-/// grace period.
+/// grace period. Sleep does the same without one.
 pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) -> BoxFuture<'static, StreamEnd> {
     let (state, grant, upstream) = (Arc::clone(state), outgoing.grant.clone(), outgoing.upstream.clone());
     let watch = outgoing.info.verb == "watch";
+    let stream = outgoing.tracked.as_ref().map(TrackedRequest::open_stream);
     async move {
+        let asleep = async {
+            match &stream {
+                Some(stream) => stream.asleep(&state.deps.clock).await,
+                None => std::future::pending().await,
+            }
+        };
         let revoked = async {
             let authorizer = &state.context.authorizer;
             match (grant, upstream) {
@@ -198,6 +206,7 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
         };
         tokio::select! {
             _ending = revoked => StreamEnd::Abort,
+            () = asleep => if watch { StreamEnd::Clean } else { StreamEnd::Abort },
             () = state.drain() => {
                 if watch {
                     return StreamEnd::Clean;

@@ -14,11 +14,13 @@ pub(crate) mod service_account;
 mod stream;
 mod switch;
 mod upgrade;
+mod wake;
 
 use crate::deps::GatewayDeps;
 use crate::limits::Account;
 use crate::middleware::{ApiError, Authenticated, request_body};
 use crate::route::Route;
+use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, Seat};
 use axum::extract::State;
 use futures::FutureExt as _;
@@ -33,7 +35,8 @@ use hanse_apiserver::errors::{registry_error, unknown_path};
 use hanse_apiserver::query::Query;
 use hanse_apiserver::request_info::{self, RequestInfo};
 use hanse_audit::context::{AuditContext, is_sensitive};
-use hanse_auth::authz::long_running::{Grant, OwnedTarget};
+use hanse_auth::authn::impersonation_headers::parse_headers;
+use hanse_auth::authz::long_running::{Grant, OwnedTarget, ProxyAuthorization};
 use hanse_auth::authz::record_original_user;
 use hanse_state::objects::{ObjectKey, StoredObject};
 use hanse_tunnel::assertion::Claims;
@@ -80,6 +83,8 @@ struct AdmittedRequest {
     /// `None` if the API server authenticates the request itself.
     grant: Option<Grant>,
     seat: Seat,
+    /// `None` unless the upstream is the API server of a tenant cluster.
+    tracked: Option<TrackedRequest>,
 }
 
 /// An authorized request and its destination.
@@ -98,6 +103,7 @@ struct UpstreamRequest {
     account: Account,
     /// Seat in the concurrency limit for short requests.
     permit: Option<Seat>,
+    tracked: Option<TrackedRequest>,
 }
 
 pub(crate) fn bad_request(message: impl Into<String>) -> Box<Status> {
@@ -140,16 +146,27 @@ pub(crate) async fn forward(
         in_flight,
         ..
     } = caller;
-    let seat = state
+    let mut seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
     let protocol = upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?;
     let info = parse_request(path, &request)?;
     let authorizer = &state.context.authorizer;
-    let authorized = authorizer
+    let mut authorized = authorizer
         .authorize_proxied(identity, &info.verbs(), authz_target(&upstream))
         .await?;
-    let (cluster, target) = locate(&state, &upstream).await?;
+    let (mut cluster, mut target) = locate(&state, &upstream).await?;
+    let (identity, headers) = (authorized.grant.identity(), request.headers());
+    let (tracked, hold) = wake::check(&state, &upstream, identity, (&info, headers)).await?;
+    let mut _resume_permit = None;
+    if let Some(hold) = hold {
+        (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
+        authorized = authorize_again(&state, headers, &info, &upstream).boxed().await?;
+        (cluster, target) = locate(&state, &upstream).boxed().await?;
+        tracked
+            .iter()
+            .for_each(|tracked| tracked.note_activity(state.deps.clock.wall()));
+    }
     let mut principal = authorized.upstream_identity;
     if let Some(mut requested) = authorized.needs_review {
         let review = impersonation::review(&state, &audit.id, (&principal, &requested), (&cluster, &target));
@@ -168,8 +185,24 @@ pub(crate) async fn forward(
         protocol,
         grant: Some(authorized.grant),
         seat,
+        tracked,
     };
     dispatch(state, admitted, request).await
+}
+
+/// Authenticates and authorizes a request that was held, because the caller may have lost access meanwhile.
+async fn authorize_again(
+    state: &GatewayState,
+    headers: &HeaderMap,
+    info: &RequestInfo,
+    upstream: &Upstream,
+) -> Result<ProxyAuthorization, Box<Status>> {
+    let mut identity = state.context.authenticator.authenticate(headers).await?;
+    identity.impersonation = parse_headers(headers)?;
+    let (authorizer, verbs) = (&state.context.authorizer, info.verbs());
+    authorizer
+        .authorize_proxied(identity, &verbs, authz_target(upstream))
+        .await
 }
 
 /// Forwards an admitted request, and records it in the audit log.
@@ -235,6 +268,7 @@ async fn send(
         grant: admitted.grant,
         permit: Some(admitted.seat),
         account: admitted.account,
+        tracked: admitted.tracked,
     };
     match protocol {
         Some(protocol) if outgoing.info.may_upgrade() => {

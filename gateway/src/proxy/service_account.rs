@@ -4,7 +4,7 @@
 //! adds an identity or credentials. Every other request goes on to the usual authentication, so a token that the tenant
 //! has not signed gets the same 401 as on any other path.
 
-use super::{AdmittedRequest, Upstream, bad_request, dispatch, parse_request, upgrade};
+use super::{AdmittedRequest, Upstream, bad_request, dispatch, parse_request, upgrade, wake};
 use crate::limits::Connection;
 use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
 use crate::route::Route;
@@ -69,9 +69,11 @@ async fn serve(
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
     state.context.authorizer.authorize_tenant_token(&project, &name).await?;
+    let (info, headers) = (parse_request(&rest, &request)?, request.headers());
+    let tracked = wake::check_token(&state, (&project, &name), &caller.principal, (&info, headers)).await?;
     let admitted = AdmittedRequest {
         protocol: upgrade::requested_protocol(request.headers(), request.version()).map_err(bad_request)?,
-        info: parse_request(&rest, &request)?,
+        info,
         audit,
         account,
         upstream: Upstream::Tenant { project, name },
@@ -80,6 +82,11 @@ async fn serve(
         principal: caller.principal,
         grant: None,
         seat,
+        tracked: Some(tracked.clone()),
     };
-    Ok(dispatch(state, admitted, request).await?)
+    let response = dispatch(Arc::clone(&state), admitted, request).await?;
+    if !matches!(response.status().as_u16(), 401 | 403 | 429 | 500..) {
+        tracked.note_activity(state.deps.clock.wall());
+    }
+    Ok(response)
 }

@@ -292,7 +292,10 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
 }
 
 fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
-    tenant.metadata.deletion_timestamp.is_none() && tenant.metadata.uid == store.spec.tenant && !awaits_template(tenant)
+    !tenant.status.is_asleep()
+        && tenant.metadata.deletion_timestamp.is_none()
+        && tenant.metadata.uid == store.spec.tenant
+        && !awaits_template(tenant)
 }
 
 /// Builds the intent of one tenant. An invalid annotation is treated as absent, and a condition of the tenant cluster

@@ -9,6 +9,7 @@ pub mod key_rotation;
 pub mod placement;
 pub mod retention;
 pub mod rollouts;
+pub mod sleep;
 pub mod templates;
 pub mod tenant_lifecycle;
 

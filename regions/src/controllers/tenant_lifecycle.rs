@@ -37,6 +37,7 @@ use crate::controllers::intents::tenant_intent;
 use crate::template_conditions::start_blocker;
 use crate::tenant_conditions::{HostState, deployed, isolated, online, ready};
 use crate::tenant_events::update_tenant;
+use crate::tenant_sleep;
 
 /// Reconciler for the lifecycle of one scope's tenant clusters.
 #[derive(Debug)]
@@ -267,6 +268,7 @@ fn compute_status(
         .get_by_name(&spec.cluster)
         .and_then(|o| o.object.spec.tenant(&spec.tenant))
         .filter(|report| report.epoch == spec.epoch);
+    let report = tenant_sleep::advance(cache, spec, report, &mut tenant.status);
     let synced = synced_condition(cache, object_ref, tenant, &store.object);
     if synced.is_true() {
         tenant.status.observed_generation = tenant.metadata.generation;
@@ -298,6 +300,7 @@ fn compute_status(
     if let Some(version) = report.map(|r| &r.kubernetes_version).filter(|v| !v.is_empty()) {
         tenant.status.kubernetes_version.clone_from(version);
     }
+    tenant_sleep::explain(&host, tenant, &mut observed);
     tenant.status.online = observed.iter().any(|o| o.kind == ONLINE && o.is_true());
     let failed = !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     conditions::clear(&mut tenant.status.conditions, RECONCILED);

@@ -281,6 +281,7 @@ async fn commit(
         return Err(Box::new(Status::invalid(names.group, names.kind, &name, errors)));
     }
     let now = server.backend.clock.wall();
+    super::commands::apply(call, &Value::Null, &mut object, now)?;
     unsupported_fields::admit(call, &Value::Null, &mut object, now)?;
     match apply {
         Some(apply) => apply::set_managed_fields(None, &mut object, &apply::initial_managed_fields(call, apply, now)),

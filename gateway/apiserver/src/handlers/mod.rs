@@ -1,6 +1,7 @@
 //! Request handlers: [`serve`] authorizes a request and passes it to the module for its verb.
 
 mod apply;
+mod commands;
 mod conformance;
 mod create;
 pub mod delete;

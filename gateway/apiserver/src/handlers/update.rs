@@ -161,6 +161,7 @@ async fn read_modify_write(
         if !call.is_status() {
             admit(server, call, &old, &mut merged).await?;
         }
+        super::commands::apply(call, &old, &mut merged, now)?;
         unsupported_fields::admit(call, &old, &mut merged, now)?;
         match managed {
             Some(managed) => apply::set_managed_fields(Some(&old), &mut merged, &managed),

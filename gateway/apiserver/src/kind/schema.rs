@@ -157,18 +157,18 @@ fn make_structural(schema: &mut Value) {
     {
         map.insert("type".into(), first);
     }
-    if let Some(Value::Array(choices)) = map.remove("oneOf") {
-        // An enum whose variants have doc comments.
-        let values: Vec<Value> = choices.iter().map(|c| c["const"].clone()).collect();
-        map.insert("type".into(), "string".into());
-        map.insert("enum".into(), values.into());
-    }
     if let Some(Value::Array(choices)) = map.remove("anyOf")
         && let Some(Value::Object(first)) = choices.into_iter().find(|c| c["type"] != "null")
     {
         for (key, value) in first {
             map.entry(key).or_insert(value);
         }
+    }
+    if let Some(Value::Array(choices)) = map.remove("oneOf") {
+        // An enum whose variants have doc comments.
+        let values: Vec<Value> = choices.iter().map(|c| c["const"].clone()).collect();
+        map.insert("type".into(), "string".into());
+        map.insert("enum".into(), values.into());
     }
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
         properties.values_mut().for_each(make_structural);

@@ -10,6 +10,7 @@ use hanse_api::kinds::{ACCESS_KEYS, KindName, USERS};
 use hanse_api::meta::Object;
 use hanse_api::resources::deletion::DeletionStatus;
 use hanse_api::resources::{AccessKey, KeyCreator, KeyReference, RoleName, User};
+use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectError, ObjectKey, StoredObject};
@@ -37,6 +38,8 @@ pub struct ValidKey {
     pub(super) expires: Option<Timestamp>,
     /// True if a key in the chain has an idle timeout.
     pub(super) has_idle_timeout: bool,
+    /// True if a key in the chain is marked as not counting as activity of tenant clusters.
+    pub(super) ignores_activity: bool,
 }
 
 /// How the objects that a credential names are recognized.
@@ -112,6 +115,7 @@ impl Authenticator {
                 })?;
             valid.expires = [valid.expires, ancestor.expires].into_iter().flatten().min();
             valid.has_idle_timeout |= ancestor.has_idle_timeout;
+            valid.ignores_activity |= ancestor.ignores_activity;
             valid.chain.push(reference);
             next = above;
         }
@@ -159,6 +163,9 @@ impl Authenticator {
             }],
             expires: key.spec.expires,
             has_idle_timeout: key.spec.idle_timeout().is_some(),
+            ignores_activity: [&key.metadata.labels, &key.metadata.annotations]
+                .iter()
+                .any(|map| map.get(IGNORE_ACTIVITY).is_some_and(|value| value == "true")),
         };
         Ok((valid, binding.and_then(|binding| binding.parent.clone())))
     }

@@ -85,6 +85,8 @@ pub struct Identity {
     pub expires: Option<Timestamp>,
     /// True if the key or a parent has an idle timeout. A long-running request then counts as continued use.
     pub has_idle_timeout: bool,
+    /// True if the key or a parent is marked so that its requests neither wake tenant clusters nor keep them awake.
+    pub ignores_activity: bool,
     /// Impersonation that this request asks for, if any.
     pub impersonation: Option<ImpersonationRequest>,
 }
@@ -298,6 +300,7 @@ impl Authenticator {
             lineage: Lineage::default(),
             expires,
             has_idle_timeout: false,
+            ignores_activity: false,
             impersonation: None,
         })
     }
@@ -336,6 +339,7 @@ impl Authenticator {
             },
             expires: [secret_expiry, valid.expires].into_iter().flatten().min(),
             has_idle_timeout: valid.has_idle_timeout,
+            ignores_activity: valid.ignores_activity,
             impersonation: None,
         })
     }

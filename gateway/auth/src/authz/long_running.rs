@@ -83,6 +83,11 @@ impl Grant {
         }
     }
 
+    /// Returns the authenticated caller.
+    pub const fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
     /// Sets whether the response is filtered to the objects that the caller may get.
     #[must_use]
     pub fn filtered(self, filtered: bool) -> Self {

@@ -35,6 +35,7 @@ mod team;
 mod template;
 mod template_admission;
 mod tenant_deletion;
+mod tenant_sleep;
 #[cfg(test)]
 mod tests;
 pub(crate) mod user;

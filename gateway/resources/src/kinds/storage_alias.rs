@@ -19,7 +19,7 @@ use hanse_api::status::{Cause, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind};
+use hanse_apiserver::kind::{Column, Kind, WriteInfo};
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::Value;
 
@@ -144,6 +144,10 @@ impl Kind for StorageAlias {
 
     fn warnings(&self, old: &Value, new: &Value) -> Vec<String> {
         self.inner.warnings(old, new)
+    }
+
+    fn apply_commands(&self, old: &Value, new: &mut Value, write: WriteInfo<'_>) -> Vec<Cause> {
+        self.inner.apply_commands(old, new, write)
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {

@@ -17,7 +17,7 @@ use hanse_api::tenant_config::admission as config_rules;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
-use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, typed, wide_column};
+use hanse_apiserver::kind::{Column, Kind, Subresource, WriteInfo, cell, check, column, typed, wide_column};
 use hanse_apiserver::object;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_state::objects::Op;
@@ -158,6 +158,10 @@ impl Kind for VirtualClusterInstances {
         template_admission::keep_version(old, new);
     }
 
+    fn apply_commands(&self, old: &Value, new: &mut Value, write: WriteInfo<'_>) -> Vec<Cause> {
+        super::tenant_sleep::apply_commands(old, new, write)
+    }
+
     fn validate(&self, object: &Value) -> Vec<Cause> {
         check(object, |new| {
             [rules::validate(new), config_rules::validate(None, new)].concat()
@@ -244,6 +248,7 @@ impl KindHooks for VirtualClusterInstances {
                     name: Some(&name),
                 },
             );
+            super::tenant_sleep::add_sleep_mode_config(object, context.backend.clock.wall());
             // `vcluster describe` reads the definition here, even if it is inline.
             let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
             let status = object::member_mut(object, "status");

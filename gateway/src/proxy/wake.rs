@@ -1,0 +1,209 @@
+//! Decides what a tenant cluster's sleep means for an authorized request: it is forwarded, held or rejected.
+
+use super::Upstream;
+use crate::limits::Account;
+use crate::sleep::{SleepState, StreamKind, TrackedRequest, TrackedTenant, WakeRequest};
+use crate::state::{GatewayState, Seat};
+use futures::FutureExt as _;
+use hanse_api::access::Principal;
+use hanse_api::sleep::{self, Client, NO_ACTIVITY_HEADER, client_digest};
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authn::Identity;
+use hanse_runtime::clock::timeout;
+use hanse_runtime::metrics::GaugeGuard;
+use http::HeaderMap;
+use http::header::{UPGRADE, USER_AGENT};
+use std::sync::Arc;
+use tokio::sync::OwnedSemaphorePermit;
+
+/// A request that must wait until its tenant cluster is ready.
+pub(super) struct Hold {
+    tenant: Arc<TrackedTenant>,
+    /// `None` if the request may wait for a wake, but not cause one.
+    waker: Option<WakeRequest>,
+}
+
+fn attributes<'a>(principal: &'a Principal, info: &'a RequestInfo, headers: &'a HeaderMap) -> sleep::Request<'a> {
+    let user_agent = headers.get(USER_AGENT).and_then(|value| value.to_str().ok());
+    sleep::Request {
+        client: Client {
+            user: &principal.user,
+            user_agent: user_agent.unwrap_or_default(),
+        },
+        groups: &principal.groups,
+        verb: &info.verb,
+        path: &info.path,
+        api_group: &info.group,
+        resource: &info.resource,
+        subresource: &info.subresource,
+        name: &info.name,
+    }
+}
+
+/// Classifies a request. `key` is the name of the access key, if there is one.
+fn track(tenant: Arc<TrackedTenant>, request: &sleep::Request<'_>, key: &str, headers: &HeaderMap) -> TrackedRequest {
+    let is_marked = headers.get(NO_ACTIVITY_HEADER).is_some_and(|value| value == "true");
+    let counts = !is_marked && tenant.state().filter.counts(request);
+    let stream = match request.verb {
+        "watch" => StreamKind::Watch(client_digest(key, request.client)),
+        _ if request.is_session() && headers.contains_key(UPGRADE) => StreamKind::Session,
+        _ => StreamKind::Other,
+    };
+    TrackedRequest {
+        tenant,
+        activity: counts.then(|| request.info()),
+        stream,
+    }
+}
+
+/// Returns the 503 for a sleeping tenant cluster. It has no `Retry-After`, so that clients show it at once.
+fn reject(state: &GatewayState, tenant: &TrackedTenant, reason: &str, message: &str) -> Box<Status> {
+    state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
+    let message = format!("tenant cluster {:?} is asleep: {message}", tenant.key.name);
+    Box::new(Status::new(Reason::ServiceUnavailable, message))
+}
+
+fn reject_passive(state: &GatewayState, tenant: &TrackedTenant, what: &str) -> Box<Status> {
+    let message = format!("{}; {what}", tenant.state().message);
+    reject(state, tenant, "no-activity", &message)
+}
+
+/// Checks a request of a user. Returns how it is tracked, and a hold unless it can be forwarded at once.
+pub(super) async fn check(
+    state: &GatewayState,
+    upstream: &Upstream,
+    identity: &Identity,
+    (info, headers): (&RequestInfo, &HeaderMap),
+) -> Result<(Option<TrackedRequest>, Option<Hold>), Box<Status>> {
+    let (Upstream::Tenant { project, name } | Upstream::Logs { project, name }) = upstream else {
+        return Ok((None, None));
+    };
+    let tenant = state.sleep.tenant(project, name).await;
+    let tenant = tenant.map_err(|error| registry_error(&error))?;
+    let current = tenant.state();
+    if matches!(upstream, Upstream::Logs { .. }) {
+        if !current.sleep.is_stopped() {
+            return Ok((None, None));
+        }
+        let message = &current.message;
+        let message = format!("tenant cluster {name:?} is asleep, so it has no processes and no logs: {message}");
+        return Err(Box::new(Status::new(Reason::Conflict, message)));
+    }
+    let request = attributes(&identity.principal, info, headers);
+    let mut tracked = track(Arc::clone(&tenant), &request, &identity.key, headers);
+    tracked.activity.take_if(|_| identity.ignores_activity);
+    if !current.is_asleep() && (!current.sleep.is_waking() || request.is_probe()) {
+        tracked.note_activity(state.deps.clock.wall());
+        return Ok((Some(tracked), None));
+    }
+    let waker = tracked.activity.clone().map(|activity| WakeRequest {
+        user: request.client.user.to_owned(),
+        user_agent: request.client.user_agent.to_owned(),
+        client: client_digest(&identity.key, request.client),
+        activity,
+    });
+    let hold = Hold { tenant, waker };
+    if hold.denial(state).is_some() && hold.waker.is_some() {
+        // The user may just have woken it through another server. Without a quorum, the replica decides.
+        if let Err(error) = state.sleep.refresh(&hold.tenant).boxed().await {
+            tracing::debug!(%error, "failed to read a sleeping tenant cluster");
+        }
+    }
+    match hold.denial(state) {
+        Some((reason, message)) => Err(reject(state, &hold.tenant, reason, &message)),
+        None => Ok((Some(tracked), Some(hold))),
+    }
+}
+
+/// Checks a request with a service account token. Only the tenant cluster can tell whether the token is still valid,
+/// so it never wakes it, and is activity only if the tenant cluster accepts it.
+pub(super) async fn check_token(
+    state: &GatewayState,
+    (project, name): (&str, &str),
+    principal: &Principal,
+    (info, headers): (&RequestInfo, &HeaderMap),
+) -> Result<TrackedRequest, Box<Status>> {
+    let tenant = state.sleep.tenant(project, name).await;
+    let tenant = tenant.map_err(|error| registry_error(&error))?;
+    if tenant.state().is_asleep() {
+        return Err(reject_passive(state, &tenant, "service account tokens never wake it"));
+    }
+    Ok(track(tenant, &attributes(principal, info, headers), "", headers))
+}
+
+impl Hold {
+    /// Returns the reason for the metric and the message, if the tenant cluster sleeps and the request may not wake it.
+    fn denial(&self, state: &GatewayState) -> Option<(&'static str, String)> {
+        let current = Some(self.tenant.state()).filter(|current| current.is_asleep())?;
+        match &self.waker {
+            Some(waker) => state.sleep.wake_denial(&self.tenant, &waker.client),
+            None => {
+                let message = &current.message;
+                let message = format!("{message}; watches, probes and ignored requests never wake it");
+                Some(("no-activity", message))
+            }
+        }
+    }
+
+    /// Wakes the tenant cluster and waits until it is ready. Meanwhile the request counts as a stream instead of
+    /// occupying `seat`. Returns a new seat, and a permit to keep until the response arrives.
+    pub(super) async fn wait(
+        self,
+        state: &GatewayState,
+        account: &Account,
+        seat: Seat,
+    ) -> Result<(Seat, Option<OwnedSemaphorePermit>), Box<Status>> {
+        let _stream_permit = state.acquire_stream_permit(account)?;
+        drop(seat);
+        let (clock, metrics) = (&state.deps.clock, &state.sleep.metrics);
+        let (started, _gauge_guard) = (clock.mono(), GaugeGuard::new(&metrics.held));
+        let result = tokio::select! {
+            result = timeout(clock.as_ref(), state.deps.limits.wake, self.wake(state)) => result.ok(),
+            () = state.drain() => None,
+        };
+        let elapsed = clock.mono().saturating_sub(started);
+        metrics.hold_duration.observe(elapsed.as_secs_f64());
+        result.unwrap_or_else(|| Err(self.not_ready(state)))?;
+
+        let permits = self.tenant.resume_permits(&account.name);
+        let permit = timeout(clock.as_ref(), state.deps.limits.request, permits.acquire_owned()).await;
+        let permit = permit.map_err(|_| self.not_ready(state))?.ok();
+        let mut in_flight = state.acquire_in_flight_permit()?;
+        if account.is_limited() {
+            in_flight = in_flight.outside_reserve(&state.limiter)?;
+        }
+        let seat = state.acquire_seat(&state.proxy_flow, &account.name, 1, in_flight);
+        Ok((seat.await?, permit))
+    }
+
+    async fn wake(&self, state: &GatewayState) -> Result<(), Box<Status>> {
+        if let Some(waker) = &self.waker {
+            let woken = state.sleep.wake(&self.tenant, waker).await;
+            woken.inspect_err(|status| {
+                let reason = if status.code == 403 { "quota" } else { "not-ready" };
+                state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
+            })?;
+        }
+        let is_settled = |current: &SleepState| !current.sleep.is_waking() || current.is_stuck;
+        let current = self.tenant.wait_for(is_settled).await;
+        if current.is_asleep() {
+            // It was put to sleep again. A retry would undo that.
+            let (reason, message) = self.denial(state).unwrap_or(("not-ready", current.message.clone()));
+            return Err(reject(state, &self.tenant, reason, &message));
+        }
+        match current.sleep.is_waking() {
+            true => Err(self.not_ready(state)),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns 503 with `Retry-After`. The request was not forwarded.
+    fn not_ready(&self, state: &GatewayState) -> Box<Status> {
+        state.sleep.metrics.rejected.with_label_values(&["not-ready"]).inc();
+        let (name, current) = (&self.tenant.key.name, self.tenant.state());
+        let message = format!("tenant cluster {name:?} is waking; try again: {}", current.message);
+        Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
+    }
+}

@@ -1,0 +1,152 @@
+//! The gateway's part of sleep (docs/design/0038-sleep.md). [`crate::proxy`] decides what happens to each request.
+//!
+//! - `tenant`: what this server knows about one tenant cluster, and how it is being used.
+//! - `tasks`: keeps that knowledge current with a watch, and records activity in the status.
+//! - `wake`: the write that wakes a tenant cluster.
+
+mod tasks;
+mod tenant;
+mod wake;
+
+pub(crate) use tenant::{SleepState, StreamKind, TrackedRequest, TrackedTenant};
+pub(crate) use wake::WakeRequest;
+
+use crate::deps::GatewayDeps;
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::name::project_namespace;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{
+    Histogram, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram, register,
+};
+use hanse_runtime::rng::SharedRng;
+use hanse_runtime::shutdown::Phase;
+use hanse_runtime::supervisor::TaskKind;
+use hanse_state::objects::{ObjectError, ObjectKey, Objects};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// Tracks the tenant clusters that this server has recently received requests for.
+pub(crate) struct SleepTracker {
+    objects: Objects,
+    clock: SharedClock,
+    rng: SharedRng,
+    /// By namespace and name. Only tenant clusters that have a host are added, and unused ones are removed.
+    tenants: Mutex<HashMap<(String, String), Arc<TrackedTenant>>>,
+    /// Signals that watchers must be recorded without delay.
+    urgent: Notify,
+    pub(crate) metrics: SleepMetrics,
+}
+
+/// Metrics of sleep.
+pub(crate) struct SleepMetrics {
+    pub(crate) held: IntGauge,
+    pub(crate) hold_duration: Histogram,
+    pub(crate) rejected: IntCounterVec,
+    wakes: IntCounter,
+    records: IntCounter,
+}
+
+impl SleepMetrics {
+    fn new(registry: &Registry) -> Self {
+        let held = gauge(
+            "hanse_gateway_held_requests",
+            "Number of requests that wait for a tenant cluster to wake.",
+        );
+        let hold_duration = histogram(
+            "hanse_gateway_hold_duration_seconds",
+            "Time for which requests waited for a tenant cluster to wake.",
+            vec![0.5, 1.0, 2.0, 3.0, 5.0, 7.5, 10.0, 15.0, 20.0, 30.0],
+        );
+        let rejected = counter_vec(
+            "hanse_gateway_sleep_rejections_total",
+            "Number of requests rejected because their tenant cluster is asleep or did not wake.",
+            &["reason"],
+        );
+        let wakes = counter(
+            "hanse_gateway_wakes_total",
+            "Number of times that a request woke a tenant cluster.",
+        );
+        let records = counter(
+            "hanse_gateway_activity_writes_total",
+            "Number of writes that recorded the activity of a tenant cluster.",
+        );
+        Self {
+            held: register(registry, held),
+            hold_duration: register(registry, hold_duration),
+            rejected: register(registry, rejected),
+            wakes: register(registry, wakes),
+            records: register(registry, records),
+        }
+    }
+}
+
+impl SleepTracker {
+    /// Creates the tracker and starts its tasks.
+    pub(crate) fn start(deps: &GatewayDeps) -> Arc<Self> {
+        let tracker = Arc::new(Self {
+            objects: deps.objects.clone(),
+            clock: deps.clock.clone(),
+            rng: deps.rng.clone(),
+            tenants: Mutex::default(),
+            urgent: Notify::new(),
+            metrics: SleepMetrics::new(&deps.metrics),
+        });
+        let supervisor = &deps.supervisor;
+        let stop = supervisor.shutdown_token().phase(Phase::Controllers);
+        let watch = Arc::clone(&tracker).watch_tenants(stop.clone());
+        supervisor.spawn(TaskKind::Controller, "sleep state", watch);
+        let record = Arc::clone(&tracker).record_activity(stop);
+        supervisor.spawn(TaskKind::Controller, "tenant activity", record);
+        tracker
+    }
+
+    /// Returns a tenant cluster's entry. Only its first request reads the store.
+    pub(crate) async fn tenant(&self, project: &str, name: &str) -> Result<Arc<TrackedTenant>, ObjectError> {
+        let tenant = {
+            let mut tenants = self.tenants.lock();
+            let entry = tenants.entry((project_namespace(project), name.to_owned()));
+            let tenant = entry.or_insert_with_key(|(namespace, name)| {
+                let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, name);
+                Arc::new(TrackedTenant::new(key))
+            });
+            tenant.touch(self.clock.mono());
+            Arc::clone(tenant)
+        };
+        // The entry was added first, so the watch delivers every change that this read misses.
+        if tenant.state().revision == 0 {
+            Box::pin(self.reload(&tenant)).await?;
+        }
+        Ok(tenant)
+    }
+
+    /// Updates an entry from this server's replica.
+    async fn reload(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
+        let revision = self.objects.store().revision();
+        match self.objects.get_local(&tenant.key).await? {
+            Some(stored) => self.update(tenant, stored.revision, &stored.value),
+            None => self.update(tenant, revision, &[]),
+        }
+        Ok(())
+    }
+
+    /// Updates an entry with a linearizable read.
+    pub(crate) async fn refresh(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
+        if let Some(stored) = self.objects.get(&tenant.key).await? {
+            self.update(tenant, stored.revision, &stored.value);
+        }
+        Ok(())
+    }
+
+    /// Updates an entry from the stored object, which is empty if it was deleted.
+    fn update(&self, tenant: &TrackedTenant, revision: i64, value: &[u8]) {
+        if revision <= tenant.state().revision {
+            return;
+        }
+        tenant.set_state(SleepState::decode(revision, value));
+        if !tenant.unrecorded_watchers().is_empty() {
+            self.urgent.notify_one();
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The tracker's background tasks: one follows the stored tenant clusters, and one records their activity.
+
+use super::SleepTracker;
+use super::tenant::TrackedTenant;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hanse_api::Timestamp;
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::sleep::{self, ActivityInfo};
+use hanse_runtime::BoxError;
+use hanse_runtime::backoff::Backoff;
+use hanse_runtime::clock::timeout;
+use hanse_state::objects::{ObjectError, ObjectEvent, Op};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Interval at which activity is checked for being due.
+const TICK: Duration = Duration::from_secs(1);
+/// Maximum number of concurrent writes.
+const MAX_CONCURRENT_WRITES: usize = 64;
+/// Timeout for one round of writes. What remains is written in the next one.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the writes at shutdown.
+const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// Minimum and maximum backoff after the watch fails.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+
+impl SleepTracker {
+    /// Keeps the entries current until `stop` is cancelled.
+    pub(super) async fn watch_tenants(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        while let Some(result) = stop.run_until_cancelled(self.follow_watch(&mut backoff)).await {
+            if let Err(error) = result {
+                tracing::debug!(%error, "failed to watch tenant clusters for sleep");
+            }
+            let delay = self.clock.sleep(backoff.next(self.rng.as_ref()));
+            stop.run_until_cancelled(delay).await;
+        }
+        Ok(())
+    }
+
+    async fn follow_watch(&self, backoff: &mut Backoff) -> Result<(), ObjectError> {
+        let mut changes = self.objects.watch(&VIRTUAL_CLUSTER_INSTANCES, None, 0).await?;
+        // Changes between two watches were missed.
+        for tenant in self.entries() {
+            self.reload(&tenant).await?;
+        }
+        backoff.reset();
+        while let Some(event) = changes.next().await {
+            let (object, revision, exists) = match event? {
+                ObjectEvent::Put { new, .. } => {
+                    let revision = new.revision;
+                    (new, revision, true)
+                }
+                ObjectEvent::Deleted { old, revision } => (old, revision, false),
+                ObjectEvent::Progress { .. } => continue,
+                ObjectEvent::Expired { .. } => break,
+            };
+            let key = (object.namespace, object.name);
+            let tenant = self.tenants.lock().get(&key).cloned();
+            if let Some(tenant) = tenant {
+                let value: &[u8] = if exists { &object.value } else { &[] };
+                self.update(&tenant, revision, value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the unused entries, and returns the others.
+    fn entries(&self) -> Vec<Arc<TrackedTenant>> {
+        let (mut tenants, now) = (self.tenants.lock(), self.clock.mono());
+        tenants.retain(|_, tenant| !tenant.is_idle(now) || Arc::strong_count(tenant) > 1);
+        tenants.values().cloned().collect()
+    }
+
+    /// Records activity and watchers until `stop` is cancelled. These writes have no audit events.
+    pub(super) async fn record_activity(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+        loop {
+            let is_last = tokio::select! {
+                () = stop.cancelled() => true,
+                () = self.urgent.notified() => false,
+                () = self.clock.sleep(TICK) => false,
+            };
+            if self.objects.store().has_leader() {
+                let limit = if is_last { LAST_ROUND_TIMEOUT } else { ROUND_TIMEOUT };
+                let round = timeout(self.clock.as_ref(), limit, self.record_all(is_last)).await;
+                if round.is_err() {
+                    tracing::debug!("timed out while recording the activity of tenant clusters");
+                }
+            }
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn record_all(&self, is_last: bool) {
+        let (now, mut writes) = (self.clock.wall(), FuturesUnordered::new());
+        for tenant in self.entries() {
+            let (activity, watchers) = (tenant.due_activity(now, is_last), tenant.unrecorded_watchers());
+            if activity.is_none() && watchers.is_empty() {
+                continue;
+            }
+            if writes.len() >= MAX_CONCURRENT_WRITES {
+                writes.next().await;
+            }
+            writes.push(async move {
+                let time = activity.as_ref().map(|(time, _)| *time);
+                match self.record(&tenant, activity, &watchers).await {
+                    Ok(()) => tenant.set_recorded(time.unwrap_or_default()),
+                    Err(error) => tracing::debug!(%error, tenant = %tenant.key, "failed to record activity"),
+                }
+            });
+        }
+        while writes.next().await.is_some() {}
+    }
+
+    async fn record(
+        &self,
+        tenant: &TrackedTenant,
+        activity: Option<(Timestamp, ActivityInfo)>,
+        watchers: &[String],
+    ) -> Result<(), BoxError> {
+        let Some(stored) = self.objects.get_local(&tenant.key).await? else {
+            return Ok(());
+        };
+        let vci = serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
+        let Some(mut vci) = vci.filter(|vci| vci.metadata.uid == tenant.state().uid) else {
+            return Ok(());
+        };
+        let before = vci.status.sleep.clone();
+        if let Some((time, info)) = activity {
+            sleep::record_activity(&mut vci.status.sleep, time, info);
+        }
+        sleep::add_watchers(&mut vci.status.sleep, watchers);
+        if vci.status.sleep != before {
+            let op = Op::Update {
+                key: tenant.key.clone(),
+                value: serde_json::to_vec(&vci)?.into(),
+                expected: stored.revision,
+            };
+            self.objects.commit(vec![op]).await?;
+            self.metrics.records.inc();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,349 @@
+//! What this server knows about one tenant cluster: its stored sleep state, and its use through this server.
+
+use hanse_api::Timestamp;
+use hanse_api::resources::virtual_cluster_instance::definition;
+use hanse_api::resources::{Phase, VirtualClusterInstance};
+use hanse_api::sleep::annotations::DELETE_AFTER;
+use hanse_api::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
+use hanse_api::status::Status;
+use hanse_api::tenant_config::TenantConfig;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_state::objects::ObjectKey;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+
+/// Time without requests after which an entry is removed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Maximum time for which a watch stays open after a manual sleep, until its client is recorded in the status.
+const WATCHER_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of held requests of one identity that are forwarded at once after a wake. All of them together would exceed
+/// its share of the flow control.
+const MAX_RESUMED_REQUESTS: usize = 32;
+
+/// The parts of a stored tenant cluster that requests depend on.
+#[derive(Debug, Default)]
+pub(crate) struct SleepState {
+    /// Revision of the object, or 0 if it has not been read.
+    pub(super) revision: i64,
+    /// Empty if the tenant cluster does not exist, is being deleted or cannot be decoded. It then counts as awake.
+    pub(super) uid: String,
+    pub(crate) sleep: SleepStatus,
+    /// Why it is asleep, or else what it is waiting for.
+    pub(crate) message: String,
+    /// True if waiting for it is pointless, because it has failed or its host is offline.
+    pub(crate) is_stuck: bool,
+    pub(crate) filter: ActivityFilter,
+    watchers_ignored_until: Option<Timestamp>,
+    recording_interval: Duration,
+}
+
+impl SleepState {
+    pub(super) fn decode(revision: i64, value: &[u8]) -> Self {
+        let vci = serde_json::from_slice::<VirtualClusterInstance>(value).ok();
+        let Some(vci) = vci.filter(|vci| vci.metadata.deletion_timestamp.is_none()) else {
+            return Self {
+                revision,
+                ..Self::default()
+            };
+        };
+        let (config, annotations) = (TenantConfig::of(&vci), &vci.metadata.annotations);
+        let settings = config.sleep.with_annotations(definition(&vci), annotations);
+        let annotated = annotations.get(DELETE_AFTER).and_then(|text| text.parse::<u64>().ok());
+        let limits = [
+            settings.after_inactivity,
+            config.delete_after,
+            annotated.filter(|seconds| *seconds > 0).map(Duration::from_secs),
+        ];
+        Self {
+            revision,
+            message: match vci.status.is_asleep() {
+                true => sleep::describe_sleep(&vci),
+                false => vci.status.message.clone(),
+            },
+            is_stuck: vci.status.phase == Phase::Failed || vci.status.reason == "AgentOffline",
+            filter: ActivityFilter::new(annotations),
+            watchers_ignored_until: sleep::watchers_ignored_until(&vci),
+            recording_interval: sleep::recording_interval(limits.into_iter().flatten()),
+            uid: vci.metadata.uid,
+            sleep: vci.status.sleep,
+        }
+    }
+
+    pub(crate) const fn is_asleep(&self) -> bool {
+        self.sleep.sleeping_since.is_some()
+    }
+}
+
+/// The use of a tenant cluster through this server. The limits on streams bound its collections.
+#[derive(Default)]
+struct Usage {
+    /// Monotonic time of the last request.
+    touched: Duration,
+    /// The last activity, until it is recorded.
+    unrecorded: Option<(Timestamp, ActivityInfo)>,
+    /// Number of open sessions, and the request that opened the last one.
+    sessions: (usize, ActivityInfo),
+    /// Number of open watches, by client digest.
+    watches: HashMap<String, usize>,
+    /// Clients that had a watch open when the current manual sleep began.
+    watchers: Vec<String>,
+    /// Permits to forward a held request, by account.
+    resumed: HashMap<String, Arc<Semaphore>>,
+}
+
+/// A tenant cluster that this server has received requests for.
+pub(crate) struct TrackedTenant {
+    pub(crate) key: ObjectKey,
+    state: watch::Sender<Arc<SleepState>>,
+    usage: Mutex<Usage>,
+    /// Held by the one request that is waking it. The value is the last failure, with its monotonic time.
+    pub(super) wake_lock: tokio::sync::Mutex<Option<(Duration, Box<Status>)>>,
+}
+
+impl TrackedTenant {
+    pub(super) fn new(key: ObjectKey) -> Self {
+        Self {
+            key,
+            state: watch::Sender::new(Arc::default()),
+            usage: Mutex::default(),
+            wake_lock: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(crate) fn state(&self) -> Arc<SleepState> {
+        Arc::clone(&self.state.borrow())
+    }
+
+    /// Replaces the state, unless it is older.
+    pub(super) fn set_state(&self, new: SleepState) {
+        self.state.send_if_modified(|state| {
+            if new.revision <= state.revision {
+                return false;
+            }
+            let mut usage = self.usage.lock();
+            if new.uid != state.uid {
+                usage.unrecorded = None;
+            }
+            if !new.sleep.is_manual() {
+                usage.watchers.clear();
+            } else if !state.sleep.is_manual() {
+                usage.watchers = usage.watches.keys().cloned().collect();
+            }
+            *state = Arc::new(new);
+            true
+        });
+    }
+
+    /// Returns the first state that satisfies `condition`.
+    pub(crate) async fn wait_for(&self, condition: impl Fn(&SleepState) -> bool + Send) -> Arc<SleepState> {
+        let mut changes = self.state.subscribe();
+        loop {
+            let state = Arc::clone(&changes.borrow_and_update());
+            if condition(&state) || changes.changed().await.is_err() {
+                return state;
+            }
+        }
+    }
+
+    pub(super) fn touch(&self, now: Duration) {
+        self.usage.lock().touched = now;
+    }
+
+    /// Returns true if nothing would be lost by removing this entry at the monotonic time `now`.
+    pub(super) fn is_idle(&self, now: Duration) -> bool {
+        let mut usage = self.usage.lock();
+        usage.resumed.retain(|_, permits| Arc::strong_count(permits) > 1);
+        usage.unrecorded.is_none() && now.saturating_sub(usage.touched) >= IDLE_TIMEOUT
+    }
+
+    /// Returns the permits to forward the held requests of `account`.
+    pub(crate) fn resume_permits(&self, account: &str) -> Arc<Semaphore> {
+        let mut usage = self.usage.lock();
+        let permits = usage.resumed.entry(account.to_owned());
+        Arc::clone(permits.or_insert_with(|| Arc::new(Semaphore::new(MAX_RESUMED_REQUESTS))))
+    }
+
+    /// Returns the time until which `client` may not wake the tenant cluster, because it had a watch open.
+    pub(crate) fn ignored_until(&self, client: &String, now: Timestamp) -> Option<Timestamp> {
+        let state = self.state();
+        let had_watch = state.sleep.watchers.contains(client) || self.usage.lock().watchers.contains(client);
+        state.watchers_ignored_until.filter(|end| had_watch && now < *end)
+    }
+
+    /// Returns the watchers that the status lacks and has space for.
+    pub(super) fn unrecorded_watchers(&self) -> Vec<String> {
+        let state = self.state();
+        let (recorded, usage) = (&state.sleep.watchers, self.usage.lock());
+        let missing = usage.watchers.iter().filter(|client| !recorded.contains(client));
+        let missing = missing.take(MAX_WATCHERS.saturating_sub(recorded.len()));
+        Vec::from_iter(missing.cloned())
+    }
+
+    /// Returns the activity that must be recorded at `now`, or any that is unrecorded if `is_last_chance`. An open
+    /// session is activity at `now`.
+    pub(super) fn due_activity(&self, now: Timestamp, is_last_chance: bool) -> Option<(Timestamp, ActivityInfo)> {
+        let state = self.state();
+        let mut usage = self.usage.lock();
+        if usage.sessions.0 > 0 && !state.filter.ignores_sessions {
+            usage.unrecorded = Some((now, usage.sessions.1.clone()));
+        }
+        // The interval runs from the stored time, so the first request after a pause is recorded at once, and all
+        // servers together write about once per interval.
+        let recorded = state.sleep.last_activity_info.as_ref().and(state.sleep.last_activity);
+        let is_due = is_last_chance || recorded.is_none_or(|time| now >= time.plus(state.recording_interval));
+        usage.unrecorded.as_ref().filter(|_| is_due).cloned()
+    }
+
+    /// Forgets the activity up to `time`.
+    pub(super) fn set_recorded(&self, time: Timestamp) {
+        self.usage.lock().unrecorded.take_if(|(last, _)| *last <= time);
+    }
+}
+
+/// What a long-running request means for sleep.
+#[derive(Clone, Debug)]
+pub(crate) enum StreamKind {
+    /// An exec, attach or port-forward session, which keeps the tenant cluster awake.
+    Session,
+    /// A watch of the client with this digest.
+    Watch(String),
+    /// Anything else.
+    Other,
+}
+
+/// A request to a tracked tenant cluster.
+#[derive(Clone)]
+pub(crate) struct TrackedRequest {
+    pub(crate) tenant: Arc<TrackedTenant>,
+    /// `None` if the request does not count as activity.
+    pub(crate) activity: Option<ActivityInfo>,
+    pub(crate) stream: StreamKind,
+}
+
+impl TrackedRequest {
+    /// Notes the request in memory, if it counts as activity.
+    pub(crate) fn note_activity(&self, now: Timestamp) {
+        if let Some(info) = &self.activity {
+            let activity = Some((now, info.clone()));
+            self.tenant.usage.lock().unrecorded = activity;
+        }
+    }
+
+    /// Counts the request's stream as open, until the result is dropped.
+    pub(crate) fn open_stream(&self) -> OpenStream {
+        let mut usage = self.tenant.usage.lock();
+        let kind = match (&self.stream, &self.activity) {
+            (StreamKind::Session, Some(info)) => {
+                usage.sessions = (usage.sessions.0 + 1, info.clone());
+                StreamKind::Session
+            }
+            (StreamKind::Watch(client), _) => {
+                *usage.watches.entry(client.clone()).or_default() += 1;
+                self.stream.clone()
+            }
+            (StreamKind::Session | StreamKind::Other, _) => StreamKind::Other,
+        };
+        OpenStream {
+            tenant: Arc::clone(&self.tenant),
+            kind,
+        }
+    }
+}
+
+/// An open long-running request.
+pub(crate) struct OpenStream {
+    tenant: Arc<TrackedTenant>,
+    kind: StreamKind,
+}
+
+impl OpenStream {
+    /// Completes when the stream must end because the tenant cluster is asleep. It would delay the API server's exit.
+    pub(crate) async fn asleep(&self, clock: &SharedClock) {
+        self.tenant.wait_for(SleepState::is_asleep).await;
+        if let StreamKind::Watch(client) = &self.kind {
+            // The client reconnects at once, possibly to another server, which must know it by then.
+            let is_known = |state: &SleepState| !state.sleep.is_manual() || state.sleep.watchers.contains(client);
+            let known = timeout(clock.as_ref(), WATCHER_RECORD_TIMEOUT, self.tenant.wait_for(is_known)).await;
+            if known.is_err() {
+                tracing::debug!(tenant = %self.tenant.key, "ending a watch whose client is not recorded");
+            }
+        }
+    }
+}
+
+impl Drop for OpenStream {
+    fn drop(&mut self) {
+        let mut usage = self.tenant.usage.lock();
+        match &self.kind {
+            StreamKind::Session => usage.sessions.0 -= 1,
+            StreamKind::Watch(client) => match usage.watches.get_mut(client) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => {
+                    usage.watches.remove(client);
+                }
+            },
+            StreamKind::Other => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+    use serde_json::{Value, json};
+
+    fn at(seconds: i64) -> Timestamp {
+        Timestamp::from_millis(seconds * 1000)
+    }
+
+    /// Returns a request to a tenant cluster with these annotations, whose last recorded activity is at second 1000.
+    fn request(annotations: Value, stream: StreamKind) -> TrackedRequest {
+        let tenant = TrackedTenant::new(ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, "p-a", "a"));
+        let stored = json!({
+            "metadata": { "uid": "u", "annotations": annotations }, "spec": {},
+            "status": { "sleep": { "lastActivity": at(1000), "lastActivityInfo": {} } },
+        });
+        tenant.set_state(SleepState::decode(1, stored.to_string().as_bytes()));
+        TrackedRequest {
+            tenant: Arc::new(tenant),
+            activity: Some(ActivityInfo::default()),
+            stream,
+        }
+    }
+
+    #[test]
+    fn activity_is_recorded_at_a_fraction_of_the_shortest_limit() {
+        for (annotations, interval) in [
+            (json!({}), 60),
+            (json!({ "sleepmode.loft.sh/sleep-after": "86400" }), 60),
+            (json!({ "sleepmode.loft.sh/sleep-after": "20" }), 5),
+            (json!({ "sleepmode.loft.sh/delete-after": "40" }), 10),
+        ] {
+            let request = request(annotations, StreamKind::Other);
+            let due = |now| request.tenant.due_activity(at(now), false).map(|(time, _)| time);
+            assert_eq!(due(2000), None, "an idle tenant causes no write");
+            request.note_activity(at(1001));
+            assert_eq!((due(999 + interval), due(1000 + interval)), (None, Some(at(1001))));
+            request.tenant.set_recorded(at(1001));
+            assert_eq!(due(2000), None);
+        }
+    }
+
+    #[test]
+    fn open_session_is_activity_unless_connections_are_ignored() {
+        for (ignored, expected) in [("false", Some(at(2000))), ("true", None)] {
+            let annotations = json!({ "sleepmode.loft.sh/ignore-active-connections": ignored });
+            let request = request(annotations, StreamKind::Session);
+            let due = |now| request.tenant.due_activity(at(now), false).map(|(time, _)| time);
+            let session = request.open_stream();
+            assert_eq!(due(2000), expected);
+            request.tenant.set_recorded(at(2000));
+            drop(session);
+            assert_eq!(due(3000), None);
+        }
+    }
+}

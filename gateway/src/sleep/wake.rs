@@ -1,0 +1,108 @@
+//! Wakes a tenant cluster for a request.
+//!
+//! On each server, one request at a time tries it, and the others use its result. Across servers, the write is
+//! conditional on the revision at which the tenant cluster was asleep, so exactly one succeeds.
+
+use super::SleepTracker;
+use super::tenant::TrackedTenant;
+use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::sleep::{self, ActivityInfo, Client, WakeCause};
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_state::objects::{AuditAuthor, ObjectError, Op};
+use std::sync::Arc;
+
+/// Maximum number of attempts while other writes change the tenant cluster.
+const MAX_ATTEMPTS: usize = 8;
+
+/// A request that may wake a tenant cluster.
+pub(crate) struct WakeRequest {
+    pub(crate) user: String,
+    pub(crate) user_agent: String,
+    /// Digest of the client.
+    pub(crate) client: String,
+    pub(crate) activity: ActivityInfo,
+}
+
+/// Adds one prepared event to a commit.
+struct WakeAuthor(String);
+
+impl AuditAuthor for WakeAuthor {
+    fn events(&self, _ops: &[Op]) -> Vec<String> {
+        vec![self.0.clone()]
+    }
+}
+
+impl SleepTracker {
+    /// Returns the reason for the metric and the message, if the client with this digest may not wake `tenant` now.
+    pub(crate) fn wake_denial(&self, tenant: &TrackedTenant, client: &String) -> Option<(&'static str, String)> {
+        let (state, now) = (tenant.state(), self.clock.wall());
+        if state.sleep.is_locked(now) {
+            return Some(("fixed-duration", state.message.clone()));
+        }
+        let end = tenant.ignored_until(client, now)?;
+        let message = format!(
+            "this client had a watch open when it was put to sleep, and cannot wake it until {end}; use `hanse wake {}`",
+            tenant.key.name
+        );
+        Some(("watcher", message))
+    }
+
+    /// Wakes `tenant`, unless it is awake or the request may not wake it. The caller checks the resulting state.
+    pub(crate) async fn wake(&self, tenant: &TrackedTenant, request: &WakeRequest) -> Result<(), Box<Status>> {
+        let arrived = self.clock.mono();
+        let mut last_failure = tenant.wake_lock.lock().await;
+        if let Some((_, status)) = last_failure.as_ref().filter(|(time, _)| *time > arrived) {
+            return Err(status.clone());
+        }
+        let message = "the tenant cluster kept changing while it was being woken; try again";
+        let mut failure = Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1));
+        for _ in 0..MAX_ATTEMPTS {
+            match self.try_wake(tenant, request).await {
+                Ok(()) => return Ok(()),
+                Err(ObjectError::PreconditionFailed { .. }) => {}
+                Err(error) => {
+                    failure = registry_error(&error);
+                    break;
+                }
+            }
+        }
+        *last_failure = Some((self.clock.mono(), failure.clone()));
+        Err(failure)
+    }
+
+    async fn try_wake(&self, tenant: &TrackedTenant, request: &WakeRequest) -> Result<(), ObjectError> {
+        if !tenant.state().is_asleep() {
+            return Ok(());
+        }
+        let Some(stored) = self.objects.get(&tenant.key).await? else {
+            return Ok(());
+        };
+        self.update(tenant, stored.revision, &stored.value);
+        // If the entry is newer than the object that was read, the commit fails.
+        let may_wake = tenant.state().is_asleep() && self.wake_denial(tenant, &request.client).is_none();
+        let vci = serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
+        let Some(mut vci) = vci.filter(|vci| may_wake && vci.status.is_asleep()) else {
+            return Ok(());
+        };
+        let client = Client {
+            user: &request.user,
+            user_agent: &request.user_agent,
+        };
+        let now = self.clock.wall();
+        sleep::wake(&mut vci, WakeCause::Request, client, now);
+        sleep::record_activity(&mut vci.status.sleep, now, request.activity.clone());
+        let value = serde_json::json!(vci).to_string();
+        let op = Op::Update {
+            key: tenant.key.clone(),
+            value: value.clone().into(),
+            expected: stored.revision,
+        };
+        let event = sleep::audit_event(&vci, &request.user, &self.rng.uuid(), now);
+        let objects = self.objects.with_author(Arc::new(WakeAuthor(event)));
+        let revision = hanse_quota::commit(&objects, vec![op]).await?;
+        self.update(tenant, revision, value.as_bytes());
+        self.metrics.wakes.inc();
+        Ok(())
+    }
+}
