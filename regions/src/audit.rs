@@ -60,12 +60,17 @@ impl AuditAuthor for FixedAuthor {
 
 /// Returns a context for one commit, which is audited as the deletion of `key` by `server` for `reason`.
 pub(crate) fn with_deletion_reason(ctx: &StepCtx, server: &str, key: &ObjectKey, reason: &str) -> StepCtx {
+    with_change_reason(ctx, server, "delete", key, reason)
+}
+
+/// Returns a context for one commit, which is audited as `verb` on `key` by `server` for `reason`.
+pub(crate) fn with_change_reason(ctx: &StepCtx, server: &str, verb: &str, key: &ObjectKey, reason: &str) -> StepCtx {
     let author = ServerAuthor {
         server: server.to_owned(),
         clock: Arc::clone(&ctx.clock),
         rng: Arc::clone(&ctx.rng),
     };
-    let mut event = author.event("delete", key);
+    let mut event = author.event(verb, key);
     event["annotations"]["hanse.dev/reason"] = reason.into();
     StepCtx {
         objects: ctx.objects.with_author(Arc::new(FixedAuthor(vec![event.to_string()]))),

@@ -298,7 +298,10 @@ impl Coordinators {
         let mut statuses = vec![
             spawner.spawn(IntentCompiler { scope: scope.clone() }),
             spawner.spawn(TenantLifecycle { scope: scope.clone() }),
-            spawner.spawn(Templates { scope: scope.clone() }),
+            spawner.spawn(Templates {
+                scope: scope.clone(),
+                server: self.deps.server.clone(),
+            }),
             spawner.spawn(health),
             spawner.spawn(Sleep {
                 scope: scope.clone(),

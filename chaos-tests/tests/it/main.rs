@@ -29,6 +29,7 @@ mod removed_server;
 mod restore_intents;
 mod restore_tenant;
 mod revocation;
+mod rollouts;
 mod secret_leaks;
 mod server_discovery;
 mod server_membership;

@@ -23,6 +23,7 @@ use hanse_state::objects::Op;
 use hanse_template::update::{Action, pattern};
 use serde_json::Value;
 
+use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition};
 use crate::object_events::Event;
@@ -34,6 +35,8 @@ use crate::template_conditions::{TEMPLATE_RESOLVED, TEMPLATE_SYNCED, describe, f
 pub struct Templates {
     /// Scope whose tenant clusters are reconciled.
     pub scope: Scope,
+    /// Name of this server, for audit events.
+    pub server: String,
 }
 
 /// A step of the `templates` controller.
@@ -138,7 +141,7 @@ impl Reconciler for Templates {
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
-            Step::Render(render) => render.run(ctx).await,
+            Step::Render(render) => render.run(ctx, &self.server).await,
             Step::Report {
                 object_ref,
                 tenant,
@@ -250,17 +253,24 @@ async fn update_ops(
 }
 
 impl Render {
-    async fn run(&self, ctx: &StepCtx) -> Result<StepOutcome, StepError> {
+    async fn run(&self, ctx: &StepCtx, server: &str) -> Result<StepOutcome, StepError> {
         self.require_current_template(ctx).await?;
         let (inputs, now) = (self.clone(), ctx.clock.wall());
         let rendered = tokio::task::spawn_blocking(move || inputs.render(now)).await;
         let Ok(Some((tenant, event))) = rendered else {
             return Err(StepError::Timeout("rendering the template"));
         };
+        let reason = event.message.clone();
         let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
         let quota_ops = hanse_quota::admit(&ctx.objects, &ops).await;
         ops.extend(quota_ops.map_err(StepError::Management)?);
-        ctx.commit(ops).await
+        if tenant.status.virtual_cluster == self.tenant.object.status.virtual_cluster {
+            return ctx.commit(ops).await;
+        }
+        let key = self.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+        with_change_reason(ctx, server, "update", &key, &reason)
+            .commit(ops)
+            .await
     }
 
     /// Fails if the cached template is older than the request that is being served, which `syncOnce` would never

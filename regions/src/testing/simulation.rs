@@ -55,9 +55,9 @@ pub(crate) enum AgentBehaviour {
     Slow,
     /// Never stops a tenant.
     NeverStops,
-    /// Never reports a result for a tenant's objects.
+    /// Keeps reporting the result for a tenant's previous objects.
     IgnoresObjects,
-    /// Reports that it cannot apply a tenant's objects.
+    /// Reports that it cannot apply a tenant's new objects.
     FailsObjects,
 }
 
@@ -66,6 +66,7 @@ pub(crate) struct Agent {
     cluster: String,
     intent: Mutex<Option<Intent>>,
     running: Mutex<BTreeMap<String, u64>>,
+    objects: Mutex<BTreeMap<String, ApplyResult>>,
     pub(crate) behaviour: Mutex<AgentBehaviour>,
 }
 
@@ -75,6 +76,7 @@ impl Agent {
             cluster: cluster.to_owned(),
             intent: Mutex::default(),
             running: Mutex::default(),
+            objects: Mutex::default(),
             behaviour: Mutex::new(AgentBehaviour::Normal),
         })
     }
@@ -103,9 +105,14 @@ impl Agent {
         let desired = |tenant: &str| intent.tenants.iter().find(|t| t.tenant == tenant);
         let objects = |tenant: &str| {
             let digest = desired(tenant)?.objects_digest.clone();
-            let fails = behaviour == AgentBehaviour::FailsObjects;
-            let error = if fails { "denied" } else { "" }.to_owned();
-            (behaviour != AgentBehaviour::IgnoresObjects && !digest.is_empty()).then_some(ApplyResult { digest, error })
+            let mut results = self.objects.lock();
+            let result = results.entry(tenant.to_owned()).or_default();
+            if result.digest != digest && behaviour != AgentBehaviour::IgnoresObjects {
+                let fails = behaviour == AgentBehaviour::FailsObjects;
+                let error = if fails { "denied" } else { "" }.to_owned();
+                *result = ApplyResult { digest, error };
+            }
+            (!result.digest.is_empty()).then(|| result.clone())
         };
         let tenants = running.iter().map(|(tenant, epoch)| TenantReport {
             config_digest: desired(tenant).map(|t| t.config_digest()).unwrap_or_default(),

@@ -247,11 +247,10 @@ async fn failing_objects_pause_the_rollout_until_it_is_resumed() {
     annotate(&sim, ANNOTATION_PAUSED, "true").await;
     set_size(&sim, "large").await;
     assert_eq!(until_phase(&sim, RolloutPhase::Paused).await.pending, 3);
+    *sim.agents["ap"].behaviour.lock() = AgentBehaviour::FailsObjects;
     annotate(&sim, ANNOTATION_PAUSED, "false").await;
-    *sim.agents["ap"].behaviour.lock() = AgentBehaviour::IgnoresObjects;
     sim.until("the first batch starts", |sim| !rollout(sim).batch.is_empty())
         .await;
-    *sim.agents["ap"].behaviour.lock() = AgentBehaviour::FailsObjects;
     let paused = until_phase(&sim, RolloutPhase::Paused).await;
     assert_eq!(
         json!(paused.failures),
