@@ -11,14 +11,17 @@ use crate::paths::Layout;
 use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
 use crate::re_enrolment::ReEnrolment;
+use crate::runtime::TenantRuntime;
+use crate::runtime::process::{ProcessRuntime, Releases};
 use crate::server_list::KnownServers;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
-use crate::tenant::{Host, StatusCache, logs};
+use crate::tenant::{Host, StatusCache};
 use crate::tools::{KubeTools, ToolSearch, has_portworx_plugin};
 use crate::{cluster_api, egress, identity};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::intent::AgentReport;
+use hanse_api::kubernetes_version::Version;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -95,6 +98,7 @@ pub struct Agent {
     proxy: ApiProxy,
     inbox: Arc<IntentInbox>,
     host: Arc<Host>,
+    runtime: Arc<dyn TenantRuntime>,
     uplink: Arc<DeferredUplink>,
     servers: Arc<KnownServers>,
     // Held for the lifetime of the agent.
@@ -116,7 +120,7 @@ impl AgentEvents for Agent {
             return self.proxy.request(head, body).await;
         };
         let read = match self.proxy.authenticate(&head) {
-            Ok(_reader) => logs::read(&self.host, id, &head).await,
+            Ok(_reader) => self.runtime.logs(id, &head).await,
             Err(status) => Err(status),
         };
         read.unwrap_or_else(|status| status_response(&status))
@@ -185,7 +189,7 @@ impl Agent {
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
         raise_open_file_limit();
         // Check everything local before using the network.
-        let tools = ToolSearch::from_env(config.kube_tools.clone()).find()?;
+        let tools = ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?;
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
         let settings = Settings::default();
@@ -246,15 +250,17 @@ impl Agent {
         Ok(())
     }
 
-    /// Starts everything except the tunnel. `ca` is the installation's CA certificate.
+    /// Starts everything except the tunnel. `tools` has the programs of each Kubernetes version, the default first.
+    /// `ca` is the installation's CA certificate.
     ///
     /// # Errors
     ///
-    /// Returns an error if the data directory is unusable or locked, or `ca` is invalid.
+    /// Returns an error if the data directory is unusable or locked, `ca` is invalid, or the default programs do not
+    /// run.
     pub async fn start_offline(
         config: &AgentConfig,
         deps: &Deps,
-        tools: KubeTools,
+        tools: Vec<KubeTools>,
         ca: &CertificateDer<'_>,
     ) -> Result<Arc<Self>, AgentError> {
         files::private_dir(&config.data_dir)?;
@@ -266,7 +272,7 @@ impl Agent {
     async fn start(
         config: &AgentConfig,
         deps: &Deps,
-        tools: KubeTools,
+        tools: Vec<KubeTools>,
         ca: &CertificateDer<'_>,
         (lock, servers): (File, Arc<KnownServers>),
     ) -> Result<Arc<Self>, AgentError> {
@@ -279,18 +285,10 @@ impl Agent {
         let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
         let uplink = Arc::new(DeferredUplink::default());
         let targets = Arc::new(Targets::default());
-        let info = HostInfo {
-            layout,
-            portworx: files::run_blocking(|| has_portworx_plugin(&tools.controller_manager)),
-            tools: isolation.share_tools(tools)?,
-            address: config.listen_address,
-            exec_on_host: config.simulation.exec_on_host,
-            root: rustix::process::geteuid().is_root() && !isolation.status().own_user,
-            read_only: isolation.status().read_only,
-        };
+        let releases = load_releases(config, &isolation, tools, &*deps.clock).await?;
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let host = Arc::new(Host {
-            info,
+            info: releases.default_info().clone(),
             isolation,
             ports,
             egress: Arc::new(egress::Policy {
@@ -310,7 +308,8 @@ impl Agent {
             startup_permits: Arc::new(Semaphore::new(cpus)),
         });
         let inbox = Arc::new(IntentInbox::default());
-        let executor = Executor::new(host.clone(), intent_store, inbox.clone());
+        let runtime: Arc<dyn TenantRuntime> = Arc::new(ProcessRuntime::new(host.clone(), releases));
+        let executor = Executor::new(host.clone(), runtime.clone(), intent_store, inbox.clone());
         let position = executor.position();
         deps.supervisor.spawn(
             TaskKind::Controller,
@@ -325,6 +324,7 @@ impl Agent {
             proxy,
             inbox,
             host,
+            runtime,
             uplink,
             servers,
             _lock: lock,
@@ -349,6 +349,7 @@ impl Agent {
 
     fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<IntentPosition>) {
         let (host, uplink) = (self.host.clone(), self.uplink.clone());
+        let versions = self.runtime.versions().clone();
         self.host.supervisor.spawn(TaskKind::BestEffort, "reports", async move {
             let shutdown = host.supervisor.shutdown_token();
             let mut changes = host.status_cache.changes();
@@ -358,6 +359,8 @@ impl Agent {
                 let report = AgentReport {
                     cluster: cluster.clone(),
                     version: version.clone(),
+                    kubernetes_versions: versions.available.iter().map(Version::to_string).collect(),
+                    default_kubernetes_version: versions.default.to_string(),
                     intent_epoch,
                     intent_revision,
                     observed_at: host.clock.wall(),
@@ -391,6 +394,27 @@ impl Agent {
                 }
             });
     }
+}
+
+/// Makes the programs of each Kubernetes version available to tenants, and finds out their versions.
+async fn load_releases(
+    config: &AgentConfig,
+    isolation: &Isolation,
+    tools: Vec<KubeTools>,
+    clock: &dyn Clock,
+) -> Result<Releases, AgentError> {
+    let status = isolation.status();
+    let host_info = |tools: KubeTools| HostInfo {
+        layout: isolation.layout().clone(),
+        portworx: files::run_blocking(|| has_portworx_plugin(&tools.controller_manager)),
+        tools,
+        address: config.listen_address,
+        exec_on_host: config.simulation.exec_on_host,
+        root: rustix::process::geteuid().is_root() && !status.own_user,
+        read_only: status.read_only,
+    };
+    let installed: Vec<HostInfo> = isolation.share_tools(tools)?.into_iter().map(host_info).collect();
+    Releases::load(installed, status.own_user, clock).await
 }
 
 fn rotate_all(layout: &Layout) -> Result<(), AgentError> {

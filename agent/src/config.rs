@@ -3,6 +3,7 @@
 
 use crate::egress::EgressConfig;
 use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
+use hanse_api::kubernetes_version::MAX_VERSIONS;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::config::{ConfigErrors, Validate};
@@ -33,6 +34,10 @@ pub struct AgentConfig {
     /// `kwok-stages/`. If unset, `HANSE_KUBE_TOOLS`, the user's cache and `PATH` are searched in that order.
     #[serde(default)]
     pub kube_tools: Option<PathBuf>,
+    /// Directories with further Kubernetes versions, each like `kube_tools`, which has the default version. Unless
+    /// `kube_tools` is set, the versions in the user's cache are offered too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub additional_kube_tools: Vec<PathBuf>,
     /// Address on which the tenant API servers listen. Keep it on loopback, because users connect through the tunnel.
     #[serde(default = "default_listen_address")]
     pub listen_address: IpAddr,
@@ -199,7 +204,7 @@ const fn default_listen_address() -> IpAddr {
     IpAddr::V4(Ipv4Addr::LOCALHOST)
 }
 
-/// Number of ports that one tenant needs.
+/// Number of ports that one tenant needs to start. Its first upgrade needs one more.
 const PORTS_PER_TENANT: u16 = 3;
 
 impl Validate for AgentConfig {
@@ -236,6 +241,12 @@ impl Validate for AgentConfig {
             "listen_address",
             "must be a specific address, not a wildcard",
         );
+        if self.additional_kube_tools.len() >= MAX_VERSIONS {
+            errors.add(
+                "additional_kube_tools",
+                format!("must have fewer than {MAX_VERSIONS} entries"),
+            );
+        }
         let in_range = LIFETIME_SECONDS.contains(&self.tenant_certificate_lifetime_seconds);
         errors.require(in_range, "tenant_certificate_lifetime_seconds", LIFETIME_ERROR);
         let PortRange { first, last } = self.ports;

@@ -41,6 +41,14 @@ pub enum AgentError {
         /// The location that was searched.
         searched: String,
     },
+    /// A tenant cannot run the Kubernetes version of its intent.
+    #[error("cannot run Kubernetes {requested}: {reason}; request another version, or install this one on the host")]
+    Version {
+        /// The version in the intent.
+        requested: String,
+        /// Reason why it is rejected.
+        reason: String,
+    },
     /// The agent has neither a certificate nor an enrolment token.
     #[error("this agent has no certificate at {cert} and enrolment_token_file is not set; create a token and set it")]
     NotEnrolled {
@@ -199,6 +207,7 @@ impl AgentError {
             Self::Keys { source, .. } => source.retryable(),
             Self::Corrupt { .. }
             | Self::ToolsNotFound { .. }
+            | Self::Version { .. }
             | Self::NotEnrolled { .. }
             | Self::ClusterMismatch { .. }
             | Self::Tls { .. }

@@ -1,10 +1,10 @@
-//! Applies intents: runs one worker per tenant and sends it the tenant's desired state.
+//! Applies intents: has the runtime run one worker per tenant, and sends it the tenant's desired state.
 
 use crate::error::AgentError;
-use crate::files;
 use crate::intent_store::{AcceptOutcome, IntentStore};
+use crate::runtime::TenantRuntime;
+use crate::tenant::Host;
 use crate::tenant::render::check_tenant;
-use crate::tenant::{Host, Worker};
 use bytes::Bytes;
 use hanse_api::intent::{Intent, TenantIntent, TenantReport, TenantState};
 use hanse_runtime::supervisor::{TaskKind, error_chain};
@@ -53,6 +53,7 @@ pub type IntentPosition = (i64, i64);
 #[derive(Debug)]
 pub struct Executor {
     host: Arc<Host>,
+    runtime: Arc<dyn TenantRuntime>,
     intent_store: IntentStore,
     inbox: Arc<IntentInbox>,
     workers: BTreeMap<String, watch::Sender<Option<TenantIntent>>>,
@@ -61,9 +62,15 @@ pub struct Executor {
 
 impl Executor {
     /// Creates an executor that resumes from the intent in `intent_store`.
-    pub fn new(host: Arc<Host>, intent_store: IntentStore, inbox: Arc<IntentInbox>) -> Self {
+    pub fn new(
+        host: Arc<Host>,
+        runtime: Arc<dyn TenantRuntime>,
+        intent_store: IntentStore,
+        inbox: Arc<IntentInbox>,
+    ) -> Self {
         Self {
             host,
+            runtime,
             intent_store,
             inbox,
             workers: BTreeMap::new(),
@@ -80,7 +87,7 @@ impl Executor {
     ///
     /// # Errors
     ///
-    /// Returns an error if the tenant directories cannot be listed at startup.
+    /// Returns an error if the runtime cannot list its tenants at startup.
     pub async fn run(mut self) -> Result<(), AgentError> {
         let shutdown = self.host.supervisor.shutdown_token();
         let (exited_tx, mut exited_rx) = mpsc::channel::<String>(EXIT_CHANNEL_CAPACITY);
@@ -90,7 +97,7 @@ impl Executor {
                 revision = intent.revision,
                 "resuming from the stored intent"
             );
-            self.remove_orphans(&intent, &exited_tx)?;
+            self.remove_orphans(&intent, &exited_tx).await?;
             self.apply(&intent, &exited_tx);
         }
         loop {
@@ -130,9 +137,10 @@ impl Executor {
         }
     }
 
-    /// Starts the removal of tenants that exist on disk but are not in the intent.
-    fn remove_orphans(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) -> Result<(), AgentError> {
-        for tenant in files::list_names(&self.host.info.layout.tenants())? {
+    /// Starts the removal of tenants that exist on the host but are not in the intent.
+    async fn remove_orphans(&mut self, intent: &Intent, exited_tx: &mpsc::Sender<String>) -> Result<(), AgentError> {
+        let present = self.runtime.list().await?;
+        for tenant in present {
             if !intent.tenants.iter().any(|wanted| wanted.tenant == tenant) && check_tenant(&tenant).is_ok() {
                 self.set_desired(&tenant, None, exited_tx);
             }
@@ -185,14 +193,15 @@ impl Executor {
             return;
         }
         let (sender, receiver) = watch::channel(desired.cloned());
-        match Worker::new(self.host.clone(), tenant, receiver) {
-            Ok(worker) => {
+        match check_tenant(tenant) {
+            Ok(()) => {
+                let runtime = self.runtime.clone();
                 self.workers.insert(tenant.to_owned(), sender);
                 let (set_desired, tenant) = (exited_tx.clone(), tenant.to_owned());
                 self.host
                     .supervisor
                     .spawn(TaskKind::Session, format!("tenant {tenant}"), async move {
-                        worker.run().await;
+                        runtime.run(&tenant, receiver).await;
                         // The executor exits before its workers only when the agent shuts down.
                         let _executor_gone = set_desired.send(tenant).await.is_err();
                         Ok(())

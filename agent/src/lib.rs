@@ -4,8 +4,9 @@
 //! - [`Agent`]: startup, which connects the modules below.
 //! - [`config`], [`identity`], [`server_list`]: the configuration, the agent's credentials and the servers to dial.
 //! - `re_enrolment`: enrols again after a revocation.
-//! - [`intent_store`], [`executor`], [`plan`], [`tenant`]: reconciliation of tenants with the latest intent. Planning
-//!   is pure, and one worker per tenant executes the plans.
+//! - [`intent_store`], [`executor`]: the latest intent, and its distribution to one worker per tenant.
+//! - [`runtime`]: the ways to run a tenant's control plane. The `process` runtime executes the pure plans of [`plan`].
+//! - [`tenant`]: the files, probes and reconcilers of one tenant.
 //! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`isolation`]: the user, cgroup and directories that separate a tenant from the host and from other tenants.
 //! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
@@ -30,6 +31,7 @@ pub mod plan;
 pub mod ports;
 pub mod process;
 mod re_enrolment;
+pub mod runtime;
 pub mod server_list;
 mod simulated_pods;
 pub mod store_socket;

@@ -9,6 +9,8 @@
 //! s/<hash>.sock             a tenant's store socket (the path is limited to 107 bytes)
 //! tenants/<id>/pki          keys and certificates
 //! tenants/<id>/conf         kubeconfigs and kwok configuration
+//! tenants/<id>/conf-b       the same, for the other [`Slot`]
+//! tenants/<id>/config.json  the active configuration and its slot
 //! tenants/<id>/log          process output
 //! tenants/<id>/run          process records
 //! tenants/<id>/home         empty HOME directory for processes
@@ -26,6 +28,7 @@
 //! ```
 
 use hanse_runtime::pki::sha256_hex;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// Maximum length of a Unix socket path. `sun_path` has 108 bytes, including the terminating NUL (unix(7)).
@@ -42,11 +45,42 @@ pub(crate) fn short_hash(text: &str) -> String {
     hash
 }
 
+/// One of the two places for a tenant's API server. Each has its own port, process record, log and configuration files,
+/// so that a new API server can start beside the old one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Slot {
+    /// The slot in which a tenant starts.
+    #[default]
+    A,
+    /// The slot after an odd number of upgrades.
+    B,
+}
+
+impl Slot {
+    /// Returns the other slot.
+    #[must_use]
+    pub const fn other(self) -> Self {
+        match self {
+            Self::A => Self::B,
+            Self::B => Self::A,
+        }
+    }
+
+    /// Returns the name of the API server's process, port and log.
+    pub const fn api_server_name(self) -> &'static str {
+        match self {
+            Self::A => "kube-apiserver",
+            Self::B => "kube-apiserver-b",
+        }
+    }
+}
+
 /// Paths within an agent's data directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
     root: PathBuf,
     shared: Option<PathBuf>,
+    slot: Slot,
 }
 
 impl Layout {
@@ -55,6 +89,7 @@ impl Layout {
         Self {
             root: root.to_owned(),
             shared: None,
+            slot: Slot::default(),
         }
     }
 
@@ -65,6 +100,12 @@ impl Layout {
             shared: Some(shared.to_owned()),
             ..self
         }
+    }
+
+    /// Returns the layout whose tenant directories have the configuration files of `slot`.
+    #[must_use]
+    pub fn with_slot(self, slot: Slot) -> Self {
+        Self { slot, ..self }
     }
 
     /// The link to the shared directory.
@@ -139,6 +180,7 @@ impl Layout {
         TenantDir {
             readable: self.shared_tenant(tenant).unwrap_or_else(|| root.clone()),
             root,
+            slot: self.slot,
         }
     }
 }
@@ -148,9 +190,21 @@ impl Layout {
 pub struct TenantDir {
     root: PathBuf,
     readable: PathBuf,
+    slot: Slot,
 }
 
 impl TenantDir {
+    /// Returns the directory with the configuration files of `slot`.
+    #[must_use]
+    pub fn with_slot(self, slot: Slot) -> Self {
+        Self { slot, ..self }
+    }
+
+    /// The active configuration and its slot.
+    pub fn configs(&self) -> PathBuf {
+        self.root.join("config.json")
+    }
+
     /// The directory itself. The tenant's processes may be unable to reach it.
     pub fn root(&self) -> &Path {
         &self.root
@@ -178,7 +232,10 @@ impl TenantDir {
 
     /// Kubeconfigs and other configuration.
     pub fn conf(&self) -> PathBuf {
-        self.readable.join("conf")
+        self.readable.join(match self.slot {
+            Slot::A => "conf",
+            Slot::B => "conf-b",
+        })
     }
 
     /// Process output.

@@ -3,6 +3,9 @@
 //! Each tenant is planned separately, because tenants share nothing but the host. Planning is level-triggered. It
 //! depends only on the current state, so it does not matter whether the agent has just started, was disconnected, or
 //! missed an intent.
+//!
+//! The desired state is that of the active configuration. A different one is first a candidate: only its API server
+//! runs, beside the active one, and it becomes the active configuration once that is ready.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,6 +42,11 @@ impl Component {
         Self::ALL.into_iter().find(|component| component.name() == name)
     }
 
+    /// Returns true for the clients of the API server that the tenant's version and configuration affect.
+    pub const fn is_configurable_client(self) -> bool {
+        matches!(self, Self::ControllerManager | Self::Scheduler)
+    }
+
     /// Returns the stop priority; higher ranks stop first. Clients stop before the API server, because their open
     /// watches would delay its shutdown.
     pub const fn stop_rank(self) -> u8 {
@@ -69,6 +77,27 @@ pub enum ComponentState {
     Backoff(Duration),
 }
 
+/// State of a second API server, which receives no new requests. Deadlines are monotonic times.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standby {
+    /// It runs a new configuration.
+    Candidate {
+        /// Digest of its process spec.
+        spec: String,
+        /// True if it is ready and can authorize users.
+        ready: bool,
+        /// Time at which it is rolled back unless it is ready.
+        deadline: Duration,
+    },
+    /// It was replaced, and finishes its requests.
+    Draining {
+        /// True if no request is in flight.
+        idle: bool,
+        /// Time at which it is stopped regardless.
+        deadline: Duration,
+    },
+}
+
 /// Observed state of a tenant. A component that is not listed is not running.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedState {
@@ -80,6 +109,12 @@ pub struct ObservedState {
     pub components: BTreeMap<Component, ComponentState>,
     /// True if the API server passes `/readyz`.
     pub serving: bool,
+    /// True if waiting for the API server to serve may be futile, because it has exited or has run for a long time.
+    pub stalled: bool,
+    /// The second API server, if one is running.
+    pub standby: Option<Standby>,
+    /// Monotonic time before which no candidate may be started.
+    pub candidate_backoff: Duration,
     /// True if the tenant's directory has been removed.
     pub removed: bool,
 }
@@ -95,6 +130,14 @@ pub enum Step {
     Start(Component),
     /// Stop processes and wait for them to exit.
     Stop(Vec<Component>),
+    /// Start the API server of the candidate configuration as the standby.
+    StartCandidate,
+    /// Make the candidate the active configuration, and the old API server the standby.
+    Promote,
+    /// Record that the candidate configuration has run out of time.
+    RollBack,
+    /// Stop the standby API server and wait for it to exit.
+    StopStandby,
     /// Close the store socket and the tenant's other listeners.
     CloseSocket,
     /// Remove the tenant's directory and release its ports.
@@ -106,14 +149,28 @@ pub enum Step {
 pub struct Plan {
     /// Steps to run in order. Plan again afterwards.
     pub steps: Vec<Step>,
-    /// Monotonic time at which the earliest backoff expires.
+    /// Monotonic time at which the earliest backoff or deadline expires.
     pub wake_at: Option<Duration>,
 }
 
+impl Plan {
+    fn only(step: Step) -> Self {
+        Self {
+            steps: vec![step],
+            wake_at: None,
+        }
+    }
+
+    fn wake_by(&mut self, time: Duration) {
+        self.wake_at = Some(self.wake_at.map_or(time, |wake_at| wake_at.min(time)));
+    }
+}
+
 /// Computes the next steps for one tenant. `desired` is `None` if the tenant should not run on this host.
-pub fn plan(desired: Option<&DesiredState>, observed: &ObservedState, now: Duration) -> Plan {
+/// `candidate` is the digest of the API server's process spec in the configuration to try, if there is one.
+pub fn plan(desired: Option<&DesiredState>, candidate: Option<&str>, observed: &ObservedState, now: Duration) -> Plan {
     match desired {
-        Some(desired) => plan_convergence(desired, observed, now),
+        Some(desired) => plan_convergence(desired, candidate, observed, now),
         None => plan_removal(observed),
     }
 }
@@ -129,6 +186,8 @@ fn plan_removal(observed: &ObservedState) -> Plan {
     let stop: Vec<Component> = running(observed).map(|(component, _)| component).collect();
     let steps = if !stop.is_empty() {
         vec![Step::Stop(stop)]
+    } else if observed.standby.is_some() {
+        vec![Step::StopStandby]
     } else if observed.socket.is_some() {
         // Close the socket only now, because a stopping process still finishes its writes.
         vec![Step::CloseSocket]
@@ -140,18 +199,41 @@ fn plan_removal(observed: &ObservedState) -> Plan {
     Plan { steps, wake_at: None }
 }
 
-fn plan_convergence(desired: &DesiredState, observed: &ObservedState, now: Duration) -> Plan {
+/// Returns the step that is due for the standby API server, or else the time at which one will be.
+fn standby_step(standby: &Standby, candidate: Option<&str>, now: Duration) -> Result<Step, Duration> {
+    match standby {
+        Standby::Candidate { spec, .. } if candidate != Some(spec.as_str()) => Ok(Step::StopStandby),
+        Standby::Candidate { ready: true, .. } => Ok(Step::Promote),
+        Standby::Candidate { deadline, .. } if *deadline <= now => Ok(Step::RollBack),
+        Standby::Draining { idle, deadline } if *idle || *deadline <= now => Ok(Step::StopStandby),
+        Standby::Candidate { deadline, .. } | Standby::Draining { deadline, .. } => Err(*deadline),
+    }
+}
+
+fn plan_convergence(desired: &DesiredState, candidate: Option<&str>, observed: &ObservedState, now: Duration) -> Plan {
+    let standby = observed
+        .standby
+        .as_ref()
+        .map(|standby| standby_step(standby, candidate, now));
+    // The old clients keep working while the old API server drains. They stop before it, like any clients.
+    let is_draining = matches!(
+        (&observed.standby, &standby),
+        (Some(Standby::Draining { .. }), Some(Err(_)))
+    );
     // Stop outdated processes before their files change.
     let outdated = running(observed)
-        .filter(|(component, spec)| desired.components.get(component).is_none_or(|desired| desired != spec));
+        .filter(|(component, spec)| desired.components.get(component).is_none_or(|desired| desired != spec))
+        .filter(|(component, _)| !is_draining || *component == Component::ApiServer);
     let outdated: Vec<Component> = outdated.map(|(component, _)| component).collect();
     if !outdated.is_empty() {
-        return Plan {
-            steps: vec![Step::Stop(outdated)],
-            wake_at: None,
-        };
+        return Plan::only(Step::Stop(outdated));
     }
     let mut plan = Plan::default();
+    match standby {
+        Some(Ok(step)) => return Plan::only(step),
+        Some(Err(deadline)) => plan.wake_by(deadline),
+        None => {}
+    }
     if observed.files.as_ref() != Some(&desired.files) {
         plan.steps.push(Step::WriteFiles);
     }
@@ -169,15 +251,26 @@ fn plan_convergence(desired: &DesiredState, observed: &ObservedState, now: Durat
             None => Duration::ZERO,
         };
         if due > now {
-            plan.wake_at = Some(plan.wake_at.map_or(due, |wake_at| wake_at.min(due)));
+            plan.wake_by(due);
         } else if component == Component::ApiServer || (api_server_running && observed.serving) {
             // Clients start only once the API server is ready. Otherwise they would compete with it for CPU and give up
             // after ten seconds.
             plan.steps.push(Step::Start(component));
         }
     }
+    // A waking tenant serves requests first. If it cannot, the candidate may be the remedy.
+    if candidate.is_some() && observed.standby.is_none() && (observed.serving || observed.stalled) {
+        if observed.candidate_backoff > now {
+            plan.wake_by(observed.candidate_backoff);
+        } else {
+            plan.steps.push(Step::StartCandidate);
+        }
+    }
     plan
 }
+
+#[cfg(test)]
+mod upgrade_tests;
 
 #[cfg(test)]
 mod tests {
@@ -203,7 +296,7 @@ mod tests {
             socket: Some(7),
             components: components.iter().cloned().collect(),
             serving: true,
-            removed: false,
+            ..ObservedState::default()
         }
     }
 
@@ -244,7 +337,11 @@ mod tests {
             wake_at,
         } in cases
         {
-            assert_eq!(plan(Some(&desired), &observed, NOW), Plan { steps, wake_at }, "{name}");
+            assert_eq!(
+                plan(Some(&desired), None, &observed, NOW),
+                Plan { steps, wake_at },
+                "{name}"
+            );
         }
     }
 
@@ -324,7 +421,7 @@ mod tests {
                 None,
             ),
             case(
-                "a new version: stop first, then files, then start",
+                "new keys: stop first, then files, then start",
                 desired(&[ApiServer]),
                 ObservedState {
                     files: None,
@@ -353,7 +450,7 @@ mod tests {
             (Component::Kwok, running_state("v1")),
             (Component::Scheduler, ComponentState::Backoff(NOW)),
         ]);
-        let step = |observed: &ObservedState| plan(None, observed, NOW).steps;
+        let step = |observed: &ObservedState| plan(None, None, observed, NOW).steps;
         assert_eq!(step(&now), [Step::Stop(vec![Component::ApiServer, Component::Kwok])]);
         now.components.clear();
         assert_eq!(step(&now), [Step::CloseSocket]);
@@ -372,11 +469,11 @@ mod tests {
         };
         for (desired, rounds) in [(Some(&desired_state), 3), (None, 4)] {
             for _ in 0..rounds {
-                for step in plan(desired, &now, NOW).steps {
+                for step in plan(desired, None, &now, NOW).steps {
                     apply(&mut now, step, &desired_state);
                 }
             }
-            assert_eq!(plan(desired, &now, NOW), Plan::default());
+            assert_eq!(plan(desired, None, &now, NOW), Plan::default());
         }
         assert!(now.removed && now.components.is_empty());
     }
@@ -393,6 +490,7 @@ mod tests {
             }),
             Step::CloseSocket => now.socket = None,
             Step::Remove => now.removed = true,
+            other => panic!("{other:?} without a candidate"),
         }
     }
 

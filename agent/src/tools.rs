@@ -1,7 +1,8 @@
-//! Locates the Kubernetes binaries. The search order is the configuration, `HANSE_KUBE_TOOLS`, the user's cache, and
-//! `PATH`.
+//! Locates the Kubernetes binaries. The search order for the default version is the configuration, `HANSE_KUBE_TOOLS`,
+//! the user's cache, and `PATH`.
 
 use crate::error::AgentError;
+use hanse_api::kubernetes_version::MAX_VERSIONS;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -92,6 +93,31 @@ impl ToolSearch {
             return find_in_dir(&cached);
         }
         self.find_on_path()
+    }
+
+    /// Returns the binaries of at most [`MAX_VERSIONS`] versions: the default, those in the `additional` directories,
+    /// and, unless a directory is configured, the complete ones in the cache.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AgentError::ToolsNotFound`] if the default or an additional directory lacks a required binary.
+    pub fn find_all(&self, additional: &[PathBuf]) -> Result<Vec<KubeTools>, AgentError> {
+        let mut all = vec![self.find()?];
+        for dir in additional {
+            all.push(find_in_dir(dir)?);
+        }
+        if let Some(cache) = self.cache.as_ref().filter(|_| self.configured.is_none()) {
+            let parent = cache.join("hanse/kube-tools");
+            let names = crate::files::list_names(&parent).unwrap_or_default();
+            let dirs = names.iter().rev().filter(|name| name.starts_with("kubernetes-"));
+            for tools in dirs.filter_map(|name| find_in_dir(&parent.join(name)).ok()) {
+                if !all.contains(&tools) {
+                    all.push(tools);
+                }
+            }
+        }
+        all.truncate(MAX_VERSIONS);
+        Ok(all)
     }
 
     fn find_on_path(&self) -> Result<KubeTools, AgentError> {
@@ -213,6 +239,30 @@ mod tests {
         search.cache = None;
         search.env = None;
         assert_eq!(search.find().unwrap().scheduler, path_of("path/kube-scheduler"));
+    }
+
+    #[test]
+    fn further_versions_follow_the_default() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let cache = root.join("hanse/kube-tools");
+        for name in ["kubernetes-1.33", "kubernetes-1.34", "kubernetes-1.35", "own"] {
+            create_tools_dir(&cache.join(name), "", false);
+        }
+        fs::remove_file(cache.join("kubernetes-1.35/kube-scheduler")).unwrap();
+        std::os::unix::fs::symlink("kubernetes-1.33", cache.join("current")).unwrap();
+        let mut search = ToolSearch {
+            cache: Some(root),
+            ..ToolSearch::default()
+        };
+        let programs =
+            |names: &[&str]| Vec::from_iter(names.iter().map(|name| cache.join(name).join("kube-apiserver")));
+        let found = |all: Vec<KubeTools>| Vec::from_iter(all.into_iter().map(|tools| tools.apiserver));
+        let all = search.find_all(&[cache.join("own")]).unwrap();
+        assert_eq!(found(all), programs(&["kubernetes-1.33", "own", "kubernetes-1.34"]));
+        assert!(search.find_all(&[cache.join("kubernetes-1.35")]).is_err());
+        search.configured = Some(cache.join("own"));
+        assert_eq!(found(search.find_all(&[]).unwrap()), programs(&["own"]));
     }
 
     #[test]

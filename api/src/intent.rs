@@ -65,6 +65,10 @@ pub struct TenantIntent {
     /// Settings of the control plane's processes.
     #[serde(skip_serializing_if = "ControlPlaneConfig::is_default")]
     pub control_plane: ControlPlaneConfig,
+    /// The version and settings that last worked, if they are not the desired ones. A control plane that is not running
+    /// starts with them, and is then upgraded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub previous: Option<PreviousConfig>,
     /// Digest of the objects to apply inside the tenant cluster. The agent fetches them with a store call.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub objects_digest: String,
@@ -83,8 +87,19 @@ impl TenantIntent {
     }
 }
 
+/// The version and settings with which a control plane last ran.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PreviousConfig {
+    /// Kubernetes version, such as `1.33.4`.
+    pub kubernetes_version: String,
+    /// Settings of the control plane's processes.
+    #[serde(skip_serializing_if = "ControlPlaneConfig::is_default")]
+    pub control_plane: ControlPlaneConfig,
+}
+
 /// Number of hexadecimal digits of [`TenantIntent::config_digest`].
-const CONFIG_DIGEST_LENGTH: usize = 16;
+pub const CONFIG_DIGEST_LENGTH: usize = 16;
 
 /// Settings of a control plane's processes, from `vcluster.yaml`. Changing one replaces the processes that it affects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +123,7 @@ pub struct ControlPlaneConfig {
 }
 
 impl ControlPlaneConfig {
-    fn is_default(&self) -> bool {
+    pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
@@ -139,6 +154,10 @@ pub struct AgentReport {
     pub cluster: String,
     /// Version of the agent binary.
     pub version: String,
+    /// Kubernetes versions that the agent can run.
+    pub kubernetes_versions: Vec<String>,
+    /// Kubernetes version of tenant clusters that request none.
+    pub default_kubernetes_version: String,
     /// Epoch of the intent that the agent is applying.
     pub intent_epoch: i64,
     /// Revision of the intent that the agent is applying.
@@ -187,12 +206,29 @@ pub struct TenantReport {
     /// [`TenantIntent::config_digest`] of the configuration that serves requests. Empty until one does.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub config_digest: String,
-    /// The desired configuration, if it did not become ready and was rolled back.
+    /// Progress of the upgrade, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeStage>,
+    /// The desired configuration, if it did not become ready and was rolled back. If it is the one that serves
+    /// requests, a component other than the API server keeps failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_config: Option<ApplyResult>,
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,
+}
+
+/// Stage of an upgrade of the version or the settings of a control plane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UpgradeStage {
+    /// The new API server waits for the old one to start, or for other upgrades on the host.
+    Waiting,
+    /// The new API server is starting beside the old one.
+    Starting,
+    /// The new API server is serving, and the old one finishes its requests.
+    Draining,
+    /// The other components are being replaced, and must then keep running for a short time.
+    Verifying,
 }
 
 /// Result of applying a configuration or a set of objects.

@@ -1,8 +1,253 @@
 //! Kubernetes versions of tenant clusters, and the rules for upgrades.
+//!
+//! Admission, the controllers and the agent all decide with [`choose`], so they cannot disagree. The rules follow the
+//! [version skew policy](https://kubernetes.io/releases/version-skew-policy/): kube-apiserver must not skip a minor
+//! version, and Kubernetes does not support downgrades.
 
+use crate::kinds::ANNOTATION_KUBERNETES_VERSION;
+use crate::meta::ObjectMeta;
+use crate::resources::invalid;
 use crate::status::Cause;
+use crate::tenant_config::TenantConfig;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Maximum number of Kubernetes versions that one connected cluster offers.
+pub const MAX_VERSIONS: usize = 16;
+/// Maximum number of characters of a malformed version that an error repeats.
+const MAX_QUOTED_CHARS: usize = 40;
+
+/// A release of Kubernetes. It is displayed without a leading `v`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Version {
+    major: u16,
+    minor: u16,
+    patch: u16,
+}
+
+impl Version {
+    /// Parses a complete version as Kubernetes reports it. A suffix, as in `v1.34.3+build`, is ignored.
+    pub fn parse(text: &str) -> Option<Self> {
+        let selector = Selector::parse(text.split(['-', '+']).next()?)?;
+        selector.patch.map(|_| selector.oldest())
+    }
+
+    /// Parses a list of versions. Returns the valid ones without duplicates, newest first.
+    pub fn parse_all<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<Self> {
+        let mut versions: Vec<Self> = texts.into_iter().filter_map(|text| Self::parse(text)).collect();
+        versions.sort_by(|a, b| b.cmp(a));
+        versions.dedup();
+        versions
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.major, self.minor, self.patch)
+    }
+}
+
+/// A requested version: one release, or any release of a minor version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Selector {
+    major: u16,
+    minor: u16,
+    patch: Option<u16>,
+}
+
+impl Selector {
+    /// Parses a version such as `1.34` or `v1.34.3`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let number = |part: &str| part.parse::<u16>().ok().filter(|number| number.to_string() == part);
+        let mut parts = text.strip_prefix('v').unwrap_or(text).splitn(3, '.');
+        let (major, minor) = (number(parts.next()?)?, number(parts.next()?)?);
+        let patch = match parts.next() {
+            Some(part) => Some(number(part)?),
+            None => None,
+        };
+        Some(Self { major, minor, patch })
+    }
+
+    /// Returns true if `version` satisfies the request.
+    pub fn matches(self, version: Version) -> bool {
+        (self.major, self.minor) == (version.major, version.minor) && self.patch.is_none_or(|n| n == version.patch)
+    }
+
+    fn oldest(self) -> Version {
+        Version {
+            major: self.major,
+            minor: self.minor,
+            patch: self.patch.unwrap_or(0),
+        }
+    }
+}
+
+/// Returns the version that a tenant cluster should run if `requested` is asked for.
+///
+/// That is `running` if it satisfies the request, and otherwise the newest of the `available` versions that does. An
+/// empty list means that the available versions are unknown, and the oldest matching release is assumed.
+///
+/// # Errors
+///
+/// Returns the reason, with the available versions, if the request is malformed, unavailable, a downgrade, or skips a
+/// minor version.
+pub fn choose(requested: &str, running: Option<Version>, available: &[Version]) -> Result<Version, String> {
+    let reject = |problem: String| match available {
+        [] => problem,
+        _ => format!("{problem} (available versions: {})", join(available)),
+    };
+    let selector = Selector::parse(requested).ok_or_else(|| reject(MALFORMED.to_owned()))?;
+    if let Some(running) = running.filter(|running| selector.matches(*running)) {
+        return Ok(running);
+    }
+    if let Some(problem) = running.and_then(|running| upgrade_problem(running, selector.oldest())) {
+        return Err(reject(problem));
+    }
+    if available.is_empty() {
+        return Ok(selector.oldest());
+    }
+    let matching = available.iter().copied().filter(|version| selector.matches(*version));
+    matching
+        .max()
+        .ok_or_else(|| reject("this Kubernetes version is not available".to_owned()))
+}
+
+const MALFORMED: &str = "must be a Kubernetes version such as 1.34 or 1.34.3";
+
+fn upgrade_problem(running: Version, target: Version) -> Option<String> {
+    let next_minor = u32::from(running.minor) + 1;
+    if target < running {
+        return Some(format!("the tenant cluster runs {running} and cannot be downgraded"));
+    }
+    (target.major != running.major || u32::from(target.minor) > next_minor).then(|| {
+        let major = running.major;
+        format!(
+            "the tenant cluster runs {running} and cannot skip a minor version; upgrade to {major}.{next_minor} first"
+        )
+    })
+}
+
+/// Formats versions as a list for a message.
+pub fn join(versions: &[Version]) -> String {
+    Vec::from_iter(versions.iter().map(Version::to_string)).join(", ")
+}
+
+/// Returns the version that a tenant cluster requests: the one in its `vcluster.yaml`, or else that of its annotation.
+pub fn requested<'a>(meta: &'a ObjectMeta, config: &'a TenantConfig) -> Option<&'a str> {
+    config.kubernetes_version.as_deref().or_else(|| annotated(meta))
+}
+
+/// Returns the version in the annotation of a tenant cluster.
+pub fn annotated(meta: &ObjectMeta) -> Option<&str> {
+    meta.annotations.get(ANNOTATION_KUBERNETES_VERSION).map(String::as_str)
+}
+
+/// Returns the path of the annotation, for errors.
+pub fn annotation_field() -> String {
+    format!("metadata.annotations[{ANNOTATION_KUBERNETES_VERSION}]")
+}
+
+/// Returns the error for a version that [`choose`] rejects for `reason`. `field` is its path.
+pub fn cause(field: &str, version: &str, reason: &str) -> Cause {
+    let quoted = String::from_iter(version.chars().take(MAX_QUOTED_CHARS));
+    invalid(field, format!("Invalid value: {quoted:?}: {reason}"))
+}
 
 /// Validates the syntax of a requested version, such as `1.34` or `v1.34.3`. `field` is its path, for the error.
-pub fn validate(_field: &str, _version: &str) -> Option<Cause> {
-    None // PLACEHOLDER(runtime)
+pub fn validate(field: &str, version: &str) -> Option<Cause> {
+    let is_valid = Selector::parse(version).is_some();
+    (!is_valid).then(|| cause(field, version, MALFORMED))
+}
+
+/// Returns true if the annotation requests nothing that the version in `vcluster.yaml` does not already imply.
+pub fn agree(annotated: &str, configured: &str) -> bool {
+    let selectors = Selector::parse(annotated).zip(Selector::parse(configured));
+    selectors.is_some_and(|(annotated, configured)| {
+        annotated == configured || annotated.patch.is_none() && annotated.matches(configured.oldest())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn version(text: &str) -> Version {
+        Version::parse(text).unwrap()
+    }
+
+    #[test]
+    fn only_minor_and_patch_versions_are_well_formed() {
+        for good in ["1.34", "v1.34", "1.34.0", "v1.34.3"] {
+            assert_eq!(validate("f", good), None, "{good}");
+        }
+        for bad in [
+            "",
+            "1",
+            "latest",
+            "1.34.",
+            "1.034",
+            "1.+34",
+            "1.34.3.1",
+            "1.34.3-rc.1",
+            "1.99999",
+            " 1.34",
+        ] {
+            assert_eq!(validate("f", bad).unwrap().field, "f", "{bad}");
+        }
+        assert_eq!(version("v1.34.3-eks+1").to_string(), "1.34.3");
+        assert_eq!(Version::parse("1.34"), None);
+    }
+
+    #[test]
+    fn request_is_judged_against_the_running_version() {
+        let available = ["1.35.0", "1.34.5", "1.34.3", "1.33.4"].map(version);
+        for (running, requested, expected) in [
+            ("", "1.34", Ok("1.34.5")),
+            ("", "v1.33.4", Ok("1.33.4")),
+            ("", "1.30", Err("not available")),
+            ("1.33.4", "1.34", Ok("1.34.5")),
+            ("1.34.3", "1.34", Ok("1.34.3")),
+            ("1.34.3", "1.34.5", Ok("1.34.5")),
+            ("1.34.3", "1.34.99", Err("not available")),
+            ("1.34.3", "1.34.3", Ok("1.34.3")),
+            ("1.34.1", "1.34.1", Ok("1.34.1")),
+            ("1.34.5", "1.34.3", Err("cannot be downgraded")),
+            ("1.34.3", "1.33", Err("cannot be downgraded")),
+            ("1.33.4", "1.35", Err("upgrade to 1.34 first")),
+            ("1.33.4", "2.0", Err("upgrade to 1.34 first")),
+            ("1.33.4", "new", Err("such as 1.34")),
+        ] {
+            match (choose(requested, Version::parse(running), &available), expected) {
+                (Ok(chosen), Ok(expected)) => assert_eq!(chosen, version(expected), "{running} to {requested}"),
+                (Err(reason), Err(expected)) => {
+                    assert!(reason.contains(expected), "{reason}");
+                    assert!(reason.ends_with("1.35.0, 1.34.5, 1.34.3, 1.33.4)"), "{reason}");
+                }
+                (other, _) => panic!("{running} to {requested}: {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn annotation_may_only_repeat_the_configured_version() {
+        assert!(agree("1.34", "v1.34.3") && agree("v1.34", "1.34") && agree("1.34.3", "v1.34.3"));
+        assert!(!agree("1.33", "1.34") && !agree("1.34.0", "1.34") && !agree("1.34.1", "1.34.3"));
+    }
+
+    proptest! {
+        #[test]
+        fn chosen_version_is_a_supported_upgrade_and_is_then_kept(
+            requested in "1\\.[1-4](\\.[0-2])?",
+            running in "1\\.[1-4]\\.[0-2]",
+            available in prop::collection::vec("1\\.[1-4]\\.[0-2]", 1..8),
+        ) {
+            let (running, available) = (version(&running), Version::parse_all(&available));
+            if let Ok(chosen) = choose(&requested, Some(running), &available) {
+                prop_assert!(chosen >= running && chosen.minor <= running.minor + 1);
+                prop_assert!(chosen == running || available.contains(&chosen));
+                prop_assert_eq!(choose(&requested, Some(chosen), &available), Ok(chosen));
+            }
+        }
+    }
 }

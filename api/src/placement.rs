@@ -15,6 +15,8 @@ pub struct Candidate {
     pub unusable: bool,
     /// True if the project allows it.
     pub allowed: bool,
+    /// True if it has the requested Kubernetes version.
+    pub has_version: bool,
     /// Number of tenant clusters that it hosts.
     pub tenants: usize,
     /// Maximum number of tenant clusters that it may host.
@@ -23,7 +25,7 @@ pub struct Candidate {
 
 impl Candidate {
     const fn is_eligible(&self) -> bool {
-        self.online && !self.revoked && !self.unusable && self.allowed
+        self.online && !self.revoked && !self.unusable && self.allowed && self.has_version
     }
 }
 
@@ -90,6 +92,7 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate]) -> String {
                 (false, _, _) => "not allowed by the project",
                 (true, true, _) => "closed for new tenants (spec.unusable)",
                 (true, false, _) if c.revoked => "its agent was revoked",
+                (true, false, true) if !c.has_version => "it does not have the requested Kubernetes version",
                 (true, false, true) => "it is full",
                 (true, false, false) => "its agent is not connected",
             };
@@ -111,6 +114,7 @@ mod tests {
             revoked: false,
             unusable: false,
             allowed: true,
+            has_version: true,
             tenants,
             capacity: 100,
         }
@@ -125,6 +129,15 @@ mod tests {
             cluster: None,
         };
         assert_eq!(choose(&us, &all).unwrap().cluster, "us");
+    }
+
+    #[test]
+    fn only_hosts_with_the_requested_version_are_chosen() {
+        let mut all = [candidate("eu", 0), candidate("us", 9)];
+        all[0].has_version = false;
+        assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
+        let reason = choose(&PlacementRequest::default(), &all[..1]).unwrap_err();
+        assert!(reason.contains("eu: it does not have the requested"), "{reason}");
     }
 
     #[test]

@@ -10,6 +10,7 @@
 //! - [`template_cache`], [`template_conditions`]: the cached templates, and how a tenant cluster relates to its own.
 //!   `object_events` records the events of templates and rollouts.
 //! - `tenant_sleep`: the progress and the conditions of a sleep or a wake.
+//! - [`upgrades`]: the Kubernetes version in a tenant's intent, and the status of its upgrades.
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
 //!   their content and rate.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
@@ -42,6 +43,7 @@ pub mod tenant_hosts;
 pub mod tenant_pki;
 mod tenant_settings;
 mod tenant_sleep;
+pub mod upgrades;
 
 #[cfg(test)]
 mod deletion_tests;

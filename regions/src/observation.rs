@@ -5,8 +5,9 @@
 //! costs no write. Every coordinator reads observations from its own cache, which also works across a takeover.
 
 use hanse_api::Timestamp;
-use hanse_api::intent::{AgentReport, TenantReport};
+use hanse_api::intent::{AgentReport, CONFIG_DIGEST_LENGTH, TenantReport};
 use hanse_api::kinds::{HANSE_GROUP, KindName};
+use hanse_api::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_api::meta::Object;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,12 @@ pub type Observation = Object<ObservationSpec, ()>;
 pub struct ObservationSpec {
     /// Version of the agent.
     pub version: String,
+    /// Kubernetes versions that the agent can run, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubernetes_versions: Vec<String>,
+    /// The default among those versions.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_kubernetes_version: String,
     /// Epoch of the intent that the agent is applying.
     pub intent_epoch: i64,
     /// Revision of the intent that the agent is applying.
@@ -54,8 +61,12 @@ impl ObservationSpec {
         let mut tenants: Vec<TenantReport> = report.tenants.iter().take(MAX_TENANTS).map(compact_tenant).collect();
         tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
         tenants.dedup_by(|a, b| a.tenant == b.tenant);
+        let versions = Version::parse_all(report.kubernetes_versions.iter().take(MAX_VERSIONS));
+        let default = Version::parse(&report.default_kubernetes_version).filter(|default| versions.contains(default));
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
+            kubernetes_versions: versions.iter().map(Version::to_string).collect(),
+            default_kubernetes_version: default.map(|default| default.to_string()).unwrap_or_default(),
             intent_epoch: report.intent_epoch,
             intent_revision: report.intent_revision,
             observed_at: report.observed_at,
@@ -128,6 +139,7 @@ fn compact_tenant(report: &TenantReport) -> TenantReport {
     TenantReport {
         message: truncate(&report.message, MAX_MESSAGE_BYTES),
         kubernetes_version: truncate(&report.kubernetes_version, MAX_MESSAGE_BYTES),
+        config_digest: truncate(&report.config_digest, CONFIG_DIGEST_LENGTH),
         restarts: 0,
         ..report.clone()
     }

@@ -67,8 +67,11 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
     struct Entries {
         #[serde(default)]
         tenants: Vec<IgnoredAny>,
+        #[serde(default, rename = "kubernetesVersions")]
+        versions: Vec<IgnoredAny>,
     }
-    serde_json::from_slice::<Entries>(report).map(|entries| entries.tenants.len() > MAX_REPORTED_TENANTS)
+    serde_json::from_slice::<Entries>(report)
+        .map(|entries| entries.tenants.len().max(entries.versions.len()) > MAX_REPORTED_TENANTS)
 }
 
 /// Returns the observation to store for a report. Tenants that are not placed on the cluster are left out, because an
@@ -243,6 +246,20 @@ mod tests {
             assert_eq!(spec.tenants.len(), tenants);
             assert!(json.len() <= MAX_OBSERVATION_BYTES && !json.contains("u001b"));
         }
+    }
+
+    #[test]
+    fn only_a_few_well_formed_kubernetes_versions_are_stored() {
+        let versions = (0..100).map(|n| format!("v1.{n}.0-{}", "x".repeat(1000)));
+        let report = AgentReport {
+            kubernetes_versions: ["\u{1b}".to_owned()].into_iter().chain(versions).collect(),
+            default_kubernetes_version: "1.99.0".into(),
+            ..AgentReport::default()
+        };
+        let spec = admit(report, &assignment(0)).unwrap();
+        assert_eq!(spec.kubernetes_versions.len(), 15);
+        assert_eq!(spec.kubernetes_versions[0], "1.14.0");
+        assert_eq!(spec.default_kubernetes_version, "");
     }
 
     #[test]

@@ -110,6 +110,12 @@ pub(crate) async fn update_tenant(
     if let Some(news) = before.as_ref().and_then(|before| status_event(&before.status, tenant)) {
         ops.push(event_op(ctx, object_ref, tenant, &news).await?);
     }
+    let upgrade = before
+        .as_ref()
+        .and_then(|before| crate::upgrades::event(&before.status, &tenant.status));
+    if let Some((kind, reason, message)) = upgrade {
+        ops.push(event_op(ctx, object_ref, tenant, &StatusEvent { kind, reason, message }).await?);
+    }
     ctx.commit(ops).await
 }
 

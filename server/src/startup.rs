@@ -387,6 +387,7 @@ async fn serve(
 fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
     hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
     hanse_regions::controllers::sleep::export_metrics(&context.metrics, regions.cache());
+    hanse_regions::upgrades::export_metrics(&context.metrics, regions.cache());
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
 }

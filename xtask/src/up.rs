@@ -62,7 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let (tools, binary) = if cores >= MIN_CORES_FOR_PARALLEL {
         step::disable_spinner();
         thread::scope(|scope| {
-            let tools = scope.spawn(kubernetes::ensure_default);
+            let tools = scope.spawn(kubernetes::ensure_all);
             let binary = build();
             let tools = tools
                 .join()
@@ -70,7 +70,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             anyhow::Ok((tools?, binary?))
         })?
     } else {
-        (kubernetes::ensure_default()?, build()?)
+        (kubernetes::ensure_all()?, build()?)
     };
     match link_into_path("hanse", &binary) {
         Ok(link) => eprintln!("hanse: {} (linked as {})", binary.display(), link.display()),

@@ -35,6 +35,7 @@ use hyper_util::rt::TokioIo;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use target::InFlight;
 
 /// Maximum body size of a response that rejects an upgrade.
 const MAX_REJECTION_BYTES: usize = 1 << 20;
@@ -81,7 +82,7 @@ impl ApiProxy {
 
     /// Forwards a request that is not a protocol upgrade.
     pub async fn request(&self, head: RequestHead, body: Body) -> Response<Body> {
-        let (caller, target) = match self.admit(&head) {
+        let (caller, target, in_flight) = match self.admit(&head) {
             Ok(admitted) => admitted,
             Err(status) => return status_response(&status),
         };
@@ -92,13 +93,15 @@ impl ApiProxy {
         let bodiless = matches!(head.method, Method::GET | Method::HEAD) && !head.headers.contains_key(CONTENT_LENGTH);
         *request.body_mut() = if bodiless { empty_body() } else { body };
         match target.send(request).await {
-            Ok(response)
-                if response.headers().contains_key(CONTENT_LENGTH) || coalesce::is_streaming(&head.path_and_query) =>
-            {
-                forward_response(response, &target)
+            Ok(response) if response.headers().contains_key(CONTENT_LENGTH) => {
+                forward_response(response, &target, in_flight)
+            }
+            // A stream may never end, so an upgrade does not wait for it.
+            Ok(response) if coalesce::is_streaming(&head.path_and_query) => {
+                forward_response(response, &target, InFlight::default())
             }
             Ok(response) => {
-                let (parts, body) = forward_response(response, &target).into_parts();
+                let (parts, body) = forward_response(response, &target, in_flight).into_parts();
                 Response::from_parts(parts, coalesce::coalesce(body, self.clock.clone()).await)
             }
             Err(error) => error_response(&head, &target, error),
@@ -107,7 +110,7 @@ impl ApiProxy {
 
     /// Forwards a protocol upgrade request.
     pub async fn upgrade(&self, head: RequestHead) -> UpgradeOutcome {
-        let admitted = self.admit(&head).and_then(|(caller, target)| {
+        let admitted = self.admit(&head).and_then(|(caller, target, in_flight)| {
             let protocol = upgrade_protocol(&head.headers).map_err(|error| bad_request(&error))?;
             let mut request = build_request(&head, &caller.claims.principal, &target)?;
             request
@@ -116,9 +119,9 @@ impl ApiProxy {
             request
                 .headers_mut()
                 .insert(UPGRADE, HeaderValue::from_static(protocol));
-            Ok((target, protocol, request))
+            Ok((target, protocol, request, in_flight))
         });
-        let (target, protocol, request) = match admitted {
+        let (target, protocol, request, _in_flight) = match admitted {
             Ok(admitted) => admitted,
             Err(status) => return UpgradeOutcome::NotSwitched(status_response(&status)),
         };
@@ -162,11 +165,11 @@ impl ApiProxy {
     }
 
     /// Authenticates the caller and resolves the target API server.
-    fn admit(&self, head: &RequestHead) -> Result<(Arc<VerifiedAssertion>, Arc<ApiTarget>), Box<Status>> {
+    fn admit(&self, head: &RequestHead) -> Result<(Arc<VerifiedAssertion>, Arc<ApiTarget>, InFlight), Box<Status>> {
         let caller = self.authenticate(head)?;
         match &head.target {
             Target::Cluster => match &self.cluster_api {
-                Some(cluster_api) => Ok((caller, cluster_api.get()?)),
+                Some(cluster_api) => Ok((caller, cluster_api.get()?, InFlight::default())),
                 None => Err(no_cluster_api(&self.cluster)),
             },
             Target::Logs { .. } => {
@@ -174,19 +177,19 @@ impl ApiProxy {
                 Err(Box::new(Status::new(Reason::BadRequest, text)))
             }
             Target::Tenant { id } | Target::TenantWithToken { id } => {
-                let target = self
+                let (target, in_flight) = self
                     .targets
-                    .get(id)
+                    .admit(id)
                     .ok_or_else(|| unavailable(&tenant_display_name(id), "it does not run on this host yet"))?;
                 if !target.is_open() {
                     return Err(unavailable(target.display_name(), "its API server is being started"));
                 }
                 if matches!(head.target, Target::Tenant { .. }) {
-                    return Ok((caller, target));
+                    return Ok((caller, target, in_flight));
                 }
                 let anonymous = target.anonymous();
                 let anonymous = anonymous.ok_or_else(|| unavailable(target.display_name(), "it accepts no tokens"))?;
-                Ok((caller, anonymous))
+                Ok((caller, anonymous, in_flight))
             }
         }
     }
@@ -318,13 +321,17 @@ fn error_response(head: &RequestHead, target: &ApiTarget, error: TargetError) ->
     })
 }
 
-fn forward_response(response: Response<Incoming>, target: &Arc<ApiTarget>) -> Response<Body> {
+fn forward_response(response: Response<Incoming>, target: &Arc<ApiTarget>, in_flight: InFlight) -> Response<Body> {
     let (parts, body) = response.into_parts();
     let from = Arc::clone(target);
     let body = body
-        .map_err(move |error| TunnelError::Lost {
-            peer: format!("API server of {}", from.display_name()),
-            reason: error.to_string(),
+        .map_err(move |error| {
+            // The body owns this closure, so the request is in flight until the body is dropped.
+            let _owned = &in_flight;
+            TunnelError::Lost {
+                peer: format!("API server of {}", from.display_name()),
+                reason: error.to_string(),
+            }
         })
         .boxed_unsync();
     sanitize_response(Response::from_parts(parts, body), target)

@@ -135,6 +135,8 @@ pub struct ApiTarget {
     pool: Mutex<Vec<SendRequest<Body>>>,
     open: Arc<AtomicUsize>,
     admitting: AtomicBool,
+    /// Shared with each [`InFlight`].
+    in_flight: Arc<()>,
     closed: CancellationToken,
 }
 
@@ -145,6 +147,12 @@ impl fmt::Debug for ApiTarget {
             .field("address", &self.address)
             .finish_non_exhaustive()
     }
+}
+
+/// Guard that counts a request as in flight, so that its API server is not stopped by an upgrade.
+#[derive(Debug, Default)]
+pub(super) struct InFlight {
+    _count: Option<Arc<()>>,
 }
 
 /// An API server target that may not be resolved yet.
@@ -283,6 +291,7 @@ impl ApiTarget {
             pool: Mutex::default(),
             open: Arc::default(),
             admitting: AtomicBool::new(false),
+            in_flight: Arc::default(),
             closed: CancellationToken::new(),
         })
     }
@@ -362,6 +371,11 @@ impl ApiTarget {
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
         self.open.load(Ordering::Acquire)
+    }
+
+    /// Returns true if no request is in flight. Watches and other streams count only until their response starts.
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.in_flight) == 1
     }
 
     /// Aborts all connections, so that the API server can shut down.
@@ -518,11 +532,25 @@ impl Targets {
         self.lock().get(tenant).cloned()
     }
 
+    /// Returns the API server of `tenant` for a request. The request is counted before the target can be replaced.
+    pub(super) fn admit(&self, tenant: &str) -> Option<(Arc<ApiTarget>, InFlight)> {
+        let targets = self.lock();
+        let target = targets.get(tenant)?;
+        let in_flight = InFlight {
+            _count: Some(target.in_flight.clone()),
+        };
+        Some((target.clone(), in_flight))
+    }
+
+    /// Registers `target`, and returns the target that it replaces. That one keeps its connections until it is closed.
+    pub fn switch(&self, target: Arc<ApiTarget>) -> Option<Arc<ApiTarget>> {
+        self.lock().insert(target.tenant.clone(), target)
+    }
+
     /// Registers `target` and aborts the connections of the target that it replaces.
     pub fn set(&self, target: ApiTarget) -> Arc<ApiTarget> {
         let target = Arc::new(target);
-        let replaced = self.lock().insert(target.tenant.clone(), target.clone());
-        if let Some(replaced) = replaced {
+        if let Some(replaced) = self.switch(target.clone()) {
             replaced.close();
         }
         target

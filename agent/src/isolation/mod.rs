@@ -122,7 +122,7 @@ impl Isolation {
     /// # Errors
     ///
     /// Returns an error if a file can be neither linked nor copied.
-    pub fn share_tools(&self, tools: KubeTools) -> Result<KubeTools, AgentError> {
+    pub fn share_tools(&self, tools: Vec<KubeTools>) -> Result<Vec<KubeTools>, AgentError> {
         match self.layout.programs() {
             Some(dir) => files::run_blocking(|| programs::install(tools, &dir)),
             None => Ok(tools),

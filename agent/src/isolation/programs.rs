@@ -17,9 +17,22 @@ const EXECUTE: u32 = 0o005;
 /// Permission bits that other users need on any other file.
 const READ: u32 = 0o004;
 
-/// Links or copies `tools` into `dir`, removes earlier versions, and returns the new paths.
-pub(super) fn install(tools: KubeTools, dir: &Path) -> Result<KubeTools, AgentError> {
+/// Links or copies the programs of all `versions` into `dir`, removes any others, and returns the new paths.
+pub(super) fn install(versions: Vec<KubeTools>, dir: &Path) -> Result<Vec<KubeTools>, AgentError> {
     let mut current = BTreeSet::new();
+    let installed = versions
+        .into_iter()
+        .map(|tools| install_version(tools, dir, &mut current));
+    let installed = installed.collect::<Result<Vec<_>, _>>()?;
+    // A running process keeps its program, even if the file is removed.
+    for name in files::list_names(dir)?.iter().filter(|name| !current.contains(*name)) {
+        files::remove_dir(&dir.join(name))?;
+    }
+    Ok(installed)
+}
+
+/// Installs the programs of one version, and adds the names of their directories to `current`.
+fn install_version(tools: KubeTools, dir: &Path, current: &mut BTreeSet<String>) -> Result<KubeTools, AgentError> {
     let mut add = |source: &Path, access: u32| -> Result<PathBuf, AgentError> {
         // The new path changes with the original one, which restarts the processes.
         let name = short_hash(&source.to_string_lossy());
@@ -35,17 +48,12 @@ pub(super) fn install(tools: KubeTools, dir: &Path) -> Result<KubeTools, AgentEr
             stages: stages?,
         })
     });
-    let installed = KubeTools {
+    Ok(KubeTools {
         apiserver: add(&tools.apiserver, EXECUTE)?,
         controller_manager: add(&tools.controller_manager, EXECUTE)?,
         scheduler: add(&tools.scheduler, EXECUTE)?,
         kwok: kwok.transpose()?,
-    };
-    // A running process keeps its program, even if the file is removed.
-    for name in files::list_names(dir)?.iter().filter(|name| !current.contains(*name)) {
-        files::remove_dir(&dir.join(name))?;
-    }
-    Ok(installed)
+    })
 }
 
 /// Returns true if a file may be hard-linked. A link has the owner and mode of the original, which are never changed.

@@ -157,6 +157,43 @@ pub fn spawn(
     })
 }
 
+/// Runs `program --version` with the restrictions of [`spawn`], and returns its standard output.
+///
+/// # Errors
+///
+/// Returns an error if the program cannot be started.
+pub async fn version_output(program: &Path, user: Option<u32>, read_only: bool) -> io::Result<String> {
+    let mut command = tokio::process::Command::new(program);
+    command.arg("--version").env_clear().current_dir("/").kill_on_drop(true);
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    if let Some(id) = user {
+        command.uid(id).gid(id);
+    }
+    let runtime = tokio::runtime::Handle::current();
+    let child = run_restricted(read_only, &[], || {
+        let _runtime = runtime.enter();
+        command.spawn()
+    })?;
+    Ok(String::from_utf8_lossy(&child.wait_with_output().await?.stdout).into_owned())
+}
+
+/// Makes the process of `record` the first that the kernel kills for lack of memory, or treats it like the agent's other
+/// children again (proc_pid_oom_score_adj(5)). A failure is only logged.
+pub fn set_expendable(record: &ProcessRecord, expendable: bool) {
+    let Some(pid) = record.pid else { return };
+    let score = if expendable {
+        Ok("1000".to_owned())
+    } else {
+        std::fs::read_to_string("/proc/self/oom_score_adj")
+    };
+    if let Err(error) = score.and_then(|score| std::fs::write(format!("/proc/{pid}/oom_score_adj"), score)) {
+        tracing::debug!(pid, %error, "cannot adjust the OOM score of a process");
+    }
+}
+
 /// Adopts the process of `record`. Returns `None` if it is no longer running.
 ///
 /// # Errors

@@ -1,5 +1,6 @@
 //! Objects that the agent creates in every tenant cluster: the admin bindings and the default service account.
 
+use futures::future::{try_join, try_join_all};
 use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, TENANT_ROLES};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{ClusterRoleBinding, RoleRef, Subject};
@@ -19,6 +20,22 @@ pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
         bind(client, &format!("{GROUP_TENANT_ROLE_PREFIX}{role}"), role).await?;
     }
     Ok(())
+}
+
+/// Returns true if all objects of this module exist, as they do after the first start. Unlike an attempt to create them,
+/// this writes nothing to the store and calls none of the tenant's webhooks.
+pub(super) async fn is_complete(client: &Client) -> bool {
+    let bindings: Api<ClusterRoleBinding> = Api::all(client.clone());
+    let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");
+    let mut groups = vec![GROUP_TENANT_ADMINS.to_owned()];
+    for role in TENANT_ROLES {
+        groups.push(format!("{GROUP_TENANT_ROLE_PREFIX}{role}"));
+    }
+    let mut lookups = Vec::new();
+    for group in &groups {
+        lookups.push(bindings.get(group));
+    }
+    try_join(try_join_all(lookups), accounts.get("default")).await.is_ok()
 }
 
 async fn bind(client: &Client, group: &str, role: &str) -> Result<(), kube::Error> {

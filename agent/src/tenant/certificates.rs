@@ -36,7 +36,7 @@ const fn default_service_ip() -> IpAddr {
 
 /// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
 /// changes.
-pub(super) fn ensure(
+pub(crate) fn ensure(
     tenant: &str,
     dir: &TenantDir,
     pki: &TenantPki,

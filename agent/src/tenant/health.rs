@@ -1,7 +1,7 @@
 //! Probes a tenant's API server and creates its bootstrap objects: the admin bindings, the default service account and
 //! the simulated nodes.
 
-use super::bootstrap::{bind_admins, create_default_service_account};
+use super::bootstrap::{bind_admins, create_default_service_account, is_complete};
 use super::readiness_gate::ReadinessGate;
 use super::simulated_nodes;
 use crate::api_proxy::ApiTarget;
@@ -90,19 +90,23 @@ impl Probe {
             let (mut health, started) = self.probe_once(&client).await;
             health.version.clone_from(&health_tx.borrow().version);
             health.ready = health.serving && applied.as_ref() == Some(&desired);
-            if health.serving && !health.ready {
-                // Publish early, so that the other components can start meanwhile.
-                publish(
-                    &health_tx,
-                    Health {
-                        message: "its bootstrap objects are being created".into(),
-                        ..health.clone()
-                    },
-                );
-            }
             gate.on_probe(&client, health.serving, started, &*self.clock).await;
             if health.serving && !health.ready {
-                match self.bootstrap(&client, &desired).await {
+                let exists = matches!(
+                    timeout(&*self.clock, PROBE_TIMEOUT, is_complete(&client)).await,
+                    Ok(true)
+                );
+                if !exists {
+                    // Publish early, so that the other components can start meanwhile.
+                    publish(
+                        &health_tx,
+                        Health {
+                            message: "its bootstrap objects are being created".into(),
+                            ..health.clone()
+                        },
+                    );
+                }
+                match self.bootstrap(&client, &desired, exists).await {
                     Ok(version) => {
                         applied = Some(desired);
                         health.ready = true;
@@ -150,7 +154,13 @@ impl Probe {
         (health, started)
     }
 
-    async fn bootstrap(&self, client: &Client, desired: &simulated_nodes::DesiredNodes) -> Result<String, AgentError> {
+    /// Creates the bootstrap objects, unless they are known to exist, and the nodes. Returns the Kubernetes version.
+    async fn bootstrap(
+        &self,
+        client: &Client,
+        desired: &simulated_nodes::DesiredNodes,
+        exists: bool,
+    ) -> Result<String, AgentError> {
         let kube_error = |what| {
             move |source: kube::Error| AgentError::Kube {
                 tenant: self.target.tenant().to_owned(),
@@ -159,12 +169,14 @@ impl Probe {
             }
         };
         let all = async {
-            bind_admins(client)
-                .await
-                .map_err(kube_error("accept the tenant admin binding"))?;
-            create_default_service_account(client)
-                .await
-                .map_err(kube_error("accept the default service account"))?;
+            if !exists {
+                bind_admins(client)
+                    .await
+                    .map_err(kube_error("accept the tenant admin binding"))?;
+                create_default_service_account(client)
+                    .await
+                    .map_err(kube_error("accept the default service account"))?;
+            }
             simulated_nodes::reconcile(client, desired)
                 .await
                 .map_err(kube_error("accept the simulated nodes"))?;
@@ -340,7 +352,7 @@ mod tests {
             clock: clock.clone(),
             nodes: watch::channel(desired.clone()).1,
         };
-        let mut bootstrap = std::pin::pin!(probe.bootstrap(&client, &desired));
+        let mut bootstrap = std::pin::pin!(probe.bootstrap(&client, &desired, false));
         assert!(futures::poll!(&mut bootstrap).is_pending());
         clock.advance(BOOTSTRAP_TIMEOUT);
         let error = bootstrap.await.unwrap_err();

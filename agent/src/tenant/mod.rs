@@ -1,21 +1,18 @@
-//! Tenant control planes on this host: shared state, and the workers that reconcile each tenant.
+//! Tenant control planes on this host: shared state, and what runtimes need to run and observe a tenant.
 
+pub(crate) mod api_tasks;
 mod bootstrap;
-mod certificates;
+pub(crate) mod certificates;
 pub mod health;
-pub mod logs;
-mod network;
+pub(crate) mod network;
 mod objects;
 mod readiness_gate;
 pub mod render;
-mod renewal;
+pub(crate) mod renewal;
 pub mod roles;
 pub mod secret_sync;
-mod settings;
+pub(crate) mod settings;
 pub mod simulated_nodes;
-mod worker;
-
-pub use worker::Worker;
 
 use crate::api_proxy::Targets;
 use crate::egress;

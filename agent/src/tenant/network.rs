@@ -16,10 +16,10 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 /// Usage under which the port of a tenant's stub for simulated pods is allocated.
-pub(super) const POD_PORT: &str = "simulated-pods";
+pub(crate) const POD_PORT: &str = "simulated-pods";
 
 /// The open listeners of a tenant. Dropping it closes them and their connections.
-pub(super) struct Network {
+pub(crate) struct Network {
     egress: Arc<Egress>,
     sockets: Vec<PathBuf>,
     stop: CancellationToken,
@@ -27,7 +27,7 @@ pub(super) struct Network {
 
 impl Network {
     /// Opens the listeners of `tenant`. Their addresses are stable, for processes that outlive an agent.
-    pub(super) fn open(host: &Host, tenant: &str) -> Result<Self, AgentError> {
+    pub(crate) fn open(host: &Host, tenant: &str) -> Result<Self, AgentError> {
         let mut network = Self {
             egress: Arc::new(Egress::new(tenant, host.egress.clone(), host.clock.clone())),
             sockets: Vec::new(),
@@ -58,7 +58,7 @@ impl Network {
     }
 
     /// Tells the egress proxy about the tenant's CA and nodes.
-    pub(super) fn update(&self, host: &Host, intent: &TenantIntent, rendered: &RenderedTenant) {
+    pub(crate) fn update(&self, host: &Host, intent: &TenantIntent, rendered: &RenderedTenant) {
         let port = rendered.specs.get(&Component::Kwok).and_then(|spec| spec.ports.first());
         let kubelet = port.map(|port| SimulatedKubelet {
             address: SocketAddr::new(host.info.address, *port),

@@ -18,15 +18,15 @@ const MIN_CLIENT_GO_LIFETIME: Duration = Duration::from_secs(1800);
 
 /// Result of [`renew`].
 #[derive(Debug)]
-pub(super) struct Renewed {
+pub(crate) struct Renewed {
     /// A new client certificate for the agent itself, with its key.
-    pub(super) admin: KeyPair,
+    pub(crate) admin: KeyPair,
     /// Time after which [`renew`] must be called again.
-    pub(super) next: Duration,
+    pub(crate) next: Duration,
 }
 
 /// Renews the certificates on disk that are due, and issues the agent's own.
-pub(super) fn renew(
+pub(crate) fn renew(
     tenant: &str,
     dir: &TenantDir,
     pki: &TenantPki,

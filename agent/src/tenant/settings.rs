@@ -19,7 +19,7 @@ pub(super) fn service_cidr(config: &ControlPlaneConfig) -> IpNet {
 }
 
 /// Returns the address of the `kubernetes` Service, which is the first one of the range.
-pub(super) fn kubernetes_service_ip(config: &ControlPlaneConfig) -> IpAddr {
+pub(crate) fn kubernetes_service_ip(config: &ControlPlaneConfig) -> IpAddr {
     let range = service_cidr(config);
     range.hosts().next().unwrap_or(range.addr())
 }

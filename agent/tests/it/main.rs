@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod api_proxy;
+mod conformance;
 mod isolation;
 mod processes;
 mod readiness_gate;

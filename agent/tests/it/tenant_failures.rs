@@ -18,6 +18,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+/// Start of a script that stands in for kube-apiserver.
+pub(crate) const SCRIPT_START: &str = "#!/bin/sh\n[ \"$1\" = --version ] && exec echo Kubernetes v1.34.3\n";
 pub(crate) const SLEEP_SCRIPT: &str = "exec sleep 600";
 
 #[derive(Default)]
@@ -92,6 +94,7 @@ impl Fixture {
             ca_file: "unused".into(),
             enrolment_token_file: None,
             kube_tools: None,
+            additional_kube_tools: Vec::new(),
             listen_address: "127.0.0.1".parse().unwrap(),
             ports: PortRange {
                 first: self.first_port,
@@ -111,7 +114,7 @@ impl Fixture {
     /// becomes ready.
     pub(crate) async fn try_agent(&self, script: &str) -> Result<RunningAgent, AgentError> {
         let program = self.dir.path().join("kube-apiserver");
-        std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
+        std::fs::write(&program, format!("{SCRIPT_START}{script}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         let tools = KubeTools {
             apiserver: program.clone(),
@@ -127,7 +130,7 @@ impl Fixture {
             version: "v9".into(),
         };
         let ca = self.system.ca().unwrap();
-        let agent = Agent::start_offline(&self.config(), &deps, tools, &ca).await?;
+        let agent = Agent::start_offline(&self.config(), &deps, vec![tools], &ca).await?;
         let reports = Arc::new(Reports::default());
         agent.attach(reports.clone());
         Ok(RunningAgent {
@@ -321,9 +324,11 @@ async fn restarted_agent_adopts_processes_and_resumes_from_the_stored_intent() {
 async fn invalid_tenants_are_reported_and_do_not_affect_others() {
     let fixture = Fixture::new();
     let running = fixture.agent(SLEEP_SCRIPT).await;
-    let mut intent: Intent = serde_json::from_slice(&fixture.intent(1, &["a", "../b", "nokeys", "sim"])).unwrap();
+    let mut intent: Intent =
+        serde_json::from_slice(&fixture.intent(1, &["a", "../b", "nokeys", "sim", "old"])).unwrap();
     intent.tenants[2].pki = None;
     intent.tenants[3].simulated_nodes = 1;
+    intent.tenants[4].kubernetes_version = "1.30".into();
     running
         .agent
         .intent("eu-1", serde_json::to_vec(&intent).unwrap().into());
@@ -332,6 +337,7 @@ async fn invalid_tenants_are_reported_and_do_not_affect_others() {
         ("../b", "not a valid tenant ID"),
         ("nokeys", "contains no keys"),
         ("sim", "kwok"),
+        ("old", "available versions: 1.34.3"),
     ] {
         wait_until(expected, || running.report_for(tenant).state == TenantState::Failed).await;
         assert!(

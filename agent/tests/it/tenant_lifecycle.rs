@@ -26,21 +26,21 @@ const TENANT: &str = "tenant-one";
 /// Timeout of one step. The whole test normally takes less.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Fixture {
+pub(crate) struct Fixture {
     dir: tempfile::TempDir,
     system: TestPki,
     pki: TenantPki,
-    tools: KubeTools,
+    tools: Vec<KubeTools>,
     etcd: Etcd,
     started: Instant,
 }
 
 impl Fixture {
-    async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let mut dir = tempfile::tempdir().unwrap();
         // Keeps the logs for inspection.
         dir.disable_cleanup(std::env::var_os("HANSE_TEST_KEEP").is_some());
-        let tools = ToolSearch::from_env(None).find().unwrap();
+        let tools = ToolSearch::from_env(None).find_all(&[]).unwrap();
         let etcd = Etcd::start(&hanse_testkit::tool("etcd"), dir.path()).await;
         let system = TestPki::new(SystemClock::new().wall()).unwrap();
         Self {
@@ -53,7 +53,7 @@ impl Fixture {
         }
     }
 
-    fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir.path().join("agent")
     }
 
@@ -66,7 +66,7 @@ impl Fixture {
     }
 
     /// Starts an agent with its own supervisor, as a separate process would have.
-    async fn agent(&self) -> (Arc<Agent>, Supervisor) {
+    pub(crate) async fn agent(&self) -> (Arc<Agent>, Supervisor) {
         self.agent_with(|_config| {}).await
     }
 
@@ -83,6 +83,7 @@ impl Fixture {
             ca_file: "unused".into(),
             enrolment_token_file: None,
             kube_tools: None,
+            additional_kube_tools: Vec::new(),
             listen_address: "127.0.0.1".parse().unwrap(),
             ports: PortRange {
                 first,
@@ -116,8 +117,8 @@ impl Fixture {
         (agent, supervisor)
     }
 
-    fn intent(&self, revision: i64, nodes: Option<u32>) -> bytes::Bytes {
-        let tenants = nodes.map(|simulated_nodes| TenantIntent {
+    pub(crate) fn tenant_intent(&self, simulated_nodes: u32) -> TenantIntent {
+        TenantIntent {
             tenant: TENANT.into(),
             project: "default".into(),
             name: "demo".into(),
@@ -126,7 +127,11 @@ impl Fixture {
             simulated_gpus: 4,
             pki: Some(self.pki.clone()),
             ..TenantIntent::default()
-        });
+        }
+    }
+
+    fn intent(&self, revision: i64, nodes: Option<u32>) -> bytes::Bytes {
+        let tenants = nodes.map(|nodes| self.tenant_intent(nodes));
         let intent = Intent {
             cluster: "eu".into(),
             epoch: 1,
@@ -138,7 +143,7 @@ impl Fixture {
     }
 
     /// Returns the PIDs by process name.
-    fn pids(&self) -> BTreeMap<String, i32> {
+    pub(crate) fn pids(&self) -> BTreeMap<String, i32> {
         let records = process::load_all(&self.run_dir()).unwrap();
         records
             .into_iter()
@@ -146,13 +151,17 @@ impl Fixture {
             .collect()
     }
 
-    async fn kubectl(&self, agent: &Arc<Agent>) -> Kubectl {
+    pub(crate) async fn start_gateway(&self, agent: &Arc<Agent>) -> std::net::SocketAddr {
         let signer = Signer::new(&self.system.server("eu-1").unwrap()).unwrap();
         let agent: Arc<dyn AgentEvents> = agent.clone();
-        let gateway = start_fake_gateway(Arc::downgrade(&agent), signer, TENANT, ann()).await;
+        start_fake_gateway(Arc::downgrade(&agent), signer, TENANT, ann()).await
+    }
+
+    async fn kubectl(&self, agent: &Arc<Agent>) -> Kubectl {
+        let gateway = self.start_gateway(agent).await;
         let cache = self.dir.path().join("kube-cache");
         Kubectl {
-            program: self.tools.apiserver.with_file_name("kubectl"),
+            program: self.tools[0].apiserver.with_file_name("kubectl"),
             server: format!("http://{gateway}"),
             cache,
         }
@@ -425,13 +434,13 @@ fn log_memory(fixture: &Fixture) {
     }
 }
 
-fn kill(pid: i32) {
+pub(crate) fn kill(pid: i32) {
     let pid = rustix::process::Pid::from_raw(pid).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
 }
 
 /// Guard that kills the tenant's processes, even if the test fails.
-struct Cleanup(PathBuf);
+pub(crate) struct Cleanup(pub(crate) PathBuf);
 
 impl Drop for Cleanup {
     fn drop(&mut self) {

@@ -112,7 +112,8 @@ impl Fixture {
         let tools = self.path("tools");
         std::fs::create_dir_all(&tools).unwrap();
         for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
-            std::fs::write(tools.join(name), "").unwrap();
+            std::fs::write(tools.join(name), crate::tenant_failures::SCRIPT_START).unwrap();
+            std::fs::set_permissions(tools.join(name), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         }
         std::fs::write(self.path("ca.crt"), self.server.pki.authority().cert_pem()).unwrap();
         let free = std::net::TcpListener::bind("127.0.0.1:0")

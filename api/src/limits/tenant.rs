@@ -14,7 +14,11 @@ use crate::resources::virtual_cluster_instance::{
 const RESERVED_PREFIX: &str = "hanse.dev/";
 /// Reserved annotations that cost nothing. Any other one needs the permission to change limits, unless it is a
 /// [`Setting`], so that a new annotation is protected from the start.
-const FREE_ANNOTATIONS: &[&str] = &[crate::kinds::ANNOTATION_IGNORE_WATCHERS, ANNOTATION_REQUESTED_REGION];
+const FREE_ANNOTATIONS: &[&str] = &[
+    crate::kinds::ANNOTATION_IGNORE_WATCHERS,
+    crate::kinds::ANNOTATION_KUBERNETES_VERSION,
+    ANNOTATION_REQUESTED_REGION,
+];
 
 /// An annotation for which a project has a default and a ceiling.
 pub(super) struct Setting {

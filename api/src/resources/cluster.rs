@@ -47,6 +47,12 @@ pub struct ClusterStatus {
     pub message: String,
     /// True if the cluster's agent is connected to the coordinator of its region.
     pub online: bool,
+    /// Kubernetes versions that tenant clusters can run here, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub kubernetes_versions: Vec<String>,
+    /// Kubernetes version of new tenant clusters that request none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_kubernetes_version: String,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

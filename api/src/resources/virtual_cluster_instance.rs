@@ -110,6 +110,13 @@ pub struct VciStatus {
     /// Version that the tenant's API server reports.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kubernetes_version: String,
+    /// Version to which the tenant cluster is being upgraded. Empty if it runs the requested one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub target_kubernetes_version: String,
+    /// Settings with which the control plane last ran successfully. It starts with them when it wakes.
+    #[serde(skip_serializing_if = "crate::intent::ControlPlaneConfig::is_default")]
+    #[schemars(with = "Value")]
+    pub control_plane: crate::intent::ControlPlaneConfig,
     /// Address range of Services. It is recorded when the control plane is first deployed, and never changes.
     #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
     pub service_cidr: String,

@@ -11,8 +11,9 @@ use crate::output::progress::Step;
 use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES,
-    ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, KindName, REGIONS, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REQUESTED_REGION, ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES,
+    ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS, ANNOTATION_STORE_WRITES, CLUSTERS, KindName, REGIONS,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Map, Value, json};
@@ -32,6 +33,9 @@ pub(crate) struct CreateArgs {
     /// Connected cluster to place the tenant cluster on [default: any]
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
+    /// Kubernetes version, such as 1.34 (see `hanse kubernetes-versions`) [default: the host's]
+    #[arg(long, value_name = "VERSION", value_parser = super::upgrade::parse_version)]
+    pub(crate) kubernetes: Option<String>,
     /// Number of simulated nodes [default: the project's, or 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=1000))]
     pub(crate) simulated_nodes: Option<u32>,
@@ -69,6 +73,7 @@ pub(crate) struct NewTenant {
     pub(crate) definition: DefinitionArgs,
     pub(crate) region: Option<String>,
     pub(crate) cluster: Option<String>,
+    pub(crate) kubernetes: Option<String>,
     pub(crate) simulated_nodes: Option<u32>,
     pub(crate) gpus: Option<u32>,
     pub(crate) limits: StoreLimitArgs,
@@ -82,6 +87,7 @@ pub(crate) async fn create(app: &App, args: CreateArgs) -> Result<()> {
         definition: args.definition,
         region: args.region,
         cluster: args.cluster,
+        kubernetes: args.kubernetes,
         simulated_nodes: args.simulated_nodes,
         gpus: args.gpus,
         limits: args.limits,
@@ -195,6 +201,7 @@ fn body(new_tenant: &NewTenant) -> Value {
     );
     annotate(ANNOTATION_SIMULATED_GPUS, new_tenant.gpus.map(|n| n.to_string()));
     annotate(ANNOTATION_REQUESTED_REGION, new_tenant.region.clone());
+    annotate(ANNOTATION_KUBERNETES_VERSION, new_tenant.kubernetes.clone());
     let StoreLimitArgs {
         store_bytes,
         store_keys,

@@ -29,6 +29,7 @@ mod token;
 mod undelete;
 mod up;
 mod update;
+mod upgrade;
 mod user;
 mod version;
 
@@ -79,6 +80,13 @@ pub(crate) enum Command {
     Create(create::CreateArgs),
     /// Change the template, template version, parameters or vcluster.yaml of a tenant cluster
     Update(update::UpdateArgs),
+    /// Change the Kubernetes version or the vcluster.yaml of a tenant cluster, without interrupting it
+    ///
+    /// The new API server starts beside the old one, and receives requests only once it is ready. If it does not become
+    /// ready, the old one keeps serving and the command fails. Minor versions cannot be skipped or downgraded.
+    Upgrade(upgrade::UpgradeArgs),
+    /// List the Kubernetes versions that a project's tenant clusters can run
+    KubernetesVersions(upgrade::VersionsArgs),
     /// Add a kubeconfig context for a tenant cluster and switch to it
     Connect(connect::ConnectArgs),
     /// Print a one-hour token for a cluster (for scripts, and for kubectl after `connect --no-key`)
@@ -170,6 +178,8 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Logout(kubeconfig) => block_on(login::logout(app, kubeconfig.path())),
         Command::Create(args) => block_on(create::create(app, args)),
         Command::Update(args) => block_on(update::update(app, &args)),
+        Command::Upgrade(args) => block_on(upgrade::upgrade(app, &args)),
+        Command::KubernetesVersions(args) => block_on(upgrade::versions(app, &args)),
         Command::Connect(args) => block_on(connect::connect(app, &args)),
         Command::Token(args) => block_on(token::token(app, &args)),
         Command::Disconnect(kubeconfig) => block_on(connect::disconnect(app, kubeconfig.path())),

@@ -39,6 +39,7 @@ mod forced_deletion;
 mod garbage_collection;
 mod helm;
 mod kubectl;
+mod kubernetes_versions;
 mod limits;
 mod objects;
 mod oidc;

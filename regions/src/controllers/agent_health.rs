@@ -253,6 +253,13 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         connection_condition(name, connected, status)
     };
     status.online = connected;
+    if let Some(observation) = cache.observations.get_by_name(name) {
+        let reported = &observation.object.spec;
+        status.kubernetes_versions.clone_from(&reported.kubernetes_versions);
+        status
+            .default_kubernetes_version
+            .clone_from(&reported.default_kubernetes_version);
+    }
     if connected {
         "Initialized".clone_into(&mut status.phase);
         status.reason.clear();

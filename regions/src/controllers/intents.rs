@@ -307,7 +307,7 @@ pub(crate) fn tenant_intent(
     store: &TenantStore,
 ) -> TenantIntent {
     let config = cache.config(object_ref);
-    TenantIntent {
+    let intent = TenantIntent {
         tenant: store.spec.tenant.clone(),
         project: project_of_namespace(&object_ref.namespace)
             .unwrap_or_default()
@@ -317,11 +317,11 @@ pub(crate) fn tenant_intent(
         simulated_nodes: simulated_nodes(&tenant.metadata).unwrap_or(DEFAULT_SIMULATED_NODES),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: hanse_api::resources::virtual_cluster_instance::custom_roles(tenant),
-        kubernetes_version: String::new(), // PLACEHOLDER(runtime)
         control_plane: config.control_plane_of(tenant),
         objects_digest: config.objects_digest.clone(),
-        pki: None,
-    }
+        ..TenantIntent::default()
+    };
+    crate::upgrades::with_version(cache, object_ref, (tenant, store), intent)
 }
 
 fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {

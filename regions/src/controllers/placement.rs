@@ -21,6 +21,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{
     ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES,
 };
+use hanse_api::kubernetes_version::{self, Version};
 use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
@@ -224,10 +225,11 @@ fn find_host<'a>(
             .filter(|r| !r.is_empty())
             .cloned(),
     };
+    let version = kubernetes_version::requested(&tenant.metadata, cache.config(object_ref));
     let candidates: Vec<Candidate> = cache
         .clusters
         .iter()
-        .map(|(a, _)| candidate(cache, a, &project.object))
+        .map(|(a, _)| candidate(cache, a, &project.object, version))
         .collect();
     let previous = PlacementRequest {
         cluster: request
@@ -278,7 +280,12 @@ fn capacity(cluster: &Cluster) -> usize {
     usize::try_from(limits.get(&CLUSTER_TENANTS)).map_or(MAX_TENANTS, |capacity| capacity.min(MAX_TENANTS))
 }
 
-fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project) -> Candidate {
+fn has_version(cluster: &Cluster, version: &str) -> bool {
+    let available = Version::parse_all(&cluster.status.kubernetes_versions);
+    !available.is_empty() && kubernetes_version::choose(version, None, &available).is_ok()
+}
+
+fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project, version: Option<&str>) -> Candidate {
     let name = &object_ref.name;
     let cluster = cache.clusters.get(object_ref).map(|item| &item.object);
     Candidate {
@@ -291,6 +298,7 @@ fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project)
         revoked: cache.is_revoked(name),
         unusable: cluster.is_none_or(|c| c.spec.unusable || c.metadata.deletion_timestamp.is_some()),
         allowed: project.spec.allows_cluster(name),
+        has_version: version.is_none_or(|version| cluster.is_some_and(|c| has_version(c, version))),
         tenants: cache.tenants_on(name),
         capacity: cluster.map_or(0, |c| capacity(c)),
     }

@@ -38,6 +38,7 @@ use crate::template_conditions::start_blocker;
 use crate::tenant_conditions::{HostState, deployed, isolated, online, ready};
 use crate::tenant_events::update_tenant;
 use crate::tenant_sleep;
+use crate::upgrades;
 
 /// Reconciler for the lifecycle of one scope's tenant clusters.
 #[derive(Debug)]
@@ -301,6 +302,10 @@ fn compute_status(
         tenant.status.kubernetes_version.clone_from(version);
     }
     tenant_sleep::explain(&host, tenant, &mut observed);
+    match upgrades::observe(cache, object_ref, (&mut *tenant, &store.object), report) {
+        Some(condition) => observed.push(condition),
+        None => conditions::clear(&mut tenant.status.conditions, upgrades::CONFIGURATION_APPLIED),
+    }
     tenant.status.online = observed.iter().any(|o| o.kind == ONLINE && o.is_true());
     let failed = !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     conditions::clear(&mut tenant.status.conditions, RECONCILED);
@@ -325,10 +330,13 @@ fn synced_condition(
         return blocker;
     }
     let desired = tenant_intent(cache, object_ref, tenant, store);
-    let written = cache
-        .intents
-        .get_by_name(&store.spec.cluster)
-        .is_some_and(|i| i.object.spec.tenants.contains(&desired));
+    let written = cache.intents.get_by_name(&store.spec.cluster).is_some_and(|i| {
+        i.object
+            .spec
+            .tenants
+            .iter()
+            .any(|written| upgrades::is_same_apart_from_config(written, &desired))
+    });
     if written {
         return ObservedCondition::yes(SYNCED, "IntentWritten", "the intent for the host's agent is up to date");
     }

@@ -130,6 +130,7 @@ impl Agent {
             intent_revision: intent.revision,
             observed_at: clock.wall(),
             tenants: tenants.collect(),
+            ..AgentReport::default()
         };
         serde_json::to_vec(&report).unwrap().into()
     }

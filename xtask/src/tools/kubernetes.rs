@@ -1,7 +1,7 @@
 //! Installs the programs of a tenant control plane: Kubernetes, and kwok for simulated nodes.
 //!
 //! Each Kubernetes version has its own directory under `kube-tools` in the cache, with `bin/` and `kwok-stages/`. The
-//! link `kube-tools/current` points at the default version, which agents use.
+//! link `kube-tools/current` points at the default version. Agents offer all of them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,6 +50,23 @@ pub(crate) fn ensure_default() -> Result<Option<PathBuf>> {
     };
     cache::relink(&dir.with_file_name("current"), &dir)?;
     Ok(Some(dir))
+}
+
+/// Installs the default version like [`ensure_default`], and the older prebuilt versions beside it, so that tenant
+/// clusters can be upgraded. A failure to install an older version is only reported.
+pub(crate) fn ensure_all() -> Result<Option<PathBuf>> {
+    let default = ensure_default()?;
+    let is_overridden = std::env::var_os(OVERRIDE_VARIABLE).is_some_and(|value| !value.is_empty());
+    if is_overridden || conda::client().is_none() {
+        return Ok(default);
+    }
+    let versions = Versions::read()?;
+    for version in versions.prebuilt.kubernetes.iter().skip(1) {
+        if let Err(error) = install(&versions, version) {
+            eprintln!("Kubernetes {version} is not installed: {error:#}");
+        }
+    }
+    Ok(default)
 }
 
 /// Installs the Kubernetes version that matches `requested`, such as `1.33`, and returns its directory.

@@ -24,7 +24,7 @@ pub(crate) fn ensure_build_dependencies() -> Result<()> {
 /// Installs the programs that `cargo xtask test` runs.
 pub(crate) fn ensure_test_tools() -> Result<()> {
     packages::install_test_packages()?;
-    kubernetes::ensure_default()?;
+    kubernetes::ensure_all()?;
     programs::etcd()?;
     programs::etcdctl()?;
     programs::etcdutl()?;

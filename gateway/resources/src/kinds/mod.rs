@@ -19,6 +19,7 @@ mod grants;
 mod identity;
 mod identity_provider;
 pub(crate) mod installation;
+mod kubernetes_version;
 pub(crate) mod members;
 mod namespace;
 mod oidc;

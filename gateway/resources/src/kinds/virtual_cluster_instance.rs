@@ -2,6 +2,7 @@
 
 use super::deletion_protection::check_deletion_protection;
 use super::grants::{admit_grants, default_owner, keep_owner};
+use super::kubernetes_version::admit_version;
 use super::project::require_active_project;
 use super::template_admission;
 use super::tenant_deletion::{admit_auto_deletion, track_first_owner, undelete_notice};
@@ -204,6 +205,7 @@ impl KindHooks for VirtualClusterInstances {
     ) -> Result<(), Box<Status>> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         admit_auto_deletion(authz_context, old, new).await?;
+        admit_version(authz_context.backend, old, new).await?;
         admit_grants(authz_context, kind, old, new).await
     }
 

@@ -13,6 +13,7 @@ use crate::cache::ManagementCache;
 use crate::controllers::intents::tenant_intent;
 use crate::template_cache::CachedTemplate;
 use crate::tenant_conditions::HostState;
+use crate::upgrades::has_rejected_version;
 
 /// The tenant clusters that refer to one template.
 pub(super) struct CachedTenants<'a> {
@@ -71,7 +72,7 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     if tenant.status.is_asleep() {
         return Health::Exempt;
     }
-    if has_rejected_version(cache, key, tenant) {
+    if has_rejected_version(cache, key, tenant, store) {
         return Health::Failed("InvalidVersion");
     }
     if !HostState::from_cache(cache, &store.spec.cluster).online {
@@ -89,7 +90,7 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     }
     match report.state {
         TenantState::Failed | TenantState::Unhealthy => return Health::Down,
-        TenantState::Ready if report.config_digest == config_digest => {}
+        TenantState::Ready if report.config_digest == config_digest && report.upgrade.is_none() => {}
         TenantState::Ready | TenantState::Starting | TenantState::Stopping => return Health::Pending,
     }
     match report.objects.as_ref().filter(|o| o.digest == desired.objects_digest) {
@@ -97,9 +98,4 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
         None if !desired.objects_digest.is_empty() => Health::Pending,
         Some(_) | None => Health::Healthy,
     }
-}
-
-fn has_rejected_version(_cache: &ManagementCache, _key: &ObjectRef, tenant: &VirtualClusterInstance) -> bool {
-    let mut conditions = tenant.status.conditions.iter();
-    conditions.any(|c| c.kind == "ConfigurationApplied" && c.reason == "InvalidVersion")
 }

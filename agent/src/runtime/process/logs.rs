@@ -3,10 +3,11 @@
 //!
 //! It supports the Kubernetes pod log options that apply here, and rejects others by name.
 
-use super::Host;
-use super::render::check_tenant;
+use super::configs::Configs;
 use crate::api_proxy::{self, unavailable};
 use crate::plan::Component;
+use crate::tenant::Host;
+use crate::tenant::render::check_tenant;
 use bytes::Bytes;
 use futures::stream;
 use hanse_api::{Reason, Status};
@@ -95,7 +96,7 @@ impl LogOptions {
 }
 
 /// Serves a log request for `tenant`. The caller must already be authorized.
-pub(crate) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
+pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
     let reject = |reason, message: String| Box::new(Status::new(reason, message));
     if head.method != Method::GET {
         return Err(reject(Reason::MethodNotAllowed, "logs can only be read".to_owned()));
@@ -108,9 +109,15 @@ pub(crate) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Resul
         let message = format!("the limit of {MAX_READERS} concurrent log readers of this tenant cluster was reached");
         reject(Reason::TooManyRequests, message)
     })?;
-    let path = host.info.layout.tenant(tenant).log();
-    let path = path.join(format!("{}.log", options.component.name()));
-    let opened = spawn_blocking(move || open(&path, options.lines)).await;
+    let dir = host.info.layout.tenant(tenant);
+    let opened = spawn_blocking(move || {
+        let name = match (options.component, Configs::load(&dir).map_err(io::Error::other)?) {
+            (Component::ApiServer, Some(configs)) => configs.slot.api_server_name(),
+            (component, _) => component.name(),
+        };
+        open(&dir.log().join(format!("{name}.log")), options.lines)
+    });
+    let opened = opened.await;
     let (file, offset) = match opened {
         Ok(Ok(opened)) => opened,
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {

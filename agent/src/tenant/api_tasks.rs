@@ -1,0 +1,155 @@
+//! The tasks that belong to one API server of a tenant, whichever runtime started it: its probe, and once it receives
+//! requests, the reconcilers of what the agent maintains inside the tenant.
+
+use super::health::{self, Health, Probe};
+use super::simulated_nodes::DesiredNodes;
+use super::{Host, objects, roles, secret_sync};
+use crate::api_proxy::{self, ApiTarget};
+use crate::error::AgentError;
+use hanse_api::intent::{KeyPair, TenantIntent, TenantPki};
+use hanse_runtime::supervisor::TaskKind;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// The tasks of one API server. Dropping it stops them.
+pub(crate) struct ApiTasks {
+    address: SocketAddr,
+    /// The client certificate from the intent.
+    admin: KeyPair,
+    target: Arc<ApiTarget>,
+    client: kube::Client,
+    pub(crate) health: watch::Receiver<Health>,
+    nodes: watch::Sender<DesiredNodes>,
+    stop: CancellationToken,
+}
+
+fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
+    intent.pki.as_ref().ok_or_else(|| AgentError::NoKeys {
+        tenant: intent.tenant.clone(),
+    })
+}
+
+fn desired_nodes(intent: &TenantIntent) -> DesiredNodes {
+    DesiredNodes {
+        count: intent.simulated_nodes,
+        gpus: intent.simulated_gpus,
+    }
+}
+
+impl ApiTasks {
+    /// Starts to probe the API server at `address`. `renewed` is the agent's latest client certificate for it.
+    pub(crate) fn start(
+        host: &Host,
+        intent: &TenantIntent,
+        renewed: Option<&KeyPair>,
+        address: SocketAddr,
+        previously_serving: bool,
+    ) -> Result<Self, AgentError> {
+        let pki = keys(intent)?;
+        let target = ApiTarget::new(
+            &intent.tenant,
+            address,
+            pki,
+            host.clock.clone(),
+            host.supervisor.clone(),
+        )?;
+        let target = Arc::new(target);
+        let (nodes, nodes_rx) = watch::channel(desired_nodes(intent));
+        let (health_tx, health) = watch::channel(Health::default());
+        let probe = Probe {
+            target: target.clone(),
+            address,
+            previously_serving,
+            pki: pki.clone(),
+            clock: host.clock.clone(),
+            nodes: nodes_rx,
+        };
+        let tasks = Self {
+            address,
+            admin: pki.admin.clone(),
+            client: health::renewing_client(&target, address, pki, None)?,
+            target,
+            health,
+            nodes,
+            stop: CancellationToken::new(),
+        };
+        tasks.update(intent, renewed)?;
+        tasks.spawn(host, "probe", probe.run(health_tx));
+        Ok(tasks)
+    }
+
+    /// Returns true if the tasks use `address` and the keys of `intent`.
+    pub(crate) fn is_for(&self, intent: &TenantIntent, address: SocketAddr) -> bool {
+        self.address == address && intent.pki.as_ref().is_some_and(|pki| pki.admin == self.admin)
+    }
+
+    /// Passes the number of nodes and the latest client certificate on to the tasks.
+    pub(crate) fn update(&self, intent: &TenantIntent, renewed: Option<&KeyPair>) -> Result<(), AgentError> {
+        let (pki, desired) = (keys(intent)?, desired_nodes(intent));
+        // The renewed certificate is out of date if the intent has brought another key since.
+        let admin = renewed.filter(|admin| admin.key == pki.admin.key);
+        self.target.renew(&pki.ca.cert, admin.unwrap_or(&pki.admin))?;
+        self.nodes
+            .send_if_modified(|nodes| std::mem::replace(nodes, desired.clone()) != desired);
+        Ok(())
+    }
+
+    /// Returns true if the API server is ready and can authorize users.
+    pub(crate) fn can_take_over(&self) -> bool {
+        self.health.borrow().ready && self.target.is_open()
+    }
+
+    /// Makes this the API server that receives the tenant's requests, and starts the reconcilers. Returns the target
+    /// that received them before, which the caller must close.
+    pub(crate) fn serve(
+        &self,
+        host: &Arc<Host>,
+        desired: &watch::Receiver<Option<TenantIntent>>,
+    ) -> Option<Arc<ApiTarget>> {
+        let tenant = self.target.tenant();
+        let role_reconciler: roles::RoleReconciler<Option<TenantIntent>> = roles::RoleReconciler {
+            display_name: api_proxy::tenant_display_name(tenant),
+            markers: roles::TENANT_MARKERS,
+            desired: desired.clone(),
+            role_names: |intent| intent.as_ref().map(|intent| intent.roles.clone()),
+            definitions: host.role_definitions.subscribe(),
+            health: self.health.clone(),
+            clock: host.clock.clone(),
+            rng: host.rng.clone(),
+        };
+        let secret_syncer = secret_sync::SecretSyncer {
+            tenant: tenant.to_owned(),
+            desired: desired.clone(),
+            health: self.health.clone(),
+            uplink: host.uplink.clone(),
+            clock: host.clock.clone(),
+            rng: host.rng.clone(),
+        };
+        self.spawn(host, "roles", role_reconciler.run(self.client.clone()));
+        let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
+        self.spawn(host, "objects", object_syncer.run(self.client.clone()));
+        self.spawn(host, "secrets", secret_syncer.run(self.client.clone()));
+        host.targets.switch(self.target.clone())
+    }
+
+    /// Spawns `work`. It is dropped together with the tasks, or when the agent shuts down.
+    fn spawn(&self, host: &Host, what: &str, work: impl Future<Output = Result<(), AgentError>> + Send + 'static) {
+        let (stopped, shutdown) = (self.stop.clone(), host.supervisor.shutdown_token());
+        let name = format!("{what} of {}", self.target.tenant());
+        host.supervisor.spawn(TaskKind::BestEffort, name, async move {
+            tokio::select! {
+                () = stopped.cancelled() => Ok(()),
+                () = shutdown.cancelled() => Ok(()),
+                result = work => Ok(result?),
+            }
+        });
+    }
+}
+
+impl Drop for ApiTasks {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}

@@ -1,0 +1,287 @@
+//! The conformance suite of `TenantRuntime`. It drives an agent only through intents, reports and proxied requests, with
+//! real kube-apiservers. Each runtime implements [`Harness`] and has one test that calls [`run`].
+//!
+//! The rules are checked on one tenant in sequence, because each start of an API server takes seconds.
+
+mod process;
+
+use hanse_agent::Agent;
+use hanse_api::intent::{Intent, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
+use hanse_runtime::supervisor::Supervisor;
+use hanse_tunnel::AgentEvents;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{ObjectMeta, PostParams};
+use kube::{Api, Client};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+/// Timeout of one step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(150);
+const OLD_VERSION: &str = "1.33";
+const NEW_VERSION: &str = "1.34";
+
+/// What the suite needs to know about a runtime. The agent must offer both versions, and the new one by default.
+trait Harness {
+    /// Returns the intent of a tenant without nodes.
+    fn tenant(&self) -> TenantIntent;
+    /// Starts an agent on the same host and store as its predecessors.
+    async fn start_agent(&self) -> (Arc<Agent>, Supervisor);
+    /// Returns the address at which `agent` proxies plain HTTP requests of an administrator to the tenant.
+    async fn gateway(&self, agent: &Arc<Agent>) -> SocketAddr;
+    /// Returns the running parts of the tenant, each with an identity that changes when it restarts.
+    fn instances(&self) -> BTreeMap<String, String>;
+    /// Kills the tenant's only API server.
+    fn crash_api_server(&self);
+    /// Returns everything that the tenant has left on the host.
+    fn leftovers(&self) -> Vec<String>;
+}
+
+struct Suite<'a, H> {
+    harness: &'a H,
+    agent: Arc<Agent>,
+    supervisor: Supervisor,
+    client: Client,
+    desired: TenantIntent,
+    revision: i64,
+    started: Instant,
+}
+
+async fn connect(harness: &impl Harness, agent: &Arc<Agent>) -> Client {
+    let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
+    let mut config = kube::Config::new(format!("http://{}", harness.gateway(agent).await).parse().unwrap());
+    config.default_retry = false;
+    Client::try_from(config).unwrap()
+}
+
+async fn create_config_map(client: &Client, name: String) -> Result<(), kube::Error> {
+    let config_map = ConfigMap {
+        metadata: ObjectMeta {
+            name: Some(name),
+            ..ObjectMeta::default()
+        },
+        ..ConfigMap::default()
+    };
+    let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
+    api.create(&PostParams::default(), &config_map).await.map(|_| ())
+}
+
+impl<H: Harness> Suite<'_, H> {
+    fn send(&mut self, tenants: Vec<TenantIntent>) {
+        self.revision += 1;
+        let intent = Intent {
+            cluster: "eu".into(),
+            epoch: 1,
+            revision: self.revision,
+            tenants,
+            ..Intent::default()
+        };
+        self.agent.intent("eu-1", serde_json::to_vec(&intent).unwrap().into());
+    }
+
+    fn request(&mut self, change: impl FnOnce(&mut TenantIntent)) {
+        change(&mut self.desired);
+        self.send(vec![self.desired.clone()]);
+    }
+
+    async fn wait(&self, what: &str, condition: impl Fn(Option<&TenantReport>) -> bool) -> TenantReport {
+        let (start, mut last) = (Instant::now(), None);
+        loop {
+            let report = self.agent.status_cache().all().pop();
+            if report != last {
+                eprintln!("{:6.2} s  {what}: {report:?}", self.started.elapsed().as_secs_f64());
+            }
+            if condition(report.as_ref()) {
+                return report.unwrap_or_default();
+            }
+            assert!(start.elapsed() < STEP_TIMEOUT, "timed out waiting for {what}");
+            last = report;
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Waits until exactly one control plane runs, with the configuration `digest`.
+    async fn wait_serving(&self, what: &str, digest: &str) -> TenantReport {
+        let is_serving = |report: &TenantReport| {
+            report.state == TenantState::Ready && report.config_digest == digest && report.upgrade.is_none()
+        };
+        self.wait(what, |report| {
+            report.is_some_and(is_serving) && self.harness.instances().len() == 3
+        })
+        .await
+    }
+
+    async fn wait_failed(&self, what: &str) -> TenantReport {
+        let digest = self.desired.config_digest();
+        let has_failed = |report: &TenantReport| report.failed_config.as_ref().is_some_and(|f| f.digest == digest);
+        self.wait(what, |report| report.is_some_and(has_failed)).await
+    }
+
+    async fn restart_agent(self) -> Self {
+        let Self {
+            harness,
+            agent,
+            supervisor,
+            desired,
+            revision,
+            started,
+            ..
+        } = self;
+        supervisor.shut_down(Duration::from_secs(2)).await;
+        drop(agent);
+        let (agent, supervisor) = harness.start_agent().await;
+        Self {
+            client: connect(harness, &agent).await,
+            harness,
+            agent,
+            supervisor,
+            desired,
+            revision,
+            started,
+        }
+    }
+
+    /// Writes continuously until the returned future is awaited, which fails the test if any write has failed.
+    fn write_continuously(&self) -> impl Future<Output = ()> + use<H> {
+        let (client, stop, revision) = (self.client.clone(), CancellationToken::new(), self.revision);
+        let stopped = stop.clone();
+        let writer = tokio::spawn(async move {
+            let mut count = 0;
+            while !stopped.is_cancelled() {
+                count += 1;
+                create_config_map(&client, format!("load-{revision}-{count}"))
+                    .await
+                    .unwrap();
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        });
+        async move {
+            stop.cancel();
+            writer.await.expect("a request failed");
+        }
+    }
+
+    async fn assert_version_and_data(&self, version: &str) {
+        let actual = self.client.apiserver_version().await.unwrap().git_version;
+        assert!(actual.starts_with(&format!("v{version}.")), "{actual}");
+        let config_maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "default");
+        config_maps.get("data").await.unwrap();
+    }
+
+    async fn starts_the_requested_version(&mut self) {
+        self.request(|tenant| tenant.kubernetes_version = OLD_VERSION.into());
+        self.wait_serving("the start", &self.desired.config_digest()).await;
+        create_config_map(&self.client, "data".into()).await.unwrap();
+        self.assert_version_and_data(OLD_VERSION).await;
+    }
+
+    async fn equivalent_intent_and_new_agent_restart_nothing(mut self) -> Self {
+        let before = self.harness.instances();
+        self.request(|_| {});
+        // Without a requested version, the tenant keeps its own, although the default is newer.
+        self.request(|tenant| tenant.kubernetes_version.clear());
+        self.wait_serving("an equivalent intent", &self.desired.config_digest())
+            .await;
+        let suite = self.restart_agent().await;
+        suite.wait_serving("adoption", &suite.desired.config_digest()).await;
+        assert_eq!(suite.harness.instances(), before);
+        suite.assert_version_and_data(OLD_VERSION).await;
+        suite
+    }
+
+    async fn failed_configuration_never_serves(mut self) -> Self {
+        let (before, working) = (self.harness.instances(), self.desired.config_digest());
+        let writes = self.write_continuously();
+        self.request(|tenant| {
+            tenant.kubernetes_version = NEW_VERSION.into();
+            tenant.control_plane.api_server_args = vec!["--no-such-flag=true".into()];
+        });
+        let error = self.wait_failed("the rollback").await.failed_config.unwrap().error;
+        assert!(error.contains("no-such-flag"), "{error}");
+        self.wait_serving("the old configuration", &working).await;
+        writes.await;
+        assert_eq!(self.harness.instances(), before);
+        // Neither a new agent nor a crash brings the failed configuration into service.
+        self.harness.crash_api_server();
+        self.wait("the crash", |report| report.is_some_and(|report| report.restarts > 0))
+            .await;
+        let suite = self.restart_agent().await;
+        let report = suite.wait_serving("the restart", &working).await;
+        assert_eq!(report.failed_config.unwrap().error, error);
+        suite.assert_version_and_data(OLD_VERSION).await;
+        suite
+    }
+
+    async fn removal_during_an_upgrade_leaves_nothing(mut self) -> Self {
+        self.request(|tenant| tenant.control_plane.api_server_args = vec!["--event-ttl=2h".into()]);
+        let is_starting = |report: &TenantReport| report.upgrade == Some(UpgradeStage::Starting);
+        self.wait("the upgrade", |report| report.is_some_and(is_starting)).await;
+        let mut suite = self.restart_agent().await;
+        suite.wait("its return", |report| report.is_some_and(is_starting)).await;
+        suite.send(Vec::new());
+        suite.wait("the removal", |report| report.is_none()).await;
+        assert_eq!(suite.harness.leftovers(), [""; 0]);
+        suite
+    }
+
+    async fn returns_as_it_last_ran_and_upgrades_without_a_failed_request(&mut self) {
+        self.request(|tenant| {
+            tenant.previous = Some(PreviousConfig {
+                kubernetes_version: OLD_VERSION.into(),
+                ..PreviousConfig::default()
+            });
+        });
+        let is_ready = |report: &TenantReport| report.state == TenantState::Ready;
+        self.wait("the return", |report| report.is_some_and(is_ready)).await;
+        self.assert_version_and_data(OLD_VERSION).await;
+        let writes = self.write_continuously();
+        let report = self.wait_serving("the upgrade", &self.desired.config_digest()).await;
+        writes.await;
+        assert_eq!((report.epoch, report.failed_config), (self.desired.epoch, None));
+        self.assert_version_and_data(NEW_VERSION).await;
+    }
+
+    async fn crashing_component_is_a_failure(&mut self) {
+        let writes = self.write_continuously();
+        self.request(|tenant| tenant.control_plane.scheduler_args = vec!["--no-such-flag=true".into()]);
+        let digest = self.desired.config_digest();
+        let has_ended = |report: &TenantReport| report.config_digest == digest && report.upgrade.is_none();
+        let report = self
+            .wait("the reconfiguration", |report| report.is_some_and(has_ended))
+            .await;
+        writes.await;
+        let failed = report.failed_config.unwrap();
+        assert!(
+            failed.digest == digest && failed.error.contains("scheduler"),
+            "{failed:?}"
+        );
+    }
+}
+
+/// Runs the suite.
+async fn run(harness: &impl Harness) {
+    let (agent, supervisor) = harness.start_agent().await;
+    let mut suite = Suite {
+        client: connect(harness, &agent).await,
+        harness,
+        agent,
+        supervisor,
+        desired: harness.tenant(),
+        revision: 0,
+        started: Instant::now(),
+    };
+    suite.starts_the_requested_version().await;
+    let suite = suite.equivalent_intent_and_new_agent_restart_nothing().await;
+    let suite = suite.failed_configuration_never_serves().await;
+    let mut suite = suite.removal_during_an_upgrade_leaves_nothing().await;
+    suite
+        .returns_as_it_last_ran_and_upgrades_without_a_failed_request()
+        .await;
+    suite.crashing_component_is_a_failure().await;
+    suite.send(Vec::new());
+    suite.wait("the removal", |report| report.is_none()).await;
+    assert_eq!(harness.leftovers(), [""; 0]);
+    suite.supervisor.shut_down(Duration::from_secs(2)).await;
+}

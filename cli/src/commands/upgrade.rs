@@ -1,0 +1,317 @@
+//! `hanse upgrade` and `hanse kubernetes-versions`.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::management::path;
+use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::objects::text;
+use crate::output::progress::{Step, format_duration};
+use crate::output::table::Table;
+use crate::{files, tenant};
+use clap::{ArgGroup, Args};
+use hanse_api::kinds::{ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kubernetes_version::{Selector, Version};
+use hanse_api::name::project_namespace;
+use hanse_api::resources::Cluster;
+use hanse_api::tenant_config::TenantConfig;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Interval between polls while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of attempts to update a tenant cluster that others change meanwhile.
+const MAX_UPDATE_ATTEMPTS: u32 = 8;
+/// Maximum number of places in a `vcluster.yaml` that are tried as the place of its version.
+const MAX_OCCURRENCES: usize = 16;
+
+/// Options of `upgrade`.
+#[derive(Clone, Debug, Args)]
+#[command(group(ArgGroup::new("change").args(["kubernetes", "values"]).required(true).multiple(true)))]
+pub(crate) struct UpgradeArgs {
+    /// Name of the tenant cluster
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Kubernetes version, such as 1.34 or 1.34.3 (see `hanse kubernetes-versions`)
+    #[arg(long, value_name = "VERSION", value_parser = parse_version)]
+    kubernetes: Option<String>,
+    /// vcluster.yaml that replaces the current one (not for a tenant cluster with a template)
+    #[arg(short = 'f', long, value_name = "FILE")]
+    values: Option<PathBuf>,
+    /// Do not wait for the upgrade to finish
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+}
+
+/// Options of `kubernetes-versions`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct VersionsArgs {
+    #[command(flatten)]
+    project: ProjectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Parses the value of a `--kubernetes` flag.
+pub(crate) fn parse_version(text: &str) -> std::result::Result<String, String> {
+    let version = Selector::parse(text).map(|_| text.to_owned());
+    version.ok_or_else(|| "expected a Kubernetes version such as 1.34 or 1.34.3".to_owned())
+}
+
+/// Runs `hanse upgrade`.
+pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
+    let values = args.values.as_deref().map(files::read_required).transpose()?;
+    let (management, name) = (app.management()?, &args.name);
+    let mut step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
+    request(&management, args, values.as_deref()).await?;
+    if args.no_wait {
+        step.done("requested; not waiting for it to finish");
+        return app.output.line(&format!("upgrade of {name} requested"));
+    }
+    let deadline = app.clock.mono() + args.timeout.timeout;
+    let details = format!("`hanse get {name} --project {}`", args.project.project);
+    loop {
+        let vci = tenant::require(&management, &args.project.project, name).await?;
+        tenant::require_not_terminating(&vci)?;
+        let status = match progress(&vci, args.kubernetes.as_deref()) {
+            Progress::Waiting(status) => status,
+            Progress::Done => {
+                step.done("done");
+                let version = text(&vci, "/status/kubernetesVersion");
+                return app.output.line(&format!("{name} runs Kubernetes {version}"));
+            }
+            Progress::Asleep => {
+                step.done("requested");
+                return app
+                    .output
+                    .line(&format!("{name} is asleep; it is upgraded when it wakes"));
+            }
+            Progress::Failed(reason) => {
+                let error = Error::failed(format!("the upgrade of tenant cluster {name} {reason}"));
+                return Err(error.with_hint(format!("run {details} for details")));
+            }
+        };
+        step.set_status(&status);
+        if app.clock.mono() >= deadline {
+            let waited = format_duration(args.timeout.timeout);
+            let message = format!("tenant cluster {name} is not upgraded after {waited}: {status}");
+            let hint = format!("the upgrade continues in the background; check it with {details}");
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
+        }
+        app.clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Stores the requested version and values, retrying on conflict.
+async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Option<&str>) -> Result<()> {
+    let namespace = project_namespace(&args.project.project);
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let mut vci = tenant::require(management, &args.project.project, &args.name).await?;
+        tenant::require_not_terminating(&vci)?;
+        edit(&mut vci, args.kubernetes.as_deref(), values)?;
+        let kind = &VIRTUAL_CLUSTER_INSTANCES;
+        match management.replace(kind, Some(&namespace), &args.name, &vci).await {
+            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
+            result => return result,
+        }
+    }
+}
+
+/// Returns the Kubernetes version that a `vcluster.yaml` sets.
+fn version_in(values: &str) -> Option<String> {
+    TenantConfig::parse(&json!({ "helmRelease": { "values": values } })).kubernetes_version
+}
+
+/// Returns `values` with `version` in place of the version that they set. Comments and layout are preserved.
+fn with_version(values: &str, version: &str) -> Option<String> {
+    let old = version_in(values)?;
+    // Without the prefix, YAML would read 1.40 as a number.
+    let new = format!("v{}", version.trim_start_matches('v'));
+    let places = values.match_indices(old.as_str()).take(MAX_OCCURRENCES);
+    let mut edited = places.map(|(at, _)| [&values[..at], new.as_str(), &values[at + old.len()..]].concat());
+    edited.find(|edited| version_in(edited).as_ref() == Some(&new))
+}
+
+/// Puts `version` and `values` into a tenant cluster. The version goes where the tenant cluster already has it.
+fn edit(vci: &mut Value, version: Option<&str>, values: Option<&str>) -> Result<()> {
+    let template = text(vci, "/spec/templateRef/name").to_owned();
+    if values.is_some() && !template.is_empty() {
+        let error = Error::usage(format!(
+            "--values cannot be used: the template {template:?} defines vcluster.yaml"
+        ));
+        return Err(error.with_hint("change spec.parameters or spec.templateRef with kubectl, or change the template"));
+    }
+    let current = text(vci, "/spec/template/helmRelease/values");
+    let rewritten = version.filter(|_| values.is_none() && template.is_empty());
+    let rewritten = rewritten.and_then(|version| with_version(current, version));
+    let annotated = version.filter(|_| rewritten.is_none());
+    if let Some(values) = rewritten.as_deref().or(values) {
+        vci["spec"]["template"]["helmRelease"]["values"] = values.into();
+        let annotations = vci["metadata"].get_mut("annotations").and_then(Value::as_object_mut);
+        if let Some(annotations) = annotations.filter(|_| version_in(values).is_some()) {
+            annotations.remove(ANNOTATION_KUBERNETES_VERSION);
+        }
+    }
+    if let Some(version) = annotated {
+        vci["metadata"]["annotations"][ANNOTATION_KUBERNETES_VERSION] = version.into();
+    }
+    Ok(())
+}
+
+/// State of an upgrade.
+#[derive(Debug, PartialEq, Eq)]
+enum Progress {
+    Waiting(String),
+    Done,
+    Asleep,
+    /// The text continues "the upgrade of the tenant cluster".
+    Failed(String),
+}
+
+/// Returns the state of the upgrade to the current spec and to the `requested` version.
+fn progress(vci: &Value, requested: Option<&str>) -> Progress {
+    if !text(vci, "/status/sleep/sleepingSince").is_empty() {
+        return Progress::Asleep;
+    }
+    let mut conditions = vci["status"]["conditions"].as_array().into_iter().flatten();
+    let Some(condition) = conditions.find(|condition| condition["type"] == "ConfigurationApplied") else {
+        return Progress::Waiting(tenant::waiting_for(vci));
+    };
+    let (reason, message) = (text(condition, "/reason"), text(condition, "/message"));
+    // A new annotation does not change the generation, so the version shows whether the status is about this request.
+    let target = match text(vci, "/status/targetKubernetesVersion") {
+        "" => text(vci, "/status/kubernetesVersion"),
+        target => target,
+    };
+    let is_for_version = requested.and_then(Selector::parse).is_none_or(|requested| {
+        target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
+    });
+    let is_for_spec = condition["observedGeneration"].as_i64() >= vci["metadata"]["generation"].as_i64();
+    match reason {
+        _ if !is_for_version || !is_for_spec => Progress::Waiting("waiting for its controller".to_owned()),
+        "Applied" if tenant::phase(vci) == "Ready" => Progress::Done,
+        "Applied" => Progress::Waiting(tenant::waiting_for(vci)),
+        "Upgrading" | "Pending" => Progress::Waiting(message.to_owned()),
+        "RolledBack" => Progress::Failed(format!("was rolled back: {message}")),
+        _ => Progress::Failed(format!("failed: {message}")),
+    }
+}
+
+/// The Kubernetes versions of one connected cluster.
+#[derive(Serialize)]
+struct HostVersions {
+    cluster: String,
+    region: String,
+    default: String,
+    versions: Vec<String>,
+}
+
+/// Runs `hanse kubernetes-versions`.
+pub(crate) async fn versions(app: &App, args: &VersionsArgs) -> Result<()> {
+    #[derive(Deserialize)]
+    struct ProjectClusters {
+        clusters: Vec<Cluster>,
+    }
+    let (management, project) = (app.management()?, &args.project.project);
+    tenant::require_project(&management, project).await?;
+    let clusters = format!("{}/clusters", path(&PROJECTS, None, Some(project)));
+    let allowed: ProjectClusters = management.fetch(&clusters).await?;
+    let hosts = Vec::from_iter(allowed.clusters.into_iter().map(|mut cluster| {
+        HostVersions {
+            region: cluster
+                .metadata
+                .annotations
+                .remove(ANNOTATION_REGION)
+                .unwrap_or_default(),
+            cluster: cluster.metadata.name,
+            default: cluster.status.default_kubernetes_version,
+            versions: cluster.status.kubernetes_versions,
+        }
+    }));
+    if app.output.print_document(args.output.output, &hosts)? {
+        return Ok(());
+    }
+    let mut table = Table::new(&["CLUSTER", "REGION", "DEFAULT", "VERSIONS"]);
+    for host in hosts {
+        table.row(vec![host.cluster, host.region, host.default, host.versions.join(", ")]);
+    }
+    app.output.print(&table.render(app.output.out))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_is_changed_where_the_tenant_cluster_has_it() {
+        let yaml = |version: &str| format!("# v1.33\ncontrolPlane: {{distro: {{k8s: {{version: {version}}}}}}}\n");
+        let (old, new) = (yaml("v1.33"), yaml("v1.34"));
+        for (current, version, values, expected) in [
+            ("", Some("1.34"), None, ("", "1.34")),
+            (old.as_str(), Some("1.34"), None, (new.as_str(), "")),
+            ("", None, Some(new.as_str()), (new.as_str(), "")),
+            (old.as_str(), Some("1.34"), Some("{}"), ("{}", "1.34")),
+            ("", None, Some("{}"), ("{}", "1.33")),
+        ] {
+            let mut vci = json!({
+                "metadata": { "annotations": { ANNOTATION_KUBERNETES_VERSION: "1.33" } },
+                "spec": { "template": { "helmRelease": { "values": current } } },
+            });
+            edit(&mut vci, version, values).unwrap();
+            let annotation = vci["metadata"]["annotations"][ANNOTATION_KUBERNETES_VERSION].as_str();
+            let actual = (
+                text(&vci, "/spec/template/helmRelease/values"),
+                annotation.unwrap_or_default(),
+            );
+            assert_eq!(actual, expected);
+        }
+        let mut templated = json!({ "spec": { "templateRef": { "name": "small" } } });
+        assert_eq!(
+            edit(&mut templated, None, Some("{}")).unwrap_err().kind(),
+            ErrorClass::Usage
+        );
+    }
+
+    #[test]
+    fn status_of_an_earlier_request_is_not_taken_for_the_result() {
+        let waiting = || Progress::Waiting("waiting for its controller".into());
+        for (running, target, generation, reason, expected) in [
+            ("v1.33.4", "", 2, "Applied", waiting()),
+            ("v1.33.4", "1.33.9", 2, "RolledBack", waiting()),
+            ("v1.34.3", "", 1, "Applied", waiting()),
+            ("v1.33.4", "1.34.3", 2, "Upgrading", Progress::Waiting("m".into())),
+            (
+                "v1.33.4",
+                "1.34.3",
+                2,
+                "RolledBack",
+                Progress::Failed("was rolled back: m".into()),
+            ),
+            (
+                "v1.34.3",
+                "",
+                2,
+                "ComponentFailed",
+                Progress::Failed("failed: m".into()),
+            ),
+            ("v1.34.3", "", 2, "Applied", Progress::Done),
+        ] {
+            let condition = json!({
+                "type": "ConfigurationApplied", "reason": reason, "message": "m", "observedGeneration": generation,
+            });
+            let status = json!({
+                "phase": "Ready", "kubernetesVersion": running, "targetKubernetesVersion": target,
+                "conditions": [condition],
+            });
+            let vci = json!({ "metadata": { "generation": 2 }, "status": status });
+            assert_eq!(progress(&vci, Some("1.34")), expected, "{vci}");
+        }
+    }
+}

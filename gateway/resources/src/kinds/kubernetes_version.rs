@@ -1,0 +1,87 @@
+//! Admission of the Kubernetes version that a tenant cluster requests.
+
+use hanse_api::json;
+use hanse_api::kinds::{ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kubernetes_version::{self as rules, Version};
+use hanse_api::name::project_of_namespace;
+use hanse_api::resources::virtual_cluster_instance::template_name;
+use hanse_api::resources::{Cluster, Project, VirtualClusterInstance};
+use hanse_api::status::{Cause, Status};
+use hanse_api::tenant_config::TenantConfig;
+use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::errors::registry_error;
+use serde_json::Value;
+
+/// Rejects a change of the requested version that no host could carry out. A request that stays the same is not judged
+/// again, so a host that loses a version does not block unrelated changes.
+pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+    // Validation rejects an object that cannot be decoded.
+    let Ok(new) = json::decode::<VirtualClusterInstance>(new) else {
+        return Ok(());
+    };
+    let old: VirtualClusterInstance = old.and_then(|old| json::decode(old).ok()).unwrap_or_default();
+    let (before, after) = (TenantConfig::of(&old), TenantConfig::of(&new));
+    let annotated = rules::annotated(&new.metadata);
+    let is_unchanged =
+        annotated == rules::annotated(&old.metadata) && after.kubernetes_version == before.kubernetes_version;
+    let Some(requested) = rules::requested(&new.metadata, &after).filter(|_| !is_unchanged) else {
+        return Ok(());
+    };
+    let reject = |cause: Cause| {
+        let kind = &VIRTUAL_CLUSTER_INSTANCES;
+        Box::new(Status::invalid(kind.group, kind.kind, &new.metadata.name, vec![cause]))
+    };
+    let (field, source) = match (&after.kubernetes_version, template_name(&new)) {
+        (None, _) => (rules::annotation_field(), String::new()),
+        (Some(_), Some(template)) => ("spec.templateRef".to_owned(), format!("the template {template:?}")),
+        (Some(_), None) => (
+            "spec.template.helmRelease.values".to_owned(),
+            "vcluster.yaml".to_owned(),
+        ),
+    };
+    if let Some((annotated, configured)) = annotated.zip(after.kubernetes_version.as_deref())
+        && !rules::agree(annotated, configured)
+    {
+        let reason =
+            format!("{source} sets the Kubernetes version to {configured}; remove the annotation, and change it there");
+        return Err(reject(rules::cause(&rules::annotation_field(), annotated, &reason)));
+    }
+    if rules::requested(&old.metadata, &before) == Some(requested) {
+        return Ok(());
+    }
+    let running = Version::parse(&old.status.kubernetes_version);
+    match rules::choose(requested, running, &available(backend, &new).await?) {
+        Ok(_version) => Ok(()),
+        Err(reason) => Err(reject(rules::cause(&field, requested, &reason))),
+    }
+}
+
+/// Returns the versions of the tenant cluster's host, or of all hosts on which it could be placed.
+async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> Result<Vec<Version>, Box<Status>> {
+    let name = project_of_namespace(tenant.metadata.namespace.as_deref().unwrap_or_default());
+    let Some(name) = name else { return Ok(Vec::new()) };
+    let project: Project = get_typed(backend, &PROJECTS, name).await?;
+    let host = &tenant.spec.cluster_ref.cluster;
+    let region = tenant.metadata.annotations.get(ANNOTATION_REQUESTED_REGION);
+    let region = region.filter(|region| !region.is_empty());
+    let has_run = !tenant.status.kubernetes_version.is_empty();
+    let is_candidate = |cluster: &Cluster| {
+        let meta = &cluster.metadata;
+        let is_allowed = project.spec.allows_cluster(&meta.name);
+        if !host.is_empty() {
+            return meta.name == *host && (is_allowed || has_run);
+        }
+        let is_in_region = region.is_none() || region == meta.annotations.get(ANNOTATION_REGION);
+        is_allowed && is_in_region && !cluster.spec.unusable
+    };
+    let mut versions = Vec::new();
+    let mut pages = backend.objects.pager(&CLUSTERS, None);
+    while let Some(list) = pages.next().await.map_err(|error| registry_error(&error))? {
+        let clusters = list.items.iter();
+        let clusters = clusters.filter_map(|stored| serde_json::from_slice::<Cluster>(&stored.value).ok());
+        for cluster in clusters.filter(|cluster| is_candidate(cluster)) {
+            versions.extend(cluster.status.kubernetes_versions);
+        }
+    }
+    Ok(Version::parse_all(&versions))
+}
