@@ -66,7 +66,7 @@ fn preserved_field_schema(name: &str) -> Value {
             metadata["description"] = "Labels and annotations that are set on the tenant cluster.".into();
             let mut instance = object(json!({ "metadata": metadata }));
             instance["description"] = "Settings of the VirtualClusterInstance.".into();
-            object(json!({ "access": access, "instanceTemplate": instance }))
+            object(json!({ "access": access, "instanceTemplate": instance, "metadata": metadata }))
         }
         "requireTemplate" => object(json!({ "disabled": scalar("boolean", "If true, no template is required.") })),
         "metadata" => object(json!({

@@ -1,4 +1,7 @@
-//! The labels and annotations that a definition sets on its tenant cluster (`instanceTemplate.metadata`).
+//! The labels and annotations that a definition sets on its tenant cluster.
+//!
+//! They come from `instanceTemplate.metadata` and from `metadata`. vCluster Platform puts the latter on an object in
+//! the host cluster, which does not exist here.
 
 use crate::meta::ObjectMeta;
 use serde_json::Value;
@@ -18,11 +21,12 @@ pub struct DefinitionChange<'a> {
     pub reset: bool,
 }
 
-/// Returns the `labels` or the `annotations` that a definition sets.
+/// Returns the `labels` or the `annotations` that a definition sets. `instanceTemplate` takes precedence.
 pub fn entries(definition: &Value, part: &str) -> BTreeMap<String, String> {
-    let map = definition["instanceTemplate"]["metadata"][part].as_object();
+    let sources = [&definition["metadata"], &definition["instanceTemplate"]["metadata"]];
+    let maps = sources.into_iter().filter_map(|metadata| metadata[part].as_object());
     let entry = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
-    map.into_iter().flatten().filter_map(entry).collect()
+    maps.flatten().filter_map(entry).collect()
 }
 
 /// Updates the labels and annotations of a tenant cluster whose definition changes from `old` to `new`. A key keeps

@@ -1,5 +1,7 @@
 //! Tests the unmodified `vcluster` CLI against an installation, as an administrator and as a project member.
 
+mod templates;
+
 use anyhow::{Context as _, Result, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use hanse_chaos_tests::Installation;

@@ -42,6 +42,7 @@ mod store_limits;
 mod store_rejoin;
 mod store_socket;
 mod store_watches;
+mod templates;
 mod tenant_config;
 mod tenant_grants;
 mod tenant_isolation;

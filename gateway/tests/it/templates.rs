@@ -1,6 +1,6 @@
 //! Tests templates, and the admission of tenant clusters against them and against their project's allow-lists.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TestResponse, until};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TestResponse, soon};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use serde_json::{Value, json};
@@ -42,7 +42,8 @@ async fn user(fixture: &Fixture, name: &str) -> Client {
 async fn start() -> Fixture {
     let fixture = Fixture::start().await;
     let mut small = values("sleep:\n  auto:\n    afterInactivity: {{ if .Values.ha }}3h{{ else }}1h{{ end }}\n");
-    small["instanceTemplate"] = json!({ "metadata": { "labels": { "size": "small" }, "annotations": { NODES: "1" } } });
+    small["metadata"] = json!({ "labels": { "size": "small" }, "annotations": { NODES: "2" } });
+    small["instanceTemplate"] = json!({ "metadata": { "annotations": { NODES: "1" } } });
     let ha = json!({ "variable": "ha", "type": "boolean", "defaultValue": "true" });
     let version = |version: &str| json!({ "version": version, "template": values(&format!("# {version}\n")) });
     for (name, spec) in [
@@ -322,18 +323,27 @@ async fn roles_inside_a_tenant_come_from_its_template() {
     sam.merge(&demo, &json!({ "spec": { "parameters": null } })).await.ok();
     sam.merge(&demo, &switch).await.fails(403);
 
-    // A watch ends when the controller stores a definition without the rule.
-    let mut watch = eve
-        .watch(&format!("{VCIS}?watch=true&fieldSelector=metadata.name%3Ddemo"))
-        .await;
-    assert_eq!(watch.brief().await, "ADDED demo");
+    assert_stream_ends_with_the_rendered_rule(&fixture, &eve).await;
+}
+
+/// Checks that a stream ends when the controller stores a definition without the rule that allowed it.
+async fn assert_stream_ends_with_the_rendered_rule(fixture: &Fixture, client: &Client) {
+    fixture.agent.respond(|_, _| {
+        let endless = http_body_util::StreamBody::new(futures::stream::pending());
+        http::Response::new(http_body_util::BodyExt::boxed_unsync(endless))
+    });
+    let request = client.request("GET", &format!("{DEMO}/api/v1/pods?watch=1"), &[], "");
+    let open = client.open(request).await;
+    assert_eq!(open.status(), 200);
     let revoked = json!({ "status": { "virtualCluster": { "access": { "rules": null } } } });
-    admin.merge(&format!("{demo}/status"), &revoked).await.ok();
-    assert!(watch.next().await.is_none_or(|event| event["type"] != "MODIFIED"));
-    until("eve has lost access", async || {
-        eve.get(&format!("{DEMO}/version")).await.code == 403
-    })
-    .await;
+    fixture
+        .admin()
+        .merge(&format!("{VCIS}/demo/status"), &revoked)
+        .await
+        .ok();
+    let end = soon(http_body_util::BodyExt::frame(&mut open.into_body())).await;
+    assert!(end.is_none_or(|frame| frame.is_err()), "the stream must end");
+    client.get(&format!("{DEMO}/version")).await.fails(403);
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use crate::output::{Format, document};
 use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_TEMPLATES};
-use hanse_api::resources::{Parameter, TemplateSpec, template};
+use hanse_api::resources::{Parameter, TemplateSpec, instance_metadata, template};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -211,8 +211,14 @@ fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> R
             document::yaml(part)
         }
     };
+    let metadata = |part: &str| {
+        let entries = instance_metadata::entries(definition, part);
+        let lines: Vec<String> = entries.iter().map(|(key, value)| format!("{key}: {value}")).collect();
+        lines.join("\n")
+    };
     for (title, text) in [
-        ("Metadata", yaml(&definition["instanceTemplate"]["metadata"])?),
+        ("Labels", metadata("labels")),
+        ("Annotations", metadata("annotations")),
         ("Access", yaml(&definition["access"])?),
         ("vcluster.yaml", template::helm_values(definition).to_owned()),
         ("Objects", template::objects(definition).to_owned()),

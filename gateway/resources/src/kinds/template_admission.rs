@@ -300,7 +300,8 @@ impl Admission<'_> {
     /// Applies the labels and annotations of the definition. Returns true if that changes the request.
     async fn apply_metadata(&mut self, is_redefined: bool) -> Result<bool, Box<Status>> {
         let (old, new) = (definition(&self.before), definition(&self.tenant));
-        if old["instanceTemplate"].is_null() && new["instanceTemplate"].is_null() {
+        let sets_none = |source: &Value| source["instanceTemplate"].is_null() && source["metadata"].is_null();
+        if sets_none(old) && sets_none(new) {
             return Ok(false);
         }
         let is_limited = self.is_limited().await;
