@@ -8,7 +8,6 @@ use crate::kinds::ANNOTATION_KUBERNETES_VERSION;
 use crate::meta::ObjectMeta;
 use crate::resources::invalid;
 use crate::status::Cause;
-use crate::tenant_config::TenantConfig;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -130,11 +129,6 @@ fn upgrade_problem(running: Version, target: Version) -> Option<String> {
 /// Formats versions as a list for a message.
 pub fn join(versions: &[Version]) -> String {
     Vec::from_iter(versions.iter().map(Version::to_string)).join(", ")
-}
-
-/// Returns the version that a tenant cluster requests: the one in its `vcluster.yaml`, or else that of its annotation.
-pub fn requested<'a>(meta: &'a ObjectMeta, config: &'a TenantConfig) -> Option<&'a str> {
-    config.kubernetes_version.as_deref().or_else(|| annotated(meta))
 }
 
 /// Returns the version in the annotation of a tenant cluster.

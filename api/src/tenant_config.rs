@@ -129,6 +129,12 @@ impl TenantConfig {
         config
     }
 
+    /// Returns the requested Kubernetes version: the one in `vcluster.yaml`, or else that of the annotation in `meta`.
+    pub fn requested_version<'a>(&'a self, meta: &'a crate::ObjectMeta) -> Option<&'a str> {
+        let configured = self.kubernetes_version.as_deref();
+        configured.or_else(|| crate::kubernetes_version::annotated(meta))
+    }
+
     /// Returns the paths in `vci`, whose definition this is, of all fields that have no effect.
     pub fn unsupported_fields(&self, vci: &VirtualClusterInstance) -> Vec<String> {
         let mut paths = unsupported::in_spec(vci);

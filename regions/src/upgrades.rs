@@ -43,7 +43,7 @@ fn desired_version(
     let host = host.map_or(&unknown, |cluster| &cluster.object.status);
     let running = Version::parse(&tenant.status.kubernetes_version);
     let kept = |otherwise: &str| running.map_or_else(|| otherwise.to_owned(), |running| running.to_string());
-    let Some(requested) = rules::requested(&tenant.metadata, cache.config(object_ref)) else {
+    let Some(requested) = cache.config(object_ref).requested_version(&tenant.metadata) else {
         return DesiredVersion {
             version: kept(&host.default_kubernetes_version),
             error: None,

@@ -180,8 +180,8 @@ pub async fn version_output(program: &Path, user: Option<u32>, read_only: bool) 
     Ok(String::from_utf8_lossy(&child.wait_with_output().await?.stdout).into_owned())
 }
 
-/// Makes the process of `record` the first that the kernel kills for lack of memory, or treats it like the agent's other
-/// children again (proc_pid_oom_score_adj(5)). A failure is only logged.
+/// Makes the process of `record` the first that the kernel kills for lack of memory, or treats it like the agent's
+/// other children again (proc_pid_oom_score_adj(5)). A failure is only logged.
 pub fn set_expendable(record: &ProcessRecord, expendable: bool) {
     let Some(pid) = record.pid else { return };
     let score = if expendable {

@@ -22,8 +22,8 @@ pub(super) async fn bind_admins(client: &Client) -> Result<(), kube::Error> {
     Ok(())
 }
 
-/// Returns true if all objects of this module exist, as they do after the first start. Unlike an attempt to create them,
-/// this writes nothing to the store and calls none of the tenant's webhooks.
+/// Returns true if all objects of this module exist, as they do after the first start. Unlike an attempt to create
+/// them, this writes nothing to the store and calls none of the tenant's webhooks.
 pub(super) async fn is_complete(client: &Client) -> bool {
     let bindings: Api<ClusterRoleBinding> = Api::all(client.clone());
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");

@@ -252,10 +252,26 @@ fn check_update(installation: &Installation, admin: &CliUser) -> Result<()> {
         let now = installation.kubectl(MANAGEMENT, &["get", "vci", name, "-n", "p-default", "-o", path])?;
         ensure!(now == "changed Ready", "{name}: {now}");
     }
+    check_values_upgrade(installation, admin)?;
     check_chart_upgrade(installation, admin)?;
     let refused = admin.expect_failure(&["pause", "ours", "--driver", "platform", "--project", "default"])?;
     ensure!(refused.contains("cannot be put to sleep"), "{refused}");
     installation.hanse(&["delete", "ours", "--wait"]).map(|_| ())
+}
+
+/// Checks that `create --upgrade` with values replaces the API server.
+fn check_values_upgrade(installation: &Installation, admin: &CliUser) -> Result<()> {
+    let values = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--event-ttl=7m]}}}}";
+    fs::write(admin.path("values.yaml"), values)?;
+    let upgrade = "create ours --upgrade --driver platform --project default --connect=false --values values.yaml";
+    admin.vcluster(&Vec::from_iter(upgrade.split(' ')))?;
+    let path = "jsonpath={.status.controlPlane.apiServerArgs}";
+    installation.wait_until("the upgrade", Duration::from_secs(120), || {
+        let applied = installation.kubectl(MANAGEMENT, &["get", "vci", "ours", "-n", "p-default", "-o", path])?;
+        ensure!(applied.contains("--event-ttl=7m"), "{applied}");
+        Ok(())
+    })?;
+    Ok(())
 }
 
 /// Checks that the user is told that a new chart version has no effect, and is not warned about anything else.

@@ -48,5 +48,6 @@ mod tenant_grants;
 mod tenant_isolation;
 mod total_outage;
 mod undelete;
+mod upgrades;
 #[path = "../../../gateway/tests/it/webhook_receiver.rs"]
 mod webhook_receiver;

@@ -3,6 +3,7 @@
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::definition_report::wait_applied;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects::text;
@@ -81,7 +82,10 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
         let status = match progress(&vci, args.kubernetes.as_deref()) {
             Progress::Waiting(status) => status,
             Progress::Done => {
+                let names = (args.project.project.as_str(), name.as_str());
+                let warnings = wait_applied(app, &management, names, &mut step, args.timeout.timeout).await?;
                 step.done("done");
+                warnings.iter().for_each(|warning| app.output.note(warning));
                 let version = text(&vci, "/status/kubernetesVersion");
                 return app.output.line(&format!("{name} runs Kubernetes {version}"));
             }

@@ -225,7 +225,7 @@ fn find_host<'a>(
             .filter(|r| !r.is_empty())
             .cloned(),
     };
-    let version = kubernetes_version::requested(&tenant.metadata, cache.config(object_ref));
+    let version = cache.config(object_ref).requested_version(&tenant.metadata);
     let candidates: Vec<Candidate> = cache
         .clusters
         .iter()

@@ -26,7 +26,7 @@ pub struct Releases {
 
 impl Releases {
     /// Asks the kube-apiserver of each entry of `installed` for its version. The first entry is the default, and of
-    /// several with the same version the first is used. If `unprivileged` is set, the programs run as `nobody`.
+    /// several with the same version the first is used. If `unprivileged` is set, the programs run as UID 65534.
     ///
     /// # Errors
     ///

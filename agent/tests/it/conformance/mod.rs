@@ -1,5 +1,5 @@
-//! The conformance suite of `TenantRuntime`. It drives an agent only through intents, reports and proxied requests, with
-//! real kube-apiservers. Each runtime implements [`Harness`] and has one test that calls [`run`].
+//! The conformance suite of `TenantRuntime`. It drives an agent only through intents, reports and proxied requests,
+//! with real kube-apiservers. Each runtime implements [`Harness`] and has one test that calls [`run`].
 //!
 //! The rules are checked on one tenant in sequence, because each start of an API server takes seconds.
 

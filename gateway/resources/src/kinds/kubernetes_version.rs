@@ -24,7 +24,7 @@ pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &
     let annotated = rules::annotated(&new.metadata);
     let is_unchanged =
         annotated == rules::annotated(&old.metadata) && after.kubernetes_version == before.kubernetes_version;
-    let Some(requested) = rules::requested(&new.metadata, &after).filter(|_| !is_unchanged) else {
+    let Some(requested) = after.requested_version(&new.metadata).filter(|_| !is_unchanged) else {
         return Ok(());
     };
     let reject = |cause: Cause| {
@@ -46,7 +46,7 @@ pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &
             format!("{source} sets the Kubernetes version to {configured}; remove the annotation, and change it there");
         return Err(reject(rules::cause(&rules::annotation_field(), annotated, &reason)));
     }
-    if rules::requested(&old.metadata, &before) == Some(requested) {
+    if before.requested_version(&old.metadata) == Some(requested) {
         return Ok(());
     }
     let running = Version::parse(&old.status.kubernetes_version);
