@@ -27,13 +27,13 @@ const SERVER_OF_CONTEXT: [&str; 5] = [
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A `vcluster` user with a separate home directory.
-struct CliUser {
+pub(crate) struct CliUser {
     home: TempDir,
     program: PathBuf,
 }
 
 impl CliUser {
-    fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         Ok(Self {
             home: tempfile::tempdir().context("create a home directory")?,
             program: tool("vcluster"),
@@ -61,7 +61,7 @@ impl CliUser {
     }
 
     /// Runs `vcluster` and returns its combined output, because the CLI uses both streams inconsistently.
-    fn vcluster(&self, args: &[&str]) -> Result<String> {
+    pub(crate) fn vcluster(&self, args: &[&str]) -> Result<String> {
         let output = self.attempt(args)?;
         let text = combined_output(&output);
         ensure!(output.status.success(), "`vcluster {}`: {text}", redact_args(args));
@@ -82,7 +82,7 @@ impl CliUser {
         Ok(combined_output(&output))
     }
 
-    fn log_in(&self, host: &str, key: &str) -> Result<String> {
+    pub(crate) fn log_in(&self, host: &str, key: &str) -> Result<String> {
         self.vcluster(&[
             "platform",
             "login",
@@ -129,7 +129,7 @@ fn load_balancer_url(installation: &Installation) -> Result<String> {
     Ok(host.to_owned())
 }
 
-fn admin_key(installation: &Installation) -> Result<String> {
+pub(crate) fn admin_key(installation: &Installation) -> Result<String> {
     let path = installation.home().join("pki/admin.key");
     let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     Ok(text.trim().to_owned())
@@ -254,8 +254,6 @@ fn check_update(installation: &Installation, admin: &CliUser) -> Result<()> {
     }
     check_values_upgrade(installation, admin)?;
     check_chart_upgrade(installation, admin)?;
-    let refused = admin.expect_failure(&["pause", "ours", "--driver", "platform", "--project", "default"])?;
-    ensure!(refused.contains("cannot be put to sleep"), "{refused}");
     installation.hanse(&["delete", "ours", "--wait"]).map(|_| ())
 }
 

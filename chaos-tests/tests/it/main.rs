@@ -37,6 +37,7 @@ mod server_partition;
 mod server_readiness;
 mod server_rejoin;
 mod shared_settings;
+mod sleep;
 mod staleness;
 mod store_limits;
 mod store_rejoin;

@@ -63,6 +63,7 @@ mod schema_checks;
 mod schema_properties;
 mod scoped_tokens;
 mod secrets;
+mod sleep;
 mod smuggling;
 mod templates;
 mod tenant_authority;
