@@ -23,6 +23,7 @@ use crate::route::Route;
 use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, Seat};
 use axum::extract::State;
+use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
@@ -41,7 +42,7 @@ use hanse_auth::authz::record_original_user;
 use hanse_state::objects::{ObjectKey, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
-use http::header::ACCEPT_ENCODING;
+use http::header::{ACCEPT_ENCODING, HeaderValue, WARNING};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Request, StatusCode, Version};
 use std::sync::Arc;
@@ -122,13 +123,27 @@ pub(crate) async fn serve(
     State(state): State<Arc<GatewayState>>,
     mut caller: Authenticated,
     request: axum::extract::Request,
-) -> Result<Response, ApiError> {
+) -> Result<axum::response::Response, ApiError> {
     let (upstream, path) = match std::mem::replace(&mut caller.route, Route::Unknown) {
         Route::Tenant { project, name, rest } => (Upstream::Tenant { project, name }, rest),
         Route::Cluster { name, rest } => (Upstream::Cluster { name }, rest),
         _ => return Err(unknown_path().into()),
     };
-    Ok(forward(state, caller, upstream, &path, request.map(request_body)).await?)
+    match forward(state, caller, upstream, &path, request.map(request_body)).await {
+        Err(status) if path == "/api" && matches!(status.code, 403 | 503) => Ok(failure_with_warning(status)),
+        result => Ok(result?.into_response()),
+    }
+}
+
+/// Returns a failure whose message is repeated in a warning. kubectl discards the message of a failed discovery
+/// request, so its user would not learn, for example, that the tenant cluster is asleep.
+fn failure_with_warning(status: Box<Status>) -> axum::response::Response {
+    let text = status.message.replace('\\', "\\\\").replace('"', "\\\"");
+    let mut response = ApiError(status).into_response();
+    if let Ok(value) = HeaderValue::from_str(&format!("299 - \"{text}\"")) {
+        response.headers_mut().append(WARNING, value);
+    }
+    response
 }
 
 /// Authorizes a request and forwards it to `upstream`. `path` is the raw path below the root of its API server.

@@ -5,6 +5,7 @@
 
 use super::SleepTracker;
 use super::tenant::TrackedTenant;
+use hanse_api::name::project_of_namespace;
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::sleep::{self, ActivityInfo, Client, WakeCause};
 use hanse_api::status::{Reason, Status};
@@ -41,8 +42,10 @@ impl SleepTracker {
             return Some(("fixed-duration", state.message.clone()));
         }
         let end = tenant.ignored_until(client, now)?;
+        let project = project_of_namespace(&tenant.key.namespace).unwrap_or_default();
         let message = format!(
-            "this client had a watch open when it was put to sleep, and cannot wake it until {end}; use `hanse wake {}`",
+            "this client had a watch open when it was put to sleep, and cannot wake it until {end}; use `hanse wake \
+             {} --project {project}`",
             tenant.key.name
         );
         Some(("watcher", message))

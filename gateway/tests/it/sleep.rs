@@ -244,6 +244,8 @@ async fn passive_and_unauthorized_requests_do_not_wake_it() {
 
     servers.annotate(json!({ FORCE_DURATION: "0" })).await.ok();
     assert_rejected(&get(admin, PODS, "kubectl").await, 503, "requests do not wake it");
+    let discovery = get(admin, "/api", "kubectl").await;
+    assert!(discovery.headers["warning"].to_str().unwrap().contains("is asleep"));
     let status = servers.status().await;
     assert!(
         status["phase"] == "Sleeping" && status["sleep"]["lastWake"].is_null(),
