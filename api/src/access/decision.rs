@@ -220,6 +220,7 @@ pub(super) const SELF_RESOURCES: &[(&str, &str)] = &[
     ("management.loft.sh", "selves"),
     ("management.loft.sh", "selfsubjectaccessreviews"),
     ("management.loft.sh", "ownedaccesskeys"),
+    ("management.loft.sh", "rendervirtualclustertemplates"),
     ("hanse.dev", "scopedtokens"),
     ("authorization.k8s.io", "selfsubjectaccessreviews"),
     ("authorization.k8s.io", "selfsubjectrulesreviews"),

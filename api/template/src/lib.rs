@@ -23,6 +23,8 @@ mod parameters;
 mod pattern;
 mod program;
 mod rendering;
+#[cfg(test)]
+mod tests;
 mod text;
 pub mod update;
 mod validation;

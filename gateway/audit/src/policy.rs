@@ -17,6 +17,7 @@ const SECRET_RESOURCES: &[(&str, &str)] = &[
     (LOFT_GROUP, "accesskeys"),
     (LOFT_GROUP, "oidcclients"),
     (LOFT_GROUP, "ownedaccesskeys"),
+    (LOFT_GROUP, "rendervirtualclustertemplates"),
     (LOFT_GROUP, "resetaccesskeys"),
     (LOFT_GROUP, "selves"),
     (STORAGE_GROUP, "accesskeys"),

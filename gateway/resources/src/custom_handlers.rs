@@ -8,6 +8,7 @@ use crate::kinds::credentials::{self, TenantRef};
 use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
 use crate::kinds::project::subresources::{project_clusters, project_templates};
 use crate::kinds::special::ALL;
+use crate::kinds::template_preview;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas;
@@ -140,6 +141,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
             _,
             _,
         ) => access_review::serve(context, request).await,
+        ("rendervirtualclustertemplates", _, _) => template_preview::create(context, request.json()?).await,
         ("scopedtokens", _, _) => scoped_token::create(context, request.identity, &request.json()?).await,
         ("configs" | "features" | "licenses" | "announcements", _, _) => installation::serve(context, request).await,
         ("accesskeys" | "ownedaccesskeys", "rotate", "create") => {

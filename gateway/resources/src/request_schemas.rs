@@ -60,6 +60,7 @@ fn schema_of(resource: &str, subresource: &str) -> Value {
             }
             profile
         }
+        ("rendervirtualclustertemplates", _) => strict(preview_spec()),
         ("selves", _) => envelope(fields(&[("accessKey", "string")])),
         (review, "") if review.ends_with("reviews") => envelope(review_spec()),
         _ => envelope(fields(&[])),
@@ -100,6 +101,14 @@ fn key_spec() -> Value {
             *entry = closed(entry.take());
         }
     }
+    spec
+}
+
+/// Returns the schema of the `spec` of a RenderVirtualClusterTemplate.
+fn preview_spec() -> Value {
+    let built_ins = ["cluster", "name", "namespace", "project", "team", "user"].map(|name| (name, "string"));
+    let mut spec = fields(&[("parameters", "string"), ("values", "string")]);
+    spec["properties"]["loft"] = closed(fields(&built_ins));
     spec
 }
 

@@ -8,11 +8,14 @@ use tokio::sync::Semaphore;
 /// Maximum number of templates that a server processes at once for requests. Further requests wait, and the gateway's
 /// flow control bounds their number.
 const MAX_CONCURRENT: usize = 4;
+/// Maximum number of previews at once. Any user may request them, so they do not share the permits of admission.
+const MAX_CONCURRENT_PREVIEWS: usize = 1;
 
 /// Access to the template engine for requests. Cheap to clone.
 #[derive(Clone)]
 pub struct TemplateEngine {
     permits: Arc<Semaphore>,
+    preview_permits: Arc<Semaphore>,
     admissions: IntCounterVec,
 }
 
@@ -26,6 +29,7 @@ impl TemplateEngine {
         );
         Self {
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
+            preview_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_PREVIEWS)),
             admissions: register(registry, admissions),
         }
     }
@@ -52,6 +56,18 @@ impl TemplateEngine {
             work()
         });
         task.await.map_err(|e| failed(&e))
+    }
+
+    /// Runs `work` as [`Self::run`] does, but within the limit for previews.
+    pub(crate) async fn run_preview<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Box<Status>> {
+        let previews = Self {
+            permits: Arc::clone(&self.preview_permits),
+            ..self.clone()
+        };
+        previews.run(work).await
     }
 
     /// Counts the result of resolving a template for a tenant cluster.

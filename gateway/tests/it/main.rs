@@ -65,6 +65,7 @@ mod scoped_tokens;
 mod secrets;
 mod sleep;
 mod smuggling;
+mod template_previews;
 mod templates;
 mod tenant_authority;
 mod tenant_config;

@@ -29,5 +29,6 @@ pub(crate) fn ensure_test_tools() -> Result<()> {
     programs::etcdctl()?;
     programs::etcdutl()?;
     programs::helm()?;
+    programs::gotemplate()?;
     oidc_provider::ensure()
 }

@@ -56,6 +56,11 @@ pub(crate) fn informer() -> Result<PathBuf> {
     from_go("informer", &Versions::read()?.go.kubernetes, "kube", "./informer", "")
 }
 
+/// Installs a small program that renders templates with Go's `text/template` and the Sprig version that Helm uses.
+pub(crate) fn gotemplate() -> Result<PathBuf> {
+    from_go("gotemplate", &Versions::read()?.go.helm, "helm", "./gotemplate", "")
+}
+
 pub(crate) fn vcluster() -> Result<PathBuf> {
     let version = Versions::read()?.go.vcluster;
     // Without this flag the CLI reports version 0.0.1 and asks for an upgrade on every run.

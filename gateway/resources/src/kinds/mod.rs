@@ -35,6 +35,7 @@ mod storage_alias;
 mod team;
 mod template;
 mod template_admission;
+pub(crate) mod template_preview;
 mod tenant_deletion;
 mod tenant_sleep;
 #[cfg(test)]

@@ -81,6 +81,17 @@ pub(crate) static ALL: &[SpecialResource] = &[
         "Checks whether the caller may perform an action in the management API.",
         SELF_REVIEW_EXAMPLE,
     ),
+    create_only(
+        LOFT_GROUP,
+        (
+            "rendervirtualclustertemplates",
+            "rendervirtualclustertemplate",
+            "RenderVirtualClusterTemplate",
+        ),
+        "A preview of a template's text. It renders `spec.values` with the YAML in `spec.parameters` and the built-in \
+         values in `spec.loft`, and returns the result in `status.values`. It reads no stored object.",
+        r#"{ "values": "team: {{ .Values.team | quote }}", "parameters": "team: blue", "loft": { "name": "dev" } }"#,
+    ),
     read_only(
         ("configs", "config", "Config"),
         "The installation's configuration, without secrets. To change it, edit the servers' configuration files.",
