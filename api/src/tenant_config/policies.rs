@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 const QUOTA: &str = "policies.resourceQuota";
 const LIMIT_RANGE: &str = "policies.limitRange";
-/// The amounts of a LimitRange. For each resource, none may exceed a later one.
+/// The amounts of a LimitRange. The API server of the tenant cluster checks that they are consistent.
 const AMOUNTS: [&str; 4] = ["min", "defaultRequest", "default", "max"];
 
 type StringMap = BTreeMap<String, String>;

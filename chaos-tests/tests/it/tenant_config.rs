@@ -103,6 +103,7 @@ fn settings_take_effect_and_objects_stay_in_sync() -> Result<()> {
         "{notes}"
     );
     installation.hanse(&["connect", "team"])?;
+    installation.hanse(&["connect", "--management", "--no-switch"])?;
     check_settings(&installation)?;
     check_objects(&installation)?;
     check_pruning(&installation)?;
