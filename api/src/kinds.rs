@@ -78,6 +78,8 @@ pub const EVENTS: KindName = KindName {
 pub const CHARGES: KindName = hanse("Charge", "charges", true);
 /// Objects that order the writes to the quotas of one identity or project. Never served.
 pub const QUOTA_GUARDS: KindName = hanse("QuotaGuard", "quotaguards", false);
+/// Compute usage and reservations of each tenant cluster that has a compute quota. Never served.
+pub const QUOTA_ACCOUNTS: KindName = hanse("QuotaAccount", "quotaaccounts", true);
 /// Delivery progress of each audit sink.
 pub const AUDIT_SINKS: KindName = hanse("AuditSink", "auditsinks", false);
 /// Regions.

@@ -1,9 +1,281 @@
-//! Project quotas.
+//! Project quotas (docs/design/0037-quotas.md). This module decides; `hanse-quota` measures usage and makes the
+//! decision part of a store transaction.
+//!
+//! - `names`: the names that a quota may limit.
+//! - `check`: whether a change fits.
+//! - `status`: usage, as a project's status shows it.
 
+mod check;
+mod names;
+mod status;
+
+pub use check::{Exceeded, Holder, Holding, Scope, check, check_tenant};
+pub use names::{COUNTED_RESOURCES, CountedResource, format_amount, instance_amounts};
+pub use status::{OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
+
+use crate::access::Owner;
+use crate::meta::Object;
+use crate::quantity::Quantity;
 use crate::status::Cause;
-use std::collections::BTreeMap;
+use crate::time::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of limits in one quota.
+pub const MAX_LIMITS: usize = 64;
+
+/// Quantities by the name that a quota uses for them, such as `requests.cpu`.
+pub type Amounts = BTreeMap<String, Quantity>;
+
+/// Quotas of a project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Quotas {
+    /// Limits for all tenant clusters of the project together, such as `virtualclusterinstances` or `requests.cpu`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "any_limits")]
+    pub project: BTreeMap<String, String>,
+    /// Limits for the tenant clusters of each owner, which is a user or a team.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "any_limits")]
+    pub user: BTreeMap<String, String>,
+}
+
+/// Decodes limits of any shape. Earlier versions stored quotas unchecked, and such a project must remain decodable.
+fn any_limits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let Value::Object(limits) = Value::deserialize(deserializer)? else {
+        return Ok(BTreeMap::new());
+    };
+    let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    Ok(limits.into_iter().map(|(name, value)| (name, text(value))).collect())
+}
+
+impl Quotas {
+    /// Returns true if nothing is limited.
+    pub fn is_empty(&self) -> bool {
+        self.project.is_empty() && self.user.is_empty()
+    }
+
+    /// Validates `spec.quotas` and returns all errors.
+    pub fn validate(&self) -> Vec<Cause> {
+        let mut errors = validate("spec.quotas.project", &self.project, true);
+        errors.extend(validate("spec.quotas.user", &self.user, true));
+        errors
+    }
+
+    /// Returns the limits on the number of tenant clusters.
+    pub fn instance_limits(&self) -> Limits {
+        self.limits(names::is_instance_count)
+    }
+
+    /// Returns the limits on what is inside the tenant clusters.
+    pub fn compute_limits(&self) -> Limits {
+        self.limits(is_compute)
+    }
+
+    fn limits(&self, include: fn(&str) -> bool) -> Limits {
+        Limits {
+            project: parse(&self.project, include),
+            user: parse(&self.user, include),
+        }
+    }
+}
+
+/// Parsed limits of a project.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// Limits for the whole project.
+    pub project: Amounts,
+    /// Limits for each owner.
+    pub user: Amounts,
+}
+
+impl Limits {
+    /// Returns true if nothing is limited.
+    pub fn is_empty(&self) -> bool {
+        self.project.is_empty() && self.user.is_empty()
+    }
+
+    /// Returns the names of everything that is limited.
+    pub fn names(&self) -> BTreeSet<String> {
+        self.project.keys().chain(self.user.keys()).cloned().collect()
+    }
+}
+
+fn is_compute(name: &str) -> bool {
+    CountedResource::of_quota(name).is_some()
+}
+
+/// Returns the valid limits whose names `include` accepts.
+fn parse(limits: &BTreeMap<String, String>, include: fn(&str) -> bool) -> Amounts {
+    let included = limits.iter().filter(|(name, _)| include(name));
+    let parsed = included.filter_map(|(name, text)| Some((name.clone(), text.parse::<Quantity>().ok()?)));
+    parsed.take(MAX_LIMITS).collect()
+}
+
+/// Returns the valid limits of a tenant cluster's own quota.
+pub fn parse_compute_limits(limits: &BTreeMap<String, String>) -> Amounts {
+    parse(limits, is_compute)
+}
 
 /// Validates the limits of a compute quota, by resource name. `field` is the path of the map, for the errors.
-pub fn validate_compute_limits(_field: &str, _limits: &BTreeMap<String, String>) -> Vec<Cause> {
-    Vec::new() // PLACEHOLDER(quotas)
+pub fn validate_compute_limits(field: &str, limits: &BTreeMap<String, String>) -> Vec<Cause> {
+    validate(field, limits, false)
+}
+
+fn validate(field: &str, limits: &BTreeMap<String, String>, with_instances: bool) -> Vec<Cause> {
+    if limits.len() > MAX_LIMITS {
+        let message = format!("Too many: {}: must have at most {MAX_LIMITS} limits", limits.len());
+        return vec![invalid(field, message)];
+    }
+    let error = |(name, text): (&String, &String)| {
+        let message = if is_compute(name) || (with_instances && names::is_instance_count(name)) {
+            format!("Invalid value: {text:?}: {}", check_limit(name, text).err()?)
+        } else {
+            let instances = "virtualclusterinstances[.active][.template=NAME], ";
+            let instances = if with_instances { instances } else { "" };
+            format!(
+                "Invalid value: {name:?}: cannot be enforced; use {instances}{}",
+                names::COMPUTE_EXAMPLES
+            )
+        };
+        Some(invalid(&format!("{field}[{name}]"), message))
+    };
+    limits.iter().filter_map(error).collect()
+}
+
+fn invalid(field: &str, message: String) -> Cause {
+    let (reason, field) = ("FieldValueInvalid".to_owned(), field.to_owned());
+    Cause { reason, message, field }
+}
+
+fn check_limit(name: &str, text: &str) -> Result<(), String> {
+    let limit = text.parse::<Quantity>().map_err(|error| error.to_string())?;
+    if limit > Quantity::MAX {
+        return Err(format!("must be at most {}", Quantity::MAX));
+    }
+    if !limit.is_whole() && !names::is_divisible(name) {
+        return Err("must be a whole number".to_owned());
+    }
+    Ok(())
+}
+
+/// Adds `more` to `total`.
+pub fn add(total: &mut Amounts, more: &Amounts) {
+    for (name, amount) in more {
+        let sum = total.entry(name.clone()).or_default();
+        *sum = sum.plus(*amount);
+    }
+}
+
+/// Returns the amounts by which `after` is larger than `before`, without zeros.
+pub fn growth(before: &Amounts, after: &Amounts) -> Amounts {
+    let grown = after.iter().map(|(name, new)| (name, new.minus(amount(before, name))));
+    let grown = grown.filter(|(_, grown)| *grown > Quantity::ZERO);
+    grown.map(|(name, grown)| (name.clone(), grown)).collect()
+}
+
+fn amount(amounts: &Amounts, name: &str) -> Quantity {
+    amounts.get(name).copied().unwrap_or_default()
+}
+
+/// Compute usage of one tenant cluster. It has the namespace and name of the VirtualClusterInstance.
+pub type QuotaAccount = Object<Account, ()>;
+
+/// An upper bound on what a tenant cluster uses. Its size depends only on the number of limits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Account {
+    /// ID of the tenant's key space.
+    pub tenant: String,
+    /// Owner of the tenant cluster.
+    pub owner: Owner,
+    /// Revision of the fence key in the tenant's key space. A reservation is valid only while the key has it.
+    pub fence: i64,
+    /// Usage at the last count. It has an entry for everything that is limited, even if that is zero.
+    pub counted: Amounts,
+    /// Growth that was allowed since the last count.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub reserved: Amounts,
+    /// Time of the oldest reservation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved_since: Option<Timestamp>,
+}
+
+impl Account {
+    /// Returns true if all of `names` are counted.
+    pub fn counts(&self, names: &BTreeSet<String>) -> bool {
+        names.iter().all(|name| self.counted.contains_key(name))
+    }
+
+    /// Returns the owner, and what is used or reserved.
+    pub fn holding(&self) -> Holding {
+        let mut amounts = self.counted.clone();
+        add(&mut amounts, &self.reserved);
+        let owner = self.owner.clone();
+        Holding { owner, amounts }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn errors(name: &str, text: &str) -> Vec<Cause> {
+        let quotas: Quotas = serde_json::from_value(json!({ "user": { name: text } })).unwrap();
+        quotas.validate()
+    }
+
+    #[test]
+    fn enforceable_limits_are_accepted() {
+        for (name, text) in [
+            ("virtualclusterinstances", "0"),
+            ("virtualclusterinstances.active.template=a.b", "3"),
+            ("virtualclusterinstances.template=small.active", "3"),
+            ("spaceinstances.active", "3"),
+            ("nodeclaims.provider=aws", "3"),
+            ("cpu", "500m"),
+            ("limits.ephemeral-storage", "1Gi"),
+            ("requests.hugepages-2Mi", "1Gi"),
+            ("requests.nvidia.com/gpu", "8"),
+            ("fast.storageclass.storage.k8s.io/requests.storage", "1Ti"),
+            ("count/deployments.apps", "1k"),
+            ("services.nodeports", "0"),
+        ] {
+            assert_eq!(errors(name, text), [], "{name}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        for (name, text, problem) in [
+            ("pods", "-1", "greater than or equal to 0"),
+            ("pods", "many", "must be a quantity"),
+            ("pods", "1.5", "whole number"),
+            ("requests.nvidia.com/gpu", "500m", "whole number"),
+            ("memory", "1e30", "at most"),
+            ("pod", "1", "cannot be enforced"),
+            ("nvidia.com/gpu", "1", "cannot be enforced"),
+            ("requests.gpu", "1", "cannot be enforced"),
+            ("count/widgets.example.com", "1", "cannot be enforced"),
+            ("virtualclusterinstances.template=", "1", "cannot be enforced"),
+            ("virtualclusterinstances.asleep", "1", "cannot be enforced"),
+        ] {
+            let errors = errors(name, text);
+            assert_eq!(errors.len(), 1, "{name}");
+            assert_eq!(errors[0].field, format!("spec.quotas.user[{name}]"));
+            assert!(errors[0].message.contains(problem), "{errors:?}");
+        }
+        let instances = [("virtualclusterinstances".to_owned(), "1".to_owned())].into();
+        assert_eq!(validate_compute_limits("quota", &instances).len(), 1);
+    }
+
+    #[test]
+    fn quotas_that_earlier_versions_stored_are_decoded() {
+        let stored = json!({ "project": { "pods": 5, "cpu": [], "x": "1" }, "user": 7, "other": true });
+        let quotas: Quotas = crate::json::decode(&stored).unwrap();
+        let expected: Amounts = [("pods".to_owned(), Quantity::whole(5))].into();
+        assert_eq!(quotas.compute_limits().project, expected);
+    }
 }

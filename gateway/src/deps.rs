@@ -126,6 +126,8 @@ impl Default for Limits {
 pub struct GatewayDeps {
     /// Object registry, backed by the management group's store.
     pub objects: Objects,
+    /// Store of the tenant group, in which the usage of a tenant cluster is counted before it is undeleted.
+    pub tenants: Arc<dyn hanse_state::Store>,
     /// Connections to the agents.
     pub hub: Arc<dyn AgentHub>,
     /// Signs the user assertions that are sent to agents.

@@ -72,6 +72,10 @@ impl Gateway {
         let state = GatewayState {
             service_accounts: ServiceAccountVerifier::new(context.backend.clone(), context.authorizer.rbac().clone()),
             limiter,
+            project_quotas: Arc::new(hanse_quota::InstanceQuotas::new(
+                Arc::clone(&deps.tenants),
+                &deps.metrics,
+            )),
             context,
             hosts: LookupCache::default(),
             sleep: SleepTracker::start(&deps),

@@ -3,7 +3,7 @@
 use crate::deps::GatewayDeps;
 use crate::flow_control::{FlowController, FlowPermit};
 use crate::gzip::Gzip;
-use crate::limits::{Account, Limiter, QuotaHook, Reservation};
+use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation};
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
 use hanse_api::status::{Reason, Status};
@@ -38,6 +38,8 @@ pub(crate) struct GatewayState {
     pub(crate) streams: Arc<Semaphore>,
     /// Limits per identity, and the reserve for administrators.
     pub(crate) limiter: Arc<Limiter>,
+    /// Enforces the quotas of projects.
+    pub(crate) project_quotas: Arc<hanse_quota::InstanceQuotas>,
     /// Flow control for the management API.
     pub(crate) management_flow: FlowController,
     /// Flow control for proxied requests, which spend most of their time waiting for the upstream server.
@@ -132,9 +134,11 @@ impl GatewayState {
     pub(crate) fn audited_context(&self, audit_context: Arc<AuditContext>, quota: Option<QuotaHook>) -> Context {
         let writer = AuditWriter::new(audit_context, self.deps.clock.clone(), self.deps.audit_policy.clone());
         let mut context = self.context.with_author(writer);
-        if let Some(quota) = quota {
-            context.backend.objects = context.backend.objects.with_hook(Arc::new(quota));
-        }
+        let hooks = RequestHooks {
+            limits: quota,
+            projects: Arc::clone(&self.project_quotas) as _,
+        };
+        context.backend.objects = context.backend.objects.with_hook(Arc::new(hooks));
         context
     }
 

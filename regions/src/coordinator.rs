@@ -315,6 +315,7 @@ impl Coordinators {
                 spawner.spawn(Placement),
                 spawner.spawn(Rollouts),
                 spawner.spawn(KeyRotation),
+                spawner.spawn_quota(),
                 spawner.spawn_with_own_cache(collector, graph),
                 spawner.spawn_with_own_cache(Expiry, NoCache),
             ]);
@@ -370,6 +371,21 @@ impl ControllerSpawner<'_> {
             running.push(self.spawn_with_own_cache(Retention { server, metrics }, cache));
         }
         running
+    }
+
+    /// Starts the controller that counts the usage of compute quotas, and the watches that fill its cache.
+    fn spawn_quota(&self) -> RunningController {
+        let cache = Arc::new(SharedCache::new(hanse_quota::QuotaCache::default()));
+        let (deps, followed, cancel) = (self.deps.clone(), Arc::clone(&cache), self.tenure.cancel.clone());
+        self.deps
+            .supervisor
+            .spawn(TaskKind::Controller, "quota cache", async move {
+                let follow =
+                    hanse_quota::follow(&followed, &deps.objects, deps.tenants.as_ref(), &deps.clock, &deps.rng);
+                cancel.run_until_cancelled(follow).await;
+                Ok(())
+            });
+        self.start(|ctx, stats| Controller::new(hanse_quota::QuotaController, cache, ctx, stats))
     }
 
     /// Starts a controller whose cache exists only during this tenure.

@@ -4,6 +4,8 @@
 //! not know the caller, whereas this check gets the cluster name from the tunnel's client certificate. The cache may be
 //! slightly stale, so anything unknown is rejected with a retryable error.
 
+use hanse_api::name::project_of_namespace;
+use hanse_api::quota::parse_compute_limits;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::tenant_config::objects::ObjectBundle;
 use hanse_controller::{ObjectRef, SharedCache};
@@ -95,6 +97,25 @@ impl Hosts {
             let (vci, config) = (&cache.tenants.get(&object_ref)?.object, cache.config(&object_ref));
             // A newer tenant cluster of the same name may have another host.
             (vci.metadata.uid == tenant && config.objects_digest == digest).then(|| config.bundle(definition(vci)))
+        })
+    }
+
+    /// Returns the tenant cluster with the ID `tenant`, and what its compute quotas limit.
+    pub fn quota_subject(&self, tenant: &str) -> Option<hanse_quota::Subject> {
+        let (namespace, name) = self.namespaced_name(tenant)?;
+        let key = ObjectRef::new(namespace, name);
+        let limited = self.cache.read(|cache| {
+            let project = project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
+            let shared = project.map(|project| project.object.spec.quotas.compute_limits().names());
+            let mut limited = shared.unwrap_or_default();
+            limited.extend(parse_compute_limits(&cache.config(&key).resource_quota).into_keys());
+            limited
+        });
+        let ObjectRef { namespace, name } = key;
+        Some(hanse_quota::Subject {
+            namespace,
+            name,
+            limited,
         })
     }
 

@@ -326,13 +326,14 @@ async fn serve(
     let signer = Arc::new(Signer::new(&credentials).map_err(tunnel_error)?);
     let join_handler = new_join_handler(config, context, (node, &objects), &secrets.sealer)?;
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
+    let regions = Arc::new(OnceLock::new());
     let handlers = Arc::new(TunnelHandlers {
-        etcd: instrumented_etcd(config, context, node),
+        etcd: instrumented_etcd(config, context, node, Arc::clone(&regions)),
         tenants: node.tenants(),
         objects: objects.clone(),
         authority: agent_authority(config, &secrets),
         clock: Arc::clone(&context.clock),
-        regions: OnceLock::new(),
+        regions,
         gateway: OnceLock::new(),
         join_handler,
         budgets: AgentBudgets::default(),
@@ -342,6 +343,7 @@ async fn serve(
     report_status(config, context, &secrets, (node, &hub))?;
     let gateway = Gateway::new(GatewayDeps {
         objects: objects.clone(),
+        tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
         signer,
         clock: Arc::clone(&context.clock),
@@ -465,9 +467,17 @@ fn backups(
     Ok(Arc::new(backups))
 }
 
-/// Creates the tenants' etcd service, and registers the store's metrics.
-fn instrumented_etcd(config: &ServerConfig, context: &ProcessContext, node: &Node) -> hanse_etcd::Services {
-    let (services, calls) = hanse_etcd::services_with_metrics(node.tenants());
+/// Creates the tenants' etcd service, which enforces their compute quotas, and registers the store's metrics.
+fn instrumented_etcd(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    node: &Node,
+    regions: Arc<OnceLock<Regions>>,
+) -> hanse_etcd::Services {
+    let directory: hanse_quota::Directory = Box::new(move |tenant: &str| regions.get()?.hosts().quota_subject(tenant));
+    let (objects, clock) = (Objects::new(node.management()), Arc::clone(&context.clock));
+    let store = hanse_quota::QuotaStore::new(node.tenants(), objects, directory, clock, &context.metrics);
+    let (services, calls) = hanse_etcd::services_with_metrics(Arc::new(store));
     let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
     metrics::register_callback(&context.metrics, "store", move || {
         let own = recovery::metric_families(&data_dir);

@@ -38,7 +38,7 @@ pub struct TunnelHandlers {
     /// Source of time.
     pub clock: SharedClock,
     /// Set once the controllers run. They depend on the tunnel, which depends on these handlers.
-    pub regions: OnceLock<Regions>,
+    pub regions: Arc<OnceLock<Regions>>,
     /// Set once the gateway exists. It also depends on the tunnel.
     pub gateway: OnceLock<Gateway>,
     /// Handles join requests from new servers.

@@ -144,6 +144,9 @@ pub enum StoreError {
     /// The transaction exceeded its budget while older members may still execute it, so only its changes were made.
     #[error("the transaction was applied, but its response is too large; read the data in smaller requests")]
     ResponseDropped,
+    /// A compute quota does not allow the write. It had no effect. The text is meant for the tenant's users.
+    #[error("{0}")]
+    QuotaDenied(String),
     /// A peer returned an error that this version does not recognise.
     #[error("error {code} from a newer server: {text}")]
     Unknown {
@@ -184,6 +187,7 @@ impl StoreError {
             | Self::RestoreRejected(_)
             | Self::OverBudget
             | Self::ResponseDropped
+            | Self::QuotaDenied(_)
             | Self::Unknown { .. } => false,
         }
     }
@@ -235,6 +239,8 @@ impl StoreError {
             Self::LevelTooLow { .. } | Self::UnsupportedLevel { .. } | Self::RestoreRejected(_) => {
                 return Status::failed_precondition(format!("hanse: {self}"));
             }
+            // etcd's client does not retry this code. The agent's API proxy recognizes the prefix.
+            Self::QuotaDenied(_) => return Status::failed_precondition(format!("hanse quota: {self}")),
             Self::ResponseDropped => return Status::unknown(format!("hanse: {self}")),
             Self::InvalidTenant(_) | Self::OverBudget => return Status::invalid_argument(format!("hanse: {self}")),
             Self::WrongGroup { .. } | Self::Storage(_) | Self::Unknown { .. } => {
@@ -311,6 +317,7 @@ impl StoreError {
             Self::RestoreRejected(reason) => text(29, reason),
             Self::OverBudget => plain(30),
             Self::ResponseDropped => plain(31),
+            Self::QuotaDenied(reason) => text(32, reason),
             Self::Unknown { code, text: detail } => text(*code, detail),
         }
     }
@@ -373,6 +380,7 @@ impl StoreError {
             29 => Self::RestoreRejected(text),
             30 => Self::OverBudget,
             31 => Self::ResponseDropped,
+            32 => Self::QuotaDenied(text),
             _ => Self::Unknown { code, text },
         }
     }
@@ -426,6 +434,7 @@ mod tests {
             E::RestoreRejected("step".into()),
             E::OverBudget,
             E::ResponseDropped,
+            E::QuotaDenied("exceeded quota".into()),
             E::Unknown {
                 code: 99,
                 text: "new".into(),

@@ -11,6 +11,7 @@ mod coalesce;
 mod forward_proxy;
 mod headers;
 mod policy;
+mod quota;
 mod target;
 mod token;
 
@@ -93,6 +94,10 @@ impl ApiProxy {
         let bodiless = matches!(head.method, Method::GET | Method::HEAD) && !head.headers.contains_key(CONTENT_LENGTH);
         *request.body_mut() = if bodiless { empty_body() } else { body };
         match target.send(request).await {
+            Ok(response) if quota::may_be_denial(&head.method, &response) => {
+                let translated = quota::translate(self.buffer_rejection(response, &target).await).await;
+                translated.unwrap_or_else(|status| status_response(&status))
+            }
             Ok(response) if response.headers().contains_key(CONTENT_LENGTH) => {
                 forward_response(response, &target, in_flight)
             }
@@ -232,7 +237,7 @@ impl ApiProxy {
         }
     }
 
-    /// Buffers the response to a rejected upgrade, so that the underlying connection is never exposed to the caller.
+    /// Buffers an error response. For a rejected upgrade, this keeps the underlying connection from the caller.
     async fn buffer_rejection(&self, response: Response<Incoming>, target: &ApiTarget) -> Response<Body> {
         let (parts, body) = response.into_parts();
         let read = timeout(

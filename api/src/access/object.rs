@@ -29,7 +29,7 @@ pub fn is_role_name(name: &str) -> bool {
 }
 
 /// A user or a team.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, Deserialize)]
 #[serde(default)]
 pub struct Owner {
     /// User name.

@@ -5,6 +5,7 @@ use crate::access::{Member, ProjectAccess};
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
 use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
+use crate::quota::Quotas;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -72,6 +73,9 @@ pub struct ProjectSpec {
     /// Templates that the project's tenant clusters may be created from. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_templates: Vec<AllowedTemplate>,
+    /// Limits on the number of tenant clusters and on what runs in them.
+    #[serde(skip_serializing_if = "Quotas::is_empty")]
+    pub quotas: Quotas,
     /// All other fields, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
@@ -142,6 +146,7 @@ pub fn validate(project: &Project) -> Vec<Cause> {
             });
         }
     }
+    errors.extend(project.spec.quotas.validate());
     errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
     errors
 }
@@ -192,7 +197,6 @@ fn extend_spec_schema(schema: &mut Schema) {
     add_ignored_fields(
         schema,
         &[
-            ("quotas", "Quotas for the project and for each user."),
             ("allowedRunners", "Runners that the project may use."),
             ("allowedNodeTypes", "Node types that the project may use."),
             ("allowedNodeProfiles", "Node profiles that the project may use."),
@@ -214,5 +218,8 @@ fn extend_spec_schema(schema: &mut Schema) {
 
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
 fn extend_status_schema(schema: &mut Schema) {
-    add_preserved_fields(schema, &[("quotas", "Quota usage.")]);
+    add_preserved_fields(
+        schema,
+        &[("quotas", "Limits and usage of the quotas. Computed on get and list.")],
+    );
 }

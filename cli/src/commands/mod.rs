@@ -17,6 +17,7 @@ mod login;
 mod logs;
 mod members;
 mod project;
+mod quota;
 mod region;
 mod restore;
 mod server;
@@ -128,6 +129,8 @@ pub(crate) enum Command {
     /// Manage projects
     #[command(subcommand)]
     Project(project::ProjectCommand),
+    /// Show the limits and usage of a project, or change its limits
+    Quota(quota::QuotaArgs),
     /// Manage the members of a project
     #[command(subcommand)]
     Members(members::MembersCommand),
@@ -196,6 +199,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Key(command) => block_on(key::key(app, &command)),
         Command::User(command) => block_on(user::user(app, command)),
         Command::Team(command) => block_on(team::team(app, command)),
+        Command::Quota(args) => block_on(quota::quota(app, args)),
         Command::Project(command) => block_on(project::project(app, command)),
         Command::Members(command) => block_on(members::members(app, command)),
         Command::Audit(command) => block_on(audit::audit(app, &command)),

@@ -216,6 +216,11 @@ pub trait Kind: Send + Sync + 'static {
         false
     }
 
+    /// Returns true if a list must add computed fields to this object, although the kind is served as stored.
+    fn has_computed_fields(&self, _stored: &[u8]) -> bool {
+        false
+    }
+
     /// Converts a stored object into the form that clients see.
     fn present(&self, object: Value) -> Value {
         object

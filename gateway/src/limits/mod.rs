@@ -12,5 +12,5 @@ mod responses;
 
 pub(crate) use connections::{Connection, Connections};
 pub(crate) use limiter::{Account, Limiter, Reservation};
-pub(crate) use quota::QuotaHook;
+pub(crate) use quota::{QuotaHook, RequestHooks};
 pub(crate) use responses::Delivery;

@@ -58,6 +58,23 @@ impl CommitHook for QuotaHook {
     }
 }
 
+/// Enforces the limits of a request's account, if it has any, and then the quotas of projects, which apply to everyone.
+pub(crate) struct RequestHooks {
+    pub(crate) limits: Option<QuotaHook>,
+    pub(crate) projects: Arc<dyn CommitHook>,
+}
+
+#[async_trait]
+impl CommitHook for RequestHooks {
+    async fn commit(&self, objects: Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
+        let objects = objects.with_hook(Arc::clone(&self.projects));
+        match &self.limits {
+            Some(limits) => limits.commit(objects, ops).await,
+            None => objects.commit(ops).await,
+        }
+    }
+}
+
 /// Returns the user for whom an operation starts or extends a session, and the name of that activity.
 fn login_activity(op: &Op) -> Option<(String, &'static str)> {
     let (value, activity) = match op {

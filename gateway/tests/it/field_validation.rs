@@ -102,19 +102,19 @@ async fn patch_is_validated_only_for_the_fields_it_adds() {
     assert_eq!(warnings(&warned), ["299 - \"unknown field \\\"spec.y\\\"\""]);
 }
 
-/// Setting a field that has no effect, such as a quota that is not enforced, produces a warning.
+/// Setting a field that has no effect, such as an integration that does not exist, produces a warning.
 #[tokio::test]
 async fn ignored_fields_produce_a_warning() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
-    let quotas = json!({ "project": { "pods": "5" } });
-    let limited = json!({ "metadata": { "name": "limited" }, "spec": { "quotas": quotas, "requireTemplate": { "disabled": true } } });
+    let argo = json!({ "enabled": true });
+    let limited = json!({ "metadata": { "name": "limited" }, "spec": { "argoCD": argo, "requireTemplate": { "disabled": true } } });
     let strict = "?fieldValidation=Strict";
     let created = admin.post(&format!("{API}/projects{strict}"), &limited).await;
-    assert_eq!(created.ok()["spec"]["quotas"], quotas, "the field must be preserved");
+    assert_eq!(created.ok()["spec"]["argoCD"], argo, "the field must be preserved");
     assert_eq!(
         warnings(&created),
-        ["299 - \"spec.quotas is stored but has no effect in this version\""]
+        ["299 - \"spec.argoCD is stored but has no effect in this version\""]
     );
     let path = format!("{API}/projects/limited{strict}");
     let renamed = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;

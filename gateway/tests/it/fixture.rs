@@ -247,6 +247,7 @@ impl Fixture {
         let ca_pem = pki.authority().cert_pem().to_owned();
         let seal_key = Sealer::generate(rng.as_ref());
         let mut deps = GatewayDeps {
+            tenants: objects.store().clone(),
             objects: objects.clone(),
             hub: hub.clone(),
             cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),

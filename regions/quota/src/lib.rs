@@ -1,22 +1,25 @@
-//! Enforces project quotas in the transactions of the management group.
+//! Enforces project quotas (docs/design/0037-quotas.md). The rules are in `hanse_api::quota`.
+//!
+//! - `instances`: checks the number of tenant clusters in the transaction that changes it.
+//! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.
+//! - `reserve`: makes reservations in the management group.
+//! - `count`: counts a tenant's usage in its key space, and voids its reservations.
+//! - `controller`: decides when to count, from the watches in `changes`.
+//! - `ledger`: reads quotas and accounts; `usage`: what a stored pod, claim or service counts for.
+//! - `status`: the usage that a project's status shows; `table`: per-key state in memory.
 
-use hanse_state::objects::{ObjectError, Objects, Op};
+mod changes;
+mod controller;
+mod count;
+mod instances;
+mod ledger;
+mod reserve;
+mod status;
+mod store;
+mod table;
+mod usage;
 
-/// Checks the instance quotas for `ops`, which may create, wake or change tenant clusters. Returns operations to append
-/// to the same transaction. They fail if another write has used the quota in the meantime; the caller then tries again.
-///
-/// # Errors
-///
-/// Returns [`ObjectError::Rejected`] with a 403 status if a quota would be exceeded, or the error of the store.
-pub async fn admit(_objects: &Objects, _ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
-    Ok(Vec::new()) // PLACEHOLDER(quotas)
-}
-
-/// Commits `ops` within the instance quotas. Conflicts with other users of the quota are retried.
-///
-/// # Errors
-///
-/// Returns the errors of [`admit`] and of the commit.
-pub async fn commit(objects: &Objects, ops: Vec<Op>) -> Result<i64, ObjectError> {
-    objects.commit(ops).await // PLACEHOLDER(quotas)
-}
+pub use controller::{QuotaCache, QuotaController, follow};
+pub use instances::{InstanceQuotas, admit, commit, guarded_project};
+pub use status::{project_quotas, project_status};
+pub use store::{Directory, QuotaStore, Subject};

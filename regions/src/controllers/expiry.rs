@@ -148,6 +148,10 @@ async fn should_delete(objects: &Objects, step: &DeleteExpired, stored: &StoredO
         let value = objects.get_local_value(&charge.spec.key).await?;
         return Ok(charge.spec.remaining(value.as_deref()).is_none());
     }
+    if let Some(project) = hanse_quota::guarded_project(&stored.name).filter(|_| kind == QUOTA_GUARDS) {
+        let key = ObjectKey::new(&hanse_api::kinds::PROJECTS, "", project);
+        return Ok(objects.get_local(&key).await?.is_none());
+    }
     if kind == KEY_ACTIVITIES {
         let key = ObjectKey::new(&ACCESS_KEYS, "", &stored.name);
         return Ok(objects.get_local(&key).await?.is_none());

@@ -23,7 +23,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("tunnel", "meta api runtime"),
     ("consensus", "meta runtime state etcd"),
     ("controller", "meta api runtime state"),
-    ("quota", "meta api runtime state"),
+    ("quota", "meta api runtime state controller"),
     ("apiserver", "meta api runtime state"),
     ("audit", "meta api runtime state apiserver"),
     ("auth", "meta api runtime state apiserver"),

@@ -295,23 +295,12 @@ async fn commit(
         .await?;
     let guards = server.hooks.admit_create(call.kind, &object).await?;
     let key = ObjectKey::new(call.kind.stored_as(), call.namespace(), &name);
-    if call.dry_run {
-        let taken = server
-            .backend
-            .objects
-            .get(&key)
-            .await
-            .map_err(|e| registry_error(&e))?
-            .is_some();
-        return Ok(if taken {
-            CommitOutcome::NameTaken(name)
-        } else {
-            CommitOutcome::Created(object)
-        });
-    }
     let mut ops = vec![Op::Create { key, value }];
     ops.extend(guards);
-    match server.backend.objects.commit(ops).await {
+    // A dry run also commits, without effect, so that quotas are checked.
+    let dry_run = call.dry_run.then(|| server.backend.objects.dry_run());
+    match dry_run.as_ref().unwrap_or(&server.backend.objects).commit(ops).await {
+        Ok(_) if call.dry_run => Ok(CommitOutcome::Created(object)),
         Ok(revision) => {
             object::meta_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
             Ok(CommitOutcome::Created(object))

@@ -229,6 +229,16 @@ async fn decorate(
     items: &mut Vec<Item>,
 ) -> Result<(), Box<Status>> {
     if kind.is_served_as_stored(caller.extended) {
+        for item in items {
+            if let Item::Stored(stored) = &*item
+                && kind.has_computed_fields(&stored.value)
+            {
+                let mut values = [Backend::parse(stored)?];
+                server.hooks.decorate(kind, caller, &mut values).await;
+                let [value] = values;
+                *item = Item::Decoded(value);
+            }
+        }
         return Ok(());
     }
     let values = std::mem::take(items).into_iter().map(Item::value);

@@ -380,12 +380,13 @@ async fn write(
                 expected,
             }
         };
-        if !call.dry_run {
-            match backend.objects.commit(vec![op]).await {
-                Ok(new_revision) => revision = new_revision,
-                Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
-                Err(error) => return Err(registry_error(&error)),
-            }
+        // A dry run also commits, without effect, so that quotas are checked.
+        let dry_run = call.dry_run.then(|| backend.objects.dry_run());
+        match dry_run.as_ref().unwrap_or(&backend.objects).commit(vec![op]).await {
+            Ok(_) if call.dry_run => {}
+            Ok(new_revision) => revision = new_revision,
+            Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
+            Err(error) => return Err(registry_error(&error)),
         }
     }
     object::meta_mut(&mut merged).insert("resourceVersion".into(), revision.to_string().into());

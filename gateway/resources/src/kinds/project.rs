@@ -3,11 +3,13 @@
 //! requires it to be empty.
 
 pub(crate) mod contents;
+pub(super) mod quotas;
 pub(crate) mod subresources;
 
 use super::deletion_protection::check_deletion_protection;
 use super::grants::admit_owner;
 use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
@@ -15,7 +17,7 @@ use hanse_api::resources::project;
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors::registry_error;
-use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, wide_column};
 use hanse_apiserver::object;
@@ -89,6 +91,10 @@ impl Kind for Projects {
         true
     }
 
+    fn has_computed_fields(&self, stored: &[u8]) -> bool {
+        std::str::from_utf8(stored).is_ok_and(|text| text.contains("\"quotas\":"))
+    }
+
     fn columns(&self) -> &'static [Column] {
         const COLUMNS: &[Column] = &[wide_column("Display Name", "Human-readable name")];
         COLUMNS
@@ -105,6 +111,9 @@ impl Kind for Projects {
     /// Forbids removing the contents finalizer from a terminating project, which would orphan its objects.
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
         let mut errors = self.validate(new);
+        // Limits that an earlier version stored unchecked must not block unrelated changes.
+        let existing = quotas::of(old).validate();
+        errors.retain(|error| !existing.contains(error));
         let has_finalizer = |object: &Value| object::finalizers(object).contains(&FINALIZER_CONTENTS);
         if object::is_terminating(old) && has_finalizer(old) && !has_finalizer(new) {
             errors.push(Cause {
@@ -150,6 +159,12 @@ impl KindHooks for Projects {
                 .await?;
         }
         admit_owner(authz_context, Some(object::name(new)), Some(old), new).await
+    }
+
+    async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
+        for project in objects {
+            quotas::add_status(&context.backend.objects, project).await;
+        }
     }
 
     async fn admit_delete(

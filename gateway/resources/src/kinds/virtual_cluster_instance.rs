@@ -206,6 +206,7 @@ impl KindHooks for VirtualClusterInstances {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         admit_auto_deletion(authz_context, old, new).await?;
         admit_version(authz_context.backend, old, new).await?;
+        super::project::quotas::admit_owner(authz_context, old, new).await?;
         admit_grants(authz_context, kind, old, new).await
     }
 

@@ -1,0 +1,144 @@
+//! The names that a quota may limit. Those of compute resources are the names of a Kubernetes ResourceQuota.
+
+use super::Amounts;
+use crate::name::{check_subdomain, qualified_name_errors};
+use crate::quantity::Quantity;
+
+const INSTANCES: &str = "virtualclusterinstances";
+/// Names for error messages.
+pub(super) const COMPUTE_EXAMPLES: &str =
+    "a name such as pods, requests.cpu, limits.memory, requests.nvidia.com/gpu, requests.storage or count/secrets";
+
+/// A resource of tenant clusters whose objects count against quotas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CountedResource {
+    /// Plural name, followed by the API group if there is one.
+    pub name: &'static str,
+    /// Prefix of the keys under which kube-apiserver stores the objects.
+    pub prefix: &'static str,
+}
+
+const fn resource(name: &'static str, prefix: &'static str) -> CountedResource {
+    CountedResource { name, prefix }
+}
+
+/// All resources whose objects count against quotas.
+pub const COUNTED_RESOURCES: &[CountedResource] = &[
+    CountedResource::PODS,
+    CountedResource::CLAIMS,
+    CountedResource::SERVICES,
+    resource("configmaps", "/registry/configmaps/"),
+    resource("secrets", "/registry/secrets/"),
+    resource("replicationcontrollers", "/registry/controllers/"),
+    resource("resourcequotas", "/registry/resourcequotas/"),
+    resource("endpoints", "/registry/services/endpoints/"),
+    resource("deployments.apps", "/registry/deployments/"),
+    resource("replicasets.apps", "/registry/replicasets/"),
+    resource("statefulsets.apps", "/registry/statefulsets/"),
+    resource("daemonsets.apps", "/registry/daemonsets/"),
+    resource("jobs.batch", "/registry/jobs/"),
+    resource("cronjobs.batch", "/registry/cronjobs/"),
+    resource("ingresses.networking.k8s.io", "/registry/ingress/"),
+    resource("resourceclaims.resource.k8s.io", "/registry/resourceclaims/"),
+];
+
+impl CountedResource {
+    /// Pods.
+    pub const PODS: Self = resource("pods", "/registry/pods/");
+    /// PersistentVolumeClaims.
+    pub const CLAIMS: Self = resource("persistentvolumeclaims", "/registry/persistentvolumeclaims/");
+    /// Services.
+    pub const SERVICES: Self = resource("services", "/registry/services/specs/");
+
+    /// Returns the resource whose objects the quota `name` limits, or `None` if it cannot be enforced.
+    pub fn of_quota(name: &str) -> Option<Self> {
+        let counted = |resource: &&Self| {
+            name.strip_prefix("count/") == Some(resource.name) || (name == resource.name && resource.has_short_name())
+        };
+        if let Some(resource) = COUNTED_RESOURCES.iter().find(counted) {
+            return Some(*resource);
+        }
+        if let Some((class, rest)) = name.split_once(".storageclass.storage.k8s.io/") {
+            let is_valid = check_subdomain(class).is_ok() && [Self::CLAIMS.name, "requests.storage"].contains(&rest);
+            return is_valid.then_some(Self::CLAIMS);
+        }
+        match name {
+            "requests.storage" => return Some(Self::CLAIMS),
+            "services.nodeports" | "services.loadbalancers" => return Some(Self::SERVICES),
+            _ => {}
+        }
+        let (base, is_qualified) = (base_name(name), base_name(name) != name);
+        let is_standard = ["cpu", "memory", "ephemeral-storage"].contains(&base) || is_huge_pages(base);
+        let is_extended = is_qualified && base.contains('/') && qualified_name_errors(base).is_empty();
+        (is_standard || is_extended).then_some(Self::PODS)
+    }
+
+    /// Returns true if a quota can also limit the number of objects without the prefix `count/`.
+    pub fn has_short_name(&self) -> bool {
+        !self.name.contains('.') && self.name != "endpoints"
+    }
+}
+
+/// Returns a name without `requests.` or `limits.`.
+fn base_name(name: &str) -> &str {
+    let base = name.strip_prefix("requests.").or_else(|| name.strip_prefix("limits."));
+    base.unwrap_or(name)
+}
+
+fn is_huge_pages(base: &str) -> bool {
+    let size = base.strip_prefix("hugepages-");
+    size.is_some_and(|size| size.len() <= 16 && size.parse::<Quantity>().is_ok())
+}
+
+fn is_bytes(name: &str) -> bool {
+    let base = base_name(name);
+    ["memory", "ephemeral-storage", "storage"].contains(&base)
+        || is_huge_pages(base)
+        || name.ends_with("/requests.storage")
+}
+
+/// Returns true if a limit may have a fraction.
+pub(super) fn is_divisible(name: &str) -> bool {
+    base_name(name) == "cpu" || is_bytes(name)
+}
+
+/// Formats an amount in the unit that is usual for `name`.
+pub fn format_amount(name: &str, amount: Quantity) -> String {
+    match is_bytes(name) {
+        true => amount.to_bytes_string(),
+        false => amount.to_string(),
+    }
+}
+
+/// Returns true if `name` limits a number of management objects. Hanse has no spaces and node claims, so their numbers
+/// are always zero.
+pub(super) fn is_instance_count(name: &str) -> bool {
+    let kinds = [
+        (INSTANCES, ".template="),
+        ("spaceinstances", ".template="),
+        ("nodeclaims", ".provider="),
+    ];
+    kinds.into_iter().any(|(kind, selector)| {
+        let Some(rest) = name.strip_prefix(kind) else {
+            return false;
+        };
+        let rest = rest.strip_prefix(".active").unwrap_or(rest);
+        rest.is_empty()
+            || rest
+                .strip_prefix(selector)
+                .is_some_and(|name| check_subdomain(name).is_ok())
+    })
+}
+
+/// Returns what one tenant cluster counts for in instance quotas.
+pub fn instance_amounts(is_active: bool, template: Option<&str>) -> Amounts {
+    let mut suffixes = vec![String::new()];
+    suffixes.extend(template.map(|template| format!(".template={template}")));
+    if is_active {
+        suffixes.push(".active".to_owned());
+        suffixes.extend(template.map(|template| format!(".active.template={template}")));
+        suffixes.extend(template.map(|template| format!(".template={template}.active")));
+    }
+    let amount = |suffix: String| (format!("{INSTANCES}{suffix}"), Quantity::ONE);
+    suffixes.into_iter().map(amount).collect()
+}

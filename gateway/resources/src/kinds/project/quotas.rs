@@ -1,0 +1,67 @@
+//! The parts of project quotas that belong to admission and to reads. `hanse-quota` enforces the limits.
+
+use crate::admission::AuthzContext;
+use hanse_api::access::{ObjectAccess, Owner};
+use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::quota::Quotas;
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object;
+use hanse_state::objects::Objects;
+use serde_json::{Value, json};
+
+/// Returns the quotas of a project.
+pub(super) fn of(project: &Value) -> Quotas {
+    hanse_api::json::decode(&project["spec"]["quotas"]).unwrap_or_default()
+}
+
+/// Adds `status.quotas` to a project that has quotas.
+pub(super) async fn add_status(objects: &Objects, project: &mut Value) {
+    let quotas = of(project);
+    if quotas.is_empty() {
+        return;
+    }
+    let name = object::name(project).to_owned();
+    match hanse_quota::project_status(objects, &name, &quotas).await {
+        Ok(status) => {
+            object::member_mut(project, "status").insert("quotas".into(), json!(status));
+        }
+        Err(error) => tracing::warn!(project = name, %error, "cannot compute the usage of a project's quotas"),
+    }
+}
+
+/// Keeps members from escaping their quota by giving a tenant cluster to another owner or to no one. They could keep
+/// using it with credentials that it has issued.
+pub(crate) async fn admit_owner(
+    authz_context: AuthzContext<'_>,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Box<Status>> {
+    let owner_of = |tenant: &Value| ObjectAccess::from_non_cluster_spec(&tenant["spec"]).owner;
+    let (owner, namespace) = (owner_of(new), object::meta_str(new, "namespace"));
+    // Creating a tenant cluster for someone else is reserved for a project's administrators in any case.
+    if old.is_none_or(|old| owner_of(old) == owner) || owner.is_only(authz_context.principal) {
+        return Ok(());
+    }
+    let quotas = hanse_quota::project_quotas(&authz_context.backend.objects, namespace).await;
+    if quotas.map_err(|error| registry_error(&error))?.user.is_empty() {
+        return Ok(());
+    }
+    let (allowed, problem) = if owner == Owner::default() {
+        let project = ("", project_of_namespace(namespace));
+        let allowed = authz_context
+            .require("update", &PROJECTS, Some("quotas"), project)
+            .await;
+        (allowed, "its tenant clusters must keep an owner")
+    } else {
+        let (kind, target) = (&VIRTUAL_CLUSTER_INSTANCES, (namespace, None));
+        let allowed = authz_context.require("create", kind, Some("access"), target).await;
+        (
+            allowed,
+            "only its administrators may give a tenant cluster to another owner",
+        )
+    };
+    let message = format!("the project has per-user quotas, so {problem}");
+    allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
+}

@@ -1,0 +1,231 @@
+//! Reads quotas, tenant clusters and accounts from the local replica of the management group.
+
+use hanse_api::access::{ObjectAccess, Owner};
+use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::quota::{Account, Amounts, Holding, QuotaAccount, Quotas, instance_amounts, parse_compute_limits};
+use hanse_api::resources::virtual_cluster_instance::SleepStatus;
+use hanse_api::resources::{ClusterRef, TemplateRef, TenantStore, VciStatus, VirtualClusterInstance};
+use hanse_api::tenant_config::TenantConfig;
+use hanse_api::{Reason, Status};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::{Access, keys, pb};
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Page size for tenant clusters. Each may be about a megabyte.
+const INSTANCE_PAGE: i64 = 64;
+
+/// Returns the error for a request that the client must not repeat unchanged, or not yet.
+pub(crate) fn rejected(reason: Reason, message: impl Into<String>) -> ObjectError {
+    ObjectError::Rejected(Box::new(Status::new(reason, message)))
+}
+
+fn undecodable(key: &ObjectKey) -> ObjectError {
+    rejected(
+        Reason::InternalError,
+        format!("{key} cannot be decoded; an administrator must repair it"),
+    )
+}
+
+/// Returns the precondition that an object is still as it was `found`.
+pub(crate) fn unchanged(key: ObjectKey, found: Option<&StoredObject>) -> Op {
+    let revision = found.map_or(0, |stored| stored.revision);
+    Op::Require { key, revision }
+}
+
+/// Returns the operation that writes `value` over the object at `revision`, or creates it.
+pub(crate) fn upsert(key: ObjectKey, value: &Value, revision: Option<i64>) -> Op {
+    let value = value.to_string().into();
+    match revision {
+        Some(expected) => Op::Update { key, value, expected },
+        None => Op::Create { key, value },
+    }
+}
+
+/// Returns the operation that writes an account.
+pub(crate) fn put_account(key: ObjectKey, account: &Account, revision: Option<i64>) -> Op {
+    upsert(key, &serde_json::json!({ "spec": account }), revision)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ProjectFields {
+    spec: ProjectSpecFields,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ProjectSpecFields {
+    quotas: Quotas,
+}
+
+pub(crate) fn decode_quotas(project: &[u8]) -> Option<Quotas> {
+    Some(serde_json::from_slice::<ProjectFields>(project).ok()?.spec.quotas)
+}
+
+/// Returns the quotas of the project with this namespace, and the precondition that they have not changed.
+pub(crate) async fn load_quotas(objects: &Objects, namespace: &str) -> Result<(Quotas, Op), ObjectError> {
+    let key = ObjectKey::new(&PROJECTS, "", project_of_namespace(namespace).unwrap_or(namespace));
+    let found = objects.get_local(&key).await?;
+    let quotas = match &found {
+        Some(stored) => decode_quotas(&stored.value).ok_or_else(|| undecodable(&key))?,
+        None => Quotas::default(),
+    };
+    Ok((quotas, unchanged(key, found.as_ref())))
+}
+
+/// The few fields of a tenant cluster that instance quotas depend on. Decoding all of it is several times slower.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct InstanceFields {
+    spec: InstanceSpecFields,
+    status: InstanceStatusFields,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct InstanceSpecFields {
+    owner: Value,
+    template_ref: Option<TemplateRef>,
+    cluster_ref: ClusterRef,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct InstanceStatusFields {
+    sleep: SleepStatus,
+}
+
+/// A tenant cluster, as instance quotas see it.
+pub(crate) struct Instance {
+    pub(crate) cluster: String,
+    pub(crate) holding: Holding,
+}
+
+impl Instance {
+    /// Decodes a stored tenant cluster. One that cannot be decoded counts as active and without an owner.
+    pub(crate) fn decode(value: &[u8]) -> Self {
+        let InstanceFields { spec, status } = serde_json::from_slice(value).unwrap_or_default();
+        let status = VciStatus {
+            sleep: status.sleep,
+            ..VciStatus::default()
+        };
+        let template = spec.template_ref.as_ref().map(|reference| reference.name.as_str());
+        let holding = Holding {
+            owner: ObjectAccess::from_fields(|field| (field == "owner").then_some(&spec.owner)).owner,
+            amounts: instance_amounts(!status.is_asleep(), template.filter(|name| !name.is_empty())),
+        };
+        let cluster = spec.cluster_ref.cluster;
+        Self { cluster, holding }
+    }
+
+    /// Returns the tenant clusters in a namespace, by name.
+    pub(crate) async fn list(objects: &Objects, namespace: &str) -> Result<BTreeMap<String, Self>, ObjectError> {
+        let pages = objects.pager(&VIRTUAL_CLUSTER_INSTANCES, Some(namespace));
+        let (mut pages, mut instances) = (pages.local().page_size(INSTANCE_PAGE), BTreeMap::new());
+        while let Some(list) = pages.next().await? {
+            for stored in list.items {
+                instances.insert(stored.name, Self::decode(&stored.value));
+            }
+        }
+        Ok(instances)
+    }
+}
+
+/// The owner and the own compute limits of a tenant cluster.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct TenantPolicy {
+    pub(crate) owner: Owner,
+    pub(crate) limits: Amounts,
+}
+
+impl TenantPolicy {
+    pub(crate) fn decode(value: &[u8]) -> Self {
+        let instance = hanse_api::json::from_slice::<VirtualClusterInstance>(value).ok();
+        let config = instance.as_ref().map(TenantConfig::of).unwrap_or_default();
+        Self {
+            owner: Instance::decode(value).holding.owner,
+            limits: parse_compute_limits(&config.resource_quota),
+        }
+    }
+
+    /// Returns the policy of a tenant cluster, and the precondition that the tenant cluster has not changed.
+    pub(crate) async fn load(objects: &Objects, namespace: &str, name: &str) -> Result<(Self, Op), ObjectError> {
+        let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, name);
+        let found = objects.get_local(&key).await?;
+        let policy = found.as_ref().map(|stored| Self::decode(&stored.value));
+        Ok((policy.unwrap_or_default(), unchanged(key, found.as_ref())))
+    }
+}
+
+/// Returns the ID of the key space in a stored `TenantStore`.
+pub(crate) fn decode_tenant_id(store: &[u8]) -> Option<String> {
+    Some(serde_json::from_slice::<TenantStore>(store).ok()?.spec.tenant)
+}
+
+/// Decodes an account. One that cannot be decoded has counted nothing, so it is counted again.
+pub(crate) fn decode_account(value: &[u8]) -> Account {
+    serde_json::from_slice::<QuotaAccount>(value).unwrap_or_default().spec
+}
+
+/// The accounts of all tenants of one project that have a key space.
+pub(crate) struct Ledger {
+    /// Accounts and their revisions, by the name of the tenant cluster. `None` if the tenant was not counted yet.
+    pub(crate) accounts: BTreeMap<String, Option<(Account, i64)>>,
+    /// Preconditions that the ledger has not grown.
+    pub(crate) guards: [Op; 2],
+}
+
+impl Ledger {
+    /// Reads the ledger. This server must have applied `revision`.
+    pub(crate) async fn load(objects: &Objects, namespace: &str, revision: i64) -> Result<Self, ObjectError> {
+        let mut stored = BTreeMap::new();
+        let mut pages = objects.pager(&QUOTA_ACCOUNTS, Some(namespace)).local();
+        while let Some(list) = pages.next().await? {
+            for account in list.items {
+                stored.insert(account.name, (decode_account(&account.value), account.revision));
+            }
+        }
+        let prefix = keys::namespace_prefix(&TENANT_STORES, namespace).into_bytes();
+        let request = pb::RangeRequest {
+            range_end: keys::prefix_end(&prefix).into(),
+            key: prefix.into(),
+            keys_only: true,
+            serializable: true,
+            ..Default::default()
+        };
+        let mut accounts = BTreeMap::new();
+        for store in objects.store().range(&Access::registry(), request).await?.kvs {
+            let Some((_, name)) = keys::split_object_key(&TENANT_STORES, &store.key) else {
+                continue;
+            };
+            // An account that is older than the store belongs to a deleted tenant of the same name.
+            let account = stored
+                .remove(name)
+                .filter(|(_, written)| *written >= store.create_revision);
+            accounts.insert(name.to_owned(), account);
+        }
+        let guards = [
+            Op::none_modified_since(&QUOTA_ACCOUNTS, namespace, revision),
+            Op::none_created_since(&TENANT_STORES, namespace, revision),
+        ];
+        Ok(Self { accounts, guards })
+    }
+
+    /// Returns the tenants for which any of `names` is not counted.
+    pub(crate) fn uncounted(&self, names: &BTreeSet<String>) -> Vec<String> {
+        let is_counted = |account: &Option<(Account, i64)>| account.as_ref().is_some_and(|(a, _)| a.counts(names));
+        let uncounted = self.accounts.iter().filter(|(_, account)| !is_counted(account));
+        uncounted.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Returns the usage of all tenants but one.
+    pub(crate) fn others(&self, name: &str) -> Vec<Holding> {
+        let others = self.accounts.iter().filter(|(other, _)| *other != name);
+        others
+            .filter_map(|(_, account)| Some(account.as_ref()?.0.holding()))
+            .collect()
+    }
+}
