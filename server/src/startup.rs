@@ -349,12 +349,7 @@ async fn serve(
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
         sealer: secrets.sealer.clone(),
-        cluster_status: Arc::new(LiveStatus {
-            node: node.clone(),
-            objects: objects.clone(),
-            rng: Arc::clone(&context.rng),
-            agents_ready: await_agents(node, Arc::clone(&hub) as _, &context.clock, &context.supervisor),
-        }),
+        cluster_status: live_status(context, (node, &objects), Arc::clone(&hub) as _),
         backups: backups(config, context, &secrets.sealer, (node, engine))?,
         metrics: context.metrics.clone(),
         supervisor: context.supervisor.clone(),
@@ -392,6 +387,20 @@ fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions
     hanse_regions::upgrades::export_metrics(&context.metrics, regions.cache());
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
+}
+
+/// Returns the source of the servers' live status.
+fn live_status(
+    context: &ProcessContext,
+    (node, objects): (&Node, &Objects),
+    hub: Arc<dyn hanse_tunnel::AgentHub>,
+) -> Arc<LiveStatus> {
+    Arc::new(LiveStatus {
+        node: node.clone(),
+        objects: objects.clone(),
+        rng: Arc::clone(&context.rng),
+        agents_ready: await_agents(node, hub, &context.clock, &context.supervisor),
+    })
 }
 
 /// Opens the administrators' etcd endpoint, if it is configured.

@@ -168,7 +168,7 @@ async fn move_accounts(
     Ok(ops)
 }
 
-/// Checks the compute quotas if `ops` restore a deleted tenant cluster, whose key space still holds its pods and claims.
+/// Checks the compute quotas if `ops` restore a deleted tenant cluster, whose key space still holds its pods.
 /// Returns the operations that charge them. No host can write to that key space before the restore has committed.
 async fn admit_restore(objects: &Objects, tenants: &dyn Store, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
     let (Some((key, instance)), Some((_, store))) =
