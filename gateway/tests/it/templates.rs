@@ -263,6 +263,27 @@ async fn unrelated_updates_work_without_the_template() {
 }
 
 #[tokio::test]
+async fn template_with_an_older_kubernetes_version_is_rejected() {
+    let fixture = start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let old = values("controlPlane:\n  distro:\n    k8s:\n      version: v1.33.4\n");
+    admin
+        .post(TEMPLATES, &object("missing", json!({ "template": old })))
+        .await
+        .ok();
+    bob.post(VCIS, &from_template("small")).await.ok();
+    let running = json!({ "status": { "kubernetesVersion": "v1.34.3", "appliedTemplate": { "name": "small" } } });
+    admin.merge(&format!("{DEV}/status"), &running).await.ok();
+    let switch = |name: &str| json!({ "spec": { "templateRef": { "name": name } } });
+    assert_rejected(&bob.merge(DEV, &switch("missing")).await, 422, "spec.templateRef");
+    let switched = bob.merge(DEV, &switch("versioned")).await.ok();
+    assert!(
+        rendered(&switched).contains("3h"),
+        "only the controller replaces the definition"
+    );
+}
+
+#[tokio::test]
 async fn default_template_applies_only_to_callers_who_need_one() {
     let fixture = start().await;
     let plain = |name: &str| object(name, json!({}));

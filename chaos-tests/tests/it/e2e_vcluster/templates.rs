@@ -40,7 +40,7 @@ fn vcluster_cli_creates_and_upgrades_from_templates() -> Result<()> {
     let refused = bob.expect_failure(&create("dev", &["--template", "gpu"]))?;
     ensure!(refused.contains("allowed template"), "{refused}");
 
-    bob.vcluster(&create("dev", &["--set-param", "team=blue"]))?;
+    bob.vcluster(&create("dev", &["--set-params", "team=blue"]))?;
     let printed = print_kubeconfig(&bob, "dev")?;
     let wait_for_team = |team: &str| {
         installation.wait_until("the template's object", TIMEOUT, || {
@@ -63,7 +63,7 @@ fn vcluster_cli_creates_and_upgrades_from_templates() -> Result<()> {
     // Switch to a versioned template, and then change a parameter without naming the version again.
     fs::write(bob.path("pods.yaml"), "pods: 30\n")?;
     let standard = ["--upgrade", "--template", "standard", "--params", "pods.yaml"];
-    for (flags, pods) in [(&[][..], "30"), (&["--set-param", "pods=40"][..], "40")] {
+    for (flags, pods) in [(&[][..], "30"), (&["--set-params", "pods=40"][..], "40")] {
         bob.vcluster(&create("dev", &[&standard[..], flags].concat()))?;
         installation.wait_until("the new definition", TIMEOUT, || {
             let path = "jsonpath={.spec.templateRef.version} {.status.virtualCluster.helmRelease.values}";

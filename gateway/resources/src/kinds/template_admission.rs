@@ -3,6 +3,7 @@
 //! Only what a request changes is checked, so a tenant cluster can still be updated after its template was deleted or
 //! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.
 
+use super::kubernetes_version::admit_version;
 use super::tenant_deletion::admit_auto_deletion;
 use crate::admission::{AuthzContext, TypedChange};
 use crate::context::Context;
@@ -75,7 +76,12 @@ pub(super) async fn admit(
         future["status"]["virtualCluster"] = definition(&admission.tenant).clone();
     }
     admit_auto_deletion(AuthzContext::new(context, principal), old, &future).await?;
-    reject_invalid(&name, validation_errors(kind, old, &future))
+    reject_invalid(&name, validation_errors(kind, old, &future))?;
+    if old.is_some() {
+        // For a create, the later admission sees the definition itself.
+        admit_version(&context.backend, old, &future).await?;
+    }
+    Ok(())
 }
 
 /// Admits the restore of a deleted tenant cluster. It keeps its rendered definition, so the template need not exist.
