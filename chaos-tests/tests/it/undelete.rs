@@ -4,9 +4,12 @@ use anyhow::{Result, ensure};
 use hanse_chaos_tests::Installation;
 use serde_json::{Value, json};
 
+const MANAGEMENT: &str = "hanse_management";
+
 #[test]
 fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged() -> Result<()> {
     let installation = Installation::up_with_regions(164, &["eu"])?;
+    installation.hanse(&["connect", "--management", "--no-switch"])?;
     let context = installation.create_tenant("work", "eu")?;
     installation.kubectl(&context, &["create", "configmap", "kept", "--from-literal=answer=42"])?;
     installation.kubectl(&context, &["create", "serviceaccount", "robot"])?;
@@ -25,7 +28,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     ensure!(installation.hanse(&["undelete", "--list"])?.contains("work-"));
     ensure!(
         installation
-            .kubectl("hanse_management", &["get", "dvc", "-A"])?
+            .kubectl(MANAGEMENT, &["get", "dvc", "-A"])?
             .contains("work-")
     );
 
@@ -42,6 +45,19 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let result = installation.kubectl(context, &["create", "-o=json", "-f", &review.to_string_lossy()])?;
     let status = &serde_json::from_str::<Value>(&result)?["status"];
     ensure!(status["authenticated"] == true, "{status}");
+
+    // The same works with kubectl.
+    installation.kubectl(MANAGEMENT, &["-n", "p-default", "delete", "vci", "again"])?;
+    let query = r#"-o=jsonpath={.items[?(@.spec.name=="again")].metadata.name}"#;
+    let id = installation.kubectl(MANAGEMENT, &["-n", "p-default", "get", "dvc", query])?;
+    let request = installation.scratch_path("restore.json");
+    std::fs::write(&request, r#"{"spec":{"name":"again"}}"#)?;
+    let path =
+        format!("/kubernetes/management/apis/hanse.dev/v1/namespaces/p-default/deletedvirtualclusters/{id}/restore");
+    installation.kubectl(
+        MANAGEMENT,
+        &["create", "-f", &request.to_string_lossy(), "--raw", &path],
+    )?;
 
     installation.hanse(&["delete", "again", "--purge"])?;
     ensure!(installation.hanse(&["undelete", "--list", "-o", "json"])?.trim() == "[]");

@@ -7,6 +7,7 @@ use hanse_api::resources::VirtualClusterInstance;
 use hanse_gateway::access_key;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::{Access, pb};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -235,4 +236,41 @@ async fn first_owner_is_recorded_and_cannot_be_forged() {
         .ok();
     let updated = eve.merge(&path, &annotate(KEY, "user:eve")).await.ok();
     assert_eq!(updated["metadata"]["annotations"][KEY], "user:bob");
+}
+
+#[tokio::test]
+async fn restore_cannot_exceed_the_projects_quotas() {
+    let fixture = start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let path = create(&fixture, "dev", &["get"]).await;
+    let tenant = admin.get(&path).await.ok();
+    let access = Access::tenant(tenant["metadata"]["uid"].as_str().unwrap());
+    let put_pod = |name: &str| {
+        let put = pb::PutRequest {
+            key: format!("/registry/pods/default/{name}").into(),
+            value: "k8s\0".into(),
+            ..Default::default()
+        };
+        pb::RequestOp {
+            request: Some(pb::request_op::Request::RequestPut(put)),
+        }
+    };
+    let txn = pb::TxnRequest {
+        success: vec![put_pod("a"), put_pod("b")],
+        ..Default::default()
+    };
+    fixture.objects.store().txn(&access, txn).await.unwrap();
+    let restore = format!("{}/restore", retain(&fixture, "dev", DAY).await);
+    let quotas = |tenants: &str, pods: &str| json!({ "spec": { "quotas": { "project": { "virtualclusterinstances": tenants, "count/pods": pods } } } });
+    for (limits, exceeded) in [
+        (quotas("0", "2"), "virtualclusterinstances"),
+        (quotas("1", "1"), "pods"),
+    ] {
+        admin.merge(PROJECT, &limits).await.ok();
+        let rejected = bob.post(&restore, &json!({})).await.fails(403);
+        let message = rejected["message"].as_str().unwrap();
+        assert!(message.contains("quota") && message.contains(exceeded), "{message}");
+    }
+    admin.merge(PROJECT, &quotas("1", "2")).await.ok();
+    bob.post(&restore, &json!({})).await.ok();
 }
