@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use hanse_api::intent::{PreviousConfig, TenantIntent, TenantReport, UpgradeStage};
+use hanse_api::intent::{PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_api::kubernetes_version::{self as rules, Selector, Version};
 use hanse_api::resources::{ClusterStatus, TenantStore, VciStatus, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, SharedCache};
@@ -23,6 +23,8 @@ pub const UPGRADING: &str = "Upgrading";
 pub const PENDING: &str = "Pending";
 /// Reason of that condition once the configuration is in effect.
 pub const APPLIED: &str = "Applied";
+
+const REMEDY: &str = "correct the version or the configuration, for example with `hanse upgrade`";
 
 /// The version for a tenant's intent.
 struct DesiredVersion {
@@ -149,11 +151,19 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
         let message = format!("Kubernetes {running} with the requested configuration");
         Some(ObservedCondition::yes(CONFIGURATION_APPLIED, APPLIED, message))
     };
+    let rolled_back = |error: &str| {
+        let message = format!("{error}; Kubernetes {running} keeps the previous configuration; {REMEDY}");
+        no("RolledBack", message)
+    };
     let digest = desired.config_digest();
     let failed = report.and_then(|report| report.failed_config.as_ref());
     let failed = failed.filter(|failed| failed.digest == digest);
     let Some(report) = report.filter(|report| !report.config_digest.is_empty()) else {
         if let Some(failed) = failed {
+            if report.is_some_and(|report| report.state != TenantState::Failed) {
+                // The agent or the previous configuration is restarting.
+                return rolled_back(&failed.error);
+            }
             let remedy = "if its version or configuration is the cause, change that with `hanse upgrade`";
             let message = format!("the control plane does not start: {}; {remedy}", failed.error);
             return no("StartFailed", message);
@@ -172,13 +182,11 @@ fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantR
     let is_serving = report.config_digest == digest;
     if let Some(failed) = failed {
         let error = &failed.error;
-        let remedy = "correct the version or the configuration, for example with `hanse upgrade`";
         if is_serving {
-            let message = format!("the API server has the requested configuration, but {error}; {remedy}");
+            let message = format!("the API server has the requested configuration, but {error}; {REMEDY}");
             return no("ComponentFailed", message);
         }
-        let message = format!("{error}; Kubernetes {running} keeps serving with the previous configuration; {remedy}");
-        return no("RolledBack", message);
+        return rolled_back(error);
     }
     let stage = match (is_serving, report.upgrade) {
         (true, None | Some(UpgradeStage::Waiting | UpgradeStage::Starting)) => return applied(),
@@ -288,6 +296,7 @@ mod tests {
         for (serving, upgrade, failed, reason) in [
             ("", None, None, PENDING),
             ("", None, Some("new"), "StartFailed"),
+            ("", Some(Starting), Some("new"), "RolledBack"),
             ("old", None, None, UPGRADING),
             ("old", Some(Starting), None, UPGRADING),
             ("old", None, Some("earlier"), UPGRADING),
@@ -310,6 +319,11 @@ mod tests {
                 }
             };
             let report = TenantReport {
+                state: if reason == "StartFailed" {
+                    TenantState::Failed
+                } else {
+                    TenantState::Starting
+                },
                 config_digest: digest(serving),
                 upgrade,
                 failed_config: failed.map(|name| ApplyResult {

@@ -34,7 +34,7 @@ pub(crate) struct UpdateArgs {
     /// Apply the current content of the template now
     #[arg(long, conflicts_with = "values")]
     sync: bool,
-    /// Do not wait for the template to be applied
+    /// Do not wait for the template or the values to be applied
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
@@ -52,7 +52,11 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     if !write(&management, args).await? {
         return app.output.line(&format!("{} unchanged", args.name));
     }
-    if !args.no_wait && definition.values.is_none() {
+    if !args.no_wait && definition.values.is_some() {
+        let step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
+        let names = (args.project.project.as_str(), args.name.as_str());
+        super::upgrade::wait(app, &management, names, None, step, args.timeout.timeout).await?;
+    } else if !args.no_wait {
         let mut step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
         wait_resolved(&management, args, &mut step).await?;
         step.done("template applied");

@@ -74,16 +74,36 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
         step.done("requested; not waiting for it to finish");
         return app.output.line(&format!("upgrade of {name} requested"));
     }
-    let deadline = app.clock.mono() + args.timeout.timeout;
-    let details = format!("`hanse get {name} --project {}`", args.project.project);
+    let names = (args.project.project.as_str(), name.as_str());
+    wait(
+        app,
+        &management,
+        names,
+        args.kubernetes.as_deref(),
+        step,
+        args.timeout.timeout,
+    )
+    .await
+}
+
+/// Waits until a tenant cluster runs its current spec and the `requested` version, and prints the result.
+pub(super) async fn wait(
+    app: &App,
+    management: &ManagementClient,
+    (project, name): (&str, &str),
+    requested: Option<&str>,
+    mut step: Step,
+    timeout: Duration,
+) -> Result<()> {
+    let deadline = app.clock.mono() + timeout;
+    let details = format!("`hanse get {name} --project {project}`");
     loop {
-        let vci = tenant::require(&management, &args.project.project, name).await?;
+        let vci = tenant::require(management, project, name).await?;
         tenant::require_not_terminating(&vci)?;
-        let status = match progress(&vci, args.kubernetes.as_deref()) {
+        let status = match progress(&vci, requested) {
             Progress::Waiting(status) => status,
             Progress::Done => {
-                let names = (args.project.project.as_str(), name.as_str());
-                let warnings = wait_applied(app, &management, names, &mut step, args.timeout.timeout).await?;
+                let warnings = wait_applied(app, management, (project, name), &mut step, timeout).await?;
                 step.done("done");
                 warnings.iter().for_each(|warning| app.output.note(warning));
                 let version = text(&vci, "/status/kubernetesVersion");
@@ -102,7 +122,7 @@ pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
         };
         step.set_status(&status);
         if app.clock.mono() >= deadline {
-            let waited = format_duration(args.timeout.timeout);
+            let waited = format_duration(timeout);
             let message = format!("tenant cluster {name} is not upgraded after {waited}: {status}");
             let hint = format!("the upgrade continues in the background; check it with {details}");
             return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));

@@ -16,6 +16,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout of one step.
@@ -145,13 +147,13 @@ impl<H: Harness> Suite<'_, H> {
 
     /// Writes continuously until the returned future is awaited, which fails the test if any write has failed.
     fn write_continuously(&self) -> impl Future<Output = ()> + use<H> {
-        let (client, stop, revision) = (self.client.clone(), CancellationToken::new(), self.revision);
-        let stopped = stop.clone();
+        let (client, stop) = (self.client.clone(), CancellationToken::new());
+        let (stopped, series) = (stop.clone(), self.started.elapsed().as_micros());
         let writer = tokio::spawn(async move {
             let mut count = 0;
             while !stopped.is_cancelled() {
                 count += 1;
-                create_config_map(&client, format!("load-{revision}-{count}"))
+                create_config_map(&client, format!("load-{series}-{count}"))
                     .await
                     .unwrap();
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -237,10 +239,35 @@ impl<H: Harness> Suite<'_, H> {
         self.wait("the return", |report| report.is_some_and(is_ready)).await;
         self.assert_version_and_data(OLD_VERSION).await;
         let writes = self.write_continuously();
+        self.slow_request_spans_the_switch().await;
         let report = self.wait_serving("the upgrade", &self.desired.config_digest()).await;
         writes.await;
         assert_eq!((report.epoch, report.failed_config), (self.desired.epoch, None));
         self.assert_version_and_data(NEW_VERSION).await;
+    }
+
+    /// Starts a request before the traffic switches, and completes it once the new API server has served another.
+    async fn slow_request_spans_the_switch(&self) {
+        let body = r#"{"metadata":{"name":"slow"}}"#;
+        let head = format!(
+            "POST /api/v1/namespaces/default/configmaps HTTP/1.1\r\nHost: tenant\r\nConnection: close\r\n\
+             Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
+        let mut stream = TcpStream::connect(self.harness.gateway(&self.agent).await)
+            .await
+            .unwrap();
+        stream
+            .write_all([head.as_str(), &body[..1]].concat().as_bytes())
+            .await
+            .unwrap();
+        let is_draining = |report: &TenantReport| report.upgrade == Some(UpgradeStage::Draining);
+        self.wait("the switch", |report| report.is_some_and(is_draining)).await;
+        self.assert_version_and_data(NEW_VERSION).await;
+        stream.write_all(&body.as_bytes()[1..]).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
 
     async fn crashing_component_is_a_failure(&mut self) {

@@ -302,6 +302,11 @@ impl Worker {
                 self.track(component, process);
             }
         }
+        // The earlier agent may have been replacing the other components, or they may keep failing.
+        let is_running = |component| self.running.contains_key(&component);
+        let is_complete = is_running(Component::ControllerManager) && is_running(Component::Scheduler);
+        let is_interrupted = is_running(Component::ApiServer) && (!is_complete || self.standby.is_some());
+        self.verifying = self.configs.is_some() && is_interrupted;
         Ok(())
     }
 
