@@ -13,6 +13,7 @@ use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS, KindName, PROJECTS,
     REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
+use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, Project, Region, RegionLease, RevokedKey,
@@ -21,7 +22,7 @@ use hanse_api::resources::{
 use hanse_api::tenant_config::TenantConfig;
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
-use crate::observation::{OBSERVATIONS, Observation};
+use crate::observation::{MAX_TENANTS, OBSERVATIONS, Observation};
 use crate::template_cache::TemplateCache;
 
 /// All kinds that are cached.
@@ -120,6 +121,8 @@ pub struct ManagementCache {
     configs: BTreeMap<ObjectRef, TenantConfig>,
     by_tenant: BTreeMap<String, ObjectRef>,
     by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
+    /// The part of `by_cluster` that is not fast asleep. A host may have many thousands of sleeping tenants.
+    active_by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
     sessions: BTreeMap<String, SessionState>,
     started: Timestamp,
 }
@@ -174,6 +177,7 @@ impl ManagementCache {
         self.tenants.put(kind, raw);
         let tenant = self.tenants.get(&raw.object_ref).map(|t| t.object.as_ref());
         self.templates.index(&raw.object_ref, tenant);
+        self.index_activity(&raw.object_ref);
         match self.tenants.get(&raw.object_ref) {
             Some(tenant)
                 if before
@@ -204,6 +208,7 @@ impl ManagementCache {
                 self.tenants.delete(object_ref);
                 self.templates.index(object_ref, None);
                 self.configs.remove(object_ref);
+                self.index_activity(object_ref);
             }
             p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.delete(object_ref),
             p if p == REGIONS.plural => self.regions.delete(object_ref),
@@ -328,6 +333,21 @@ impl ManagementCache {
             .filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
     }
 
+    /// Iterates over the tenants that `cluster` hosts, except those that are asleep and have stopped.
+    pub fn active_on(&self, cluster: &str) -> impl Iterator<Item = (&ObjectRef, &CachedObject<TenantStore>)> {
+        let active = self.active_by_cluster.get(cluster).into_iter().flatten();
+        active.filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
+    }
+
+    /// Returns the maximum number of tenants that `cluster` may run at once.
+    pub fn capacity_of(&self, cluster: &str) -> usize {
+        self.clusters.get_by_name(cluster).map_or(0, |cluster| {
+            let annotations = &cluster.object.metadata.annotations;
+            let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), annotations);
+            usize::try_from(limits.get(&CLUSTER_TENANTS)).map_or(MAX_TENANTS, |capacity| capacity.min(MAX_TENANTS))
+        })
+    }
+
     /// Returns the number of tenants that `cluster` hosts.
     pub fn tenants_on(&self, cluster: &str) -> usize {
         self.by_cluster.get(cluster).map_or(0, BTreeSet::len)
@@ -375,7 +395,24 @@ impl ManagementCache {
             .entry(spec.cluster.clone())
             .or_default()
             .insert(object_ref.clone());
+        self.index_activity(object_ref);
         Some(spec.cluster)
+    }
+
+    fn index_activity(&mut self, object_ref: &ObjectRef) {
+        let Some(store) = self.stores.get(object_ref) else {
+            return;
+        };
+        let is_fast_asleep = self.tenants.get(object_ref).is_some_and(|tenant| {
+            let (meta, status) = (&tenant.object.metadata, &tenant.object.status);
+            meta.uid == store.object.spec.tenant && meta.deletion_timestamp.is_none() && status.sleep.is_stopped()
+        });
+        let active = self.active_by_cluster.entry(store.object.spec.cluster.clone());
+        if is_fast_asleep {
+            active.or_default().remove(object_ref);
+        } else {
+            active.or_default().insert(object_ref.clone());
+        }
     }
 
     fn unindex(&mut self, object_ref: &ObjectRef) -> Vec<String> {
@@ -387,7 +424,11 @@ impl ManagementCache {
             hosted.remove(object_ref);
             if hosted.is_empty() {
                 self.by_cluster.remove(&spec.cluster);
+                self.active_by_cluster.remove(&spec.cluster);
             }
+        }
+        if let Some(active) = self.active_by_cluster.get_mut(&spec.cluster) {
+            active.remove(object_ref);
         }
         vec![spec.cluster]
     }

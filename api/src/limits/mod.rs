@@ -173,7 +173,7 @@ pub const DELETED_TENANTS: Limit = project("deleted-tenants", 100).within(0, 100
 pub const DELETED_TENANTS_PER_OWNER: Limit = project("deleted-tenants-per-owner", 10)
     .within(0, 1000)
     .always_limited();
-/// Tenant clusters that are placed on one connected cluster. The maximum is what one agent's report can hold.
+/// Tenant clusters that are awake on one connected cluster. The maximum is what one agent's report can hold.
 pub const CLUSTER_TENANTS: Limit = Limit::new(LimitScope::Cluster, "tenants", 250)
     .within(0, 2000)
     .always_limited();

@@ -220,7 +220,7 @@ impl Reconciler for IntentCompiler {
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
 fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
     let mut tenants: Vec<TenantIntent> = cache
-        .hosted_by(cluster)
+        .active_on(cluster)
         .filter_map(|(object_ref, store)| {
             let tenant = cache.tenants.get(object_ref)?;
             should_run(&tenant.object, &store.object)
@@ -234,6 +234,13 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
             .collect();
         tenants.extend(carried_over);
     }
+    tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
+    // Waking a tenant does not involve placement, so the capacity is also enforced here. No running tenant is stopped.
+    let running: BTreeSet<&str> = before.iter().map(|old| old.tenant.as_str()).collect();
+    let is_running = |tenant: &TenantIntent| running.contains(tenant.tenant.as_str());
+    let (mut tenants, starting): (Vec<_>, Vec<_>) = tenants.into_iter().partition(is_running);
+    let free = cache.capacity_of(cluster).saturating_sub(tenants.len());
+    tenants.extend(starting.into_iter().take(free));
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants
 }
@@ -394,6 +401,30 @@ mod tests {
         let mut deleting = vci("b");
         deleting.metadata.deletion_timestamp = Some(START);
         fixture.tenant(&deleting);
+        assert_eq!(written(&fixture, "eu"), Some((vec!["a".into()], revision)));
+    }
+
+    #[test]
+    fn woken_tenant_waits_for_capacity_and_displaces_no_running_one() {
+        let mut fixture = Fixture::new();
+        let name = ObjectRef::cluster_scoped("eu");
+        let mut cluster = fixture.cache.clusters.get(&name).unwrap().object.as_ref().clone();
+        let limit = hanse_api::limits::CLUSTER_TENANTS.annotation();
+        cluster.metadata.annotations.insert(limit, "1".into());
+        fixture.put(hanse_api::kinds::CLUSTERS, &name, &cluster);
+        let asleep = |name| {
+            let mut tenant = vci(name);
+            tenant.status.sleep.sleeping_since = Some(START);
+            tenant
+        };
+        fixture.tenant(&asleep("a")).store("a", "eu");
+        fixture.tenant(&vci("b")).store("b", "eu");
+        let revision = fixture.intent("eu", &["b"]);
+        assert_eq!(fixture.cache.active_on("eu").count(), 1);
+        fixture.tenant(&vci("a"));
+        assert_eq!(fixture.cache.active_on("eu").count(), 2);
+        assert_eq!(written(&fixture, "eu"), None);
+        fixture.tenant(&asleep("b"));
         assert_eq!(written(&fixture, "eu"), Some((vec!["a".into()], revision)));
     }
 

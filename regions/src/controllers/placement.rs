@@ -22,7 +22,7 @@ use hanse_api::kinds::{
     ANNOTATION_REGION, ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES,
 };
 use hanse_api::kubernetes_version::{self, Version};
-use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
+use hanse_api::limits::CLUSTER_TENANTS;
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{Candidate, PlacementRequest, choose, full_clusters, only_revoked};
@@ -34,7 +34,6 @@ use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition, RECONCILED, SCHEDULED};
 use crate::controllers::agent_health::AGENT_REVOKED;
 use crate::controllers::key_rotation::{read_key_version, set_key_version};
-use crate::observation::MAX_TENANTS;
 use crate::tenant_events::update_tenant;
 use crate::tenant_pki;
 
@@ -85,7 +84,8 @@ impl Reconciler for Placement {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         match change {
             Change::Tenant(object_ref) if needs_placement(cache, object_ref) => vec![object_ref.clone()],
-            Change::Project(_) | Change::Cluster(_) | Change::Region(_) => self.keys(cache),
+            // The intent changes when a tenant falls asleep, which frees capacity.
+            Change::Project(_) | Change::Cluster(_) | Change::Region(_) | Change::Intent(_) => self.keys(cache),
             Change::Store(object_ref, _)
                 if needs_placement(cache, object_ref) && cache.stores.get(object_ref).is_some() =>
             {
@@ -96,7 +96,6 @@ impl Reconciler for Placement {
             Change::Tenant(_)
             | Change::Store(..)
             | Change::Server(_)
-            | Change::Intent(_)
             | Change::Lease(_)
             | Change::Role(_)
             | Change::Observation(_)
@@ -274,10 +273,14 @@ fn explain(request: &PlacementRequest, candidates: &[Candidate], error: &str) ->
     }
 }
 
-/// Returns the maximum number of tenant clusters that `cluster` may host.
-fn capacity(cluster: &Cluster) -> usize {
-    let limits = LimitValues::resolve(LimitScope::Cluster, &StringMap::new(), &cluster.metadata.annotations);
-    usize::try_from(limits.get(&CLUSTER_TENANTS)).map_or(MAX_TENANTS, |capacity| capacity.min(MAX_TENANTS))
+/// Returns the load and the capacity of `cluster` for a new tenant. A sleeping tenant needs no capacity.
+fn load(cache: &ManagementCache, cluster: &str, tenant: &VirtualClusterInstance) -> (usize, usize) {
+    if tenant.status.is_asleep() {
+        return (cache.tenants_on(cluster), usize::MAX);
+    }
+    let is_asleep = |key: &ObjectRef| cache.tenants.get(key).is_some_and(|t| t.object.status.is_asleep());
+    let awake = cache.active_on(cluster).filter(|(key, _)| !is_asleep(key));
+    (awake.count(), cache.capacity_of(cluster))
 }
 
 fn has_version(cluster: &Cluster, version: &str) -> bool {
@@ -299,8 +302,8 @@ fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project,
         unusable: cluster.is_none_or(|c| c.spec.unusable || c.metadata.deletion_timestamp.is_some()),
         allowed: project.spec.allows_cluster(name),
         has_version: version.is_none_or(|version| cluster.is_some_and(|c| has_version(c, version))),
-        tenants: cache.tenants_on(name),
-        capacity: cluster.map_or(0, |c| capacity(c)),
+        tenants,
+        capacity,
     }
 }
 

@@ -23,6 +23,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::intent::TenantState;
 use hanse_api::kinds::TENANT_STORES;
+use hanse_api::limits::CLUSTER_TENANTS;
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::virtual_cluster_instance::{simulated_gpus, simulated_nodes, store_limits};
 use hanse_api::resources::{StoreLimits, TenantStore, VirtualClusterInstance};
@@ -83,7 +84,8 @@ impl Reconciler for TenantLifecycle {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<ObjectRef> {
         let mut object_refs: Vec<ObjectRef> = match change {
             Change::Tenant(object_ref) | Change::Store(object_ref, _) => vec![object_ref.clone()],
-            Change::Cluster(cluster) | Change::Intent(cluster) | Change::Observation(cluster) => cache
+            Change::Intent(cluster) | Change::Observation(cluster) => active_or_reported(cache, cluster),
+            Change::Cluster(cluster) => cache
                 .hosted_by(cluster)
                 .map(|(object_ref, _)| object_ref.clone())
                 .collect(),
@@ -168,6 +170,18 @@ impl Reconciler for TenantLifecycle {
             conditions::update_status(&mut tenant.status, &tenant.metadata, now, vec![condition], false);
         })
     }
+}
+
+/// Returns the tenants whose status may depend on the intent or the observation of `cluster`.
+fn active_or_reported(cache: &ManagementCache, cluster: &str) -> Vec<ObjectRef> {
+    let observation = cache.observations.get_by_name(cluster);
+    let reports = observation.into_iter().flat_map(|o| &o.object.spec.tenants);
+    let reported = reports.filter_map(|report| cache.host_of(&report.tenant)).map(|store| {
+        let meta = &store.object.metadata;
+        ObjectRef::new(meta.namespace.clone().unwrap_or_default(), meta.name.clone())
+    });
+    let active = cache.active_on(cluster).map(|(key, _)| key.clone());
+    active.chain(reported).collect()
 }
 
 /// Returns true if `store` belongs to `tenant`, and not to an earlier object of the same name.
@@ -339,6 +353,19 @@ fn synced_condition(
     });
     if written {
         return ObservedCondition::yes(SYNCED, "IntentWritten", "the intent for the host's agent is up to date");
+    }
+    let cluster = &store.spec.cluster;
+    let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
+    let is_full = running.is_some_and(|running| {
+        running.len() >= cache.capacity_of(cluster) && running.iter().all(|other| other.tenant != desired.tenant)
+    });
+    if is_full && !tenant.status.is_asleep() && cache.clusters.get_by_name(cluster).is_some() {
+        let message = format!(
+            "cluster {cluster} runs as many tenant clusters as it may; this one starts when another one sleeps or is \
+             deleted, or when an administrator raises the cluster's annotation {}",
+            CLUSTER_TENANTS.annotation()
+        );
+        return ObservedCondition::no(SYNCED, "ClusterFull", message);
     }
     ObservedCondition::no(SYNCED, "IntentPending", "preparing the agent's configuration")
 }
