@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use hanse_api::kinds::{EVENTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VirtualClusterInstance};
 use hanse_api::sleep::annotations::{FORCE, SLEEP_AFTER, WAKEUP_SCHEDULE, apply_commands};
 use hanse_api::sleep::{Client, SleepTransition, SleepType, WakeCause};
 use hanse_controller::encode;
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::{ObjectKey, Op};
+use serde_json::{Value, json};
 
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
@@ -148,4 +149,25 @@ async fn idle_tenant_sleeps_and_a_missed_wake_is_caught_up_by_the_next_coordinat
     sim.start("us").await;
     sim.advance(Duration::from_secs(60)).await;
     assert_eq!(settled(&sim).await.0, Phase::Sleeping);
+}
+
+#[tokio::test]
+async fn scheduled_wake_beyond_the_quota_is_skipped_with_an_event() {
+    let sim = ready_tenant().await;
+    annotate(&sim, FORCE, "true").await;
+    assert_eq!(settled(&sim).await.0, Phase::Sleeping);
+    let key = ObjectKey::new(&PROJECTS, "", "default");
+    let stored = sim.objects.get(&key).await.unwrap().unwrap();
+    let mut project: Value = serde_json::from_slice(&stored.value).unwrap();
+    project["spec"]["quotas"] = json!({ "project": { "virtualclusterinstances.active": "0" } });
+    let (value, expected) = (project.to_string().into(), stored.revision);
+    let update = Op::Update { key, value, expected };
+    sim.objects.commit(vec![update]).await.unwrap();
+
+    annotate(&sim, WAKEUP_SCHEDULE, "* * * * *").await;
+    sim.advance(Duration::from_secs(65)).await;
+    assert_eq!(settled(&sim).await.0, Phase::Sleeping);
+    assert!(has_event(&sim, "wakeskipped").await);
+    let next = sim.vci("dev").await.unwrap().status.sleep.scheduled_wakeup;
+    assert!(next > Some(sim.clock.wall()), "{next:?}");
 }
