@@ -56,6 +56,7 @@ mod proxy_audit;
 mod proxy_streams;
 mod proxy_upgrades;
 mod proxy_vulnerabilities;
+mod quotas;
 mod reflectors;
 mod restore;
 mod roles;

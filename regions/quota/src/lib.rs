@@ -17,6 +17,8 @@ mod reserve;
 mod status;
 mod store;
 mod table;
+#[cfg(test)]
+mod tests;
 mod usage;
 
 pub use controller::{QuotaCache, QuotaController, follow};

@@ -26,7 +26,7 @@ const RESERVATIONS_PER_SECOND: u64 = 50;
 /// Maximum number of one tenant's writes that wait for a reservation.
 const MAX_WAITING: usize = 1024;
 /// Time after which a write that has no reservation is rejected. It bounds every loop in this module.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const RESERVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between checks while a tenant is not counted.
 const COUNT_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Number of checks after which the writer counts, because the controller or another writer evidently does not.

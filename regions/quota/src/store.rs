@@ -49,7 +49,7 @@ pub struct QuotaStore {
 }
 
 /// The put of a counted object.
-struct Write {
+pub(crate) struct Write {
     resource: CountedResource,
     key: Bytes,
     value: Bytes,
@@ -59,7 +59,7 @@ struct Write {
 
 impl Write {
     /// Returns all puts of counted objects in a transaction.
-    fn find(request: &pb::TxnRequest) -> Vec<Self> {
+    pub(crate) fn find(request: &pb::TxnRequest) -> Vec<Self> {
         let mut writes = Vec::new();
         let success = request.success.iter().map(|op| (op, true));
         for (op, on_success) in success.chain(request.failure.iter().map(|op| (op, false))) {
@@ -127,7 +127,7 @@ impl QuotaStore {
     }
 
     /// Executes `request` if all `guards` are true. Otherwise returns `None`.
-    async fn guarded(
+    pub(crate) async fn guarded(
         &self,
         access: &Access,
         guards: Vec<pb::Compare>,
@@ -146,7 +146,7 @@ impl QuotaStore {
 
     /// Decides about a write, and returns the comparisons under which it may be applied. They cover everything that is
     /// read, so the reads may be `local`.
-    async fn decide(
+    pub(crate) async fn decide(
         &self,
         access: &Access,
         subject: &Subject,

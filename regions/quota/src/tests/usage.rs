@@ -1,0 +1,82 @@
+//! What a pod counts for.
+
+use super::{container, cpu_entry, encode, pod_key, requests};
+use crate::usage::{Container, ContainerStatus, Pod, PodSpec, PodStatus, unspecified, usage};
+use bytes::Bytes;
+use hanse_api::quota::CountedResource;
+use std::collections::BTreeSet;
+
+/// Returns a pod with two containers of 1 and 2 CPUs, after `change`.
+fn changed(change: impl FnOnce(&mut PodSpec, &mut PodStatus)) -> Bytes {
+    let (mut spec, mut status) = (PodSpec::default(), PodStatus::default());
+    spec.containers = vec![container("1"), container("2")];
+    spec.containers[0].name = Bytes::from_static(b"first");
+    change(&mut spec, &mut status);
+    let (spec, status) = (Some(spec), Some(status));
+    encode(&Pod { spec, status })
+}
+
+fn sidecar(cpu: &str) -> Container {
+    Container {
+        restart_policy: Bytes::from_static(b"Always"),
+        ..container(cpu)
+    }
+}
+
+fn allocated(cpu: &str) -> Vec<ContainerStatus> {
+    vec![ContainerStatus {
+        name: Bytes::from_static(b"first"),
+        allocated: cpu_entry(cpu),
+        resources: None,
+    }]
+}
+
+#[test]
+fn pod_counts_as_in_kubernetes() {
+    let init = |containers: Vec<Container>| changed(|spec, _| spec.init_containers = containers);
+    let phase = |phase: &'static [u8]| changed(|_, status| status.phase = Bytes::from_static(phase));
+    for (case, pod, expected) in [
+        ("containers add up", changed(|_, _| {}), "3 1 1"),
+        ("small init container", init(vec![container("2")]), "3 1 1"),
+        (
+            "largest init container",
+            init(vec![container("5"), container("4")]),
+            "5 1 1",
+        ),
+        ("sidecar, then init", init(vec![sidecar("1"), container("5")]), "6 1 1"),
+        ("init, then sidecar", init(vec![container("5"), sidecar("1")]), "5 1 1"),
+        ("sidecar keeps running", init(vec![sidecar("500m")]), "3500m 1 1"),
+        ("overhead", changed(|spec, _| spec.overhead = cpu_entry("1")), "4 1 1"),
+        ("pod level", changed(|spec, _| spec.resources = requests("8")), "8 1 1"),
+        (
+            "shrinking",
+            changed(|_, status| status.containers = allocated("4")),
+            "6 1 1",
+        ),
+        (
+            "forged status",
+            changed(|_, status| status.containers = allocated("-4")),
+            "3 1 1",
+        ),
+        ("finished", phase(b"Succeeded"), "0 0 1"),
+        ("not UTF-8", phase(b"\xff"), "3 1 1"),
+    ] {
+        let amounts = usage(CountedResource::PODS, &pod_key("a"), &pod).unwrap();
+        let amount = |name: &str| amounts.get(name).copied().unwrap_or_default().to_string();
+        assert_eq!(
+            ["requests.cpu", "pods", "count/pods"].map(amount).join(" "),
+            expected,
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn every_container_must_state_what_is_limited() {
+    let names: BTreeSet<String> = ["cpu", "limits.memory", "pods", "requests.nvidia.com/gpu"]
+        .map(String::from)
+        .into();
+    assert_eq!(unspecified(&changed(|_, _| {}), &names).unwrap(), ["limits.memory"]);
+    let bare = changed(|spec, _| spec.init_containers.push(Container::default()));
+    assert_eq!(unspecified(&bare, &names).unwrap(), ["cpu", "limits.memory"]);
+}
