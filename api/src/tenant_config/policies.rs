@@ -5,6 +5,7 @@
 use super::objects::LIMIT_RANGE_NAME;
 use super::reader::{Reader, field};
 use crate::name::{label_value_errors, qualified_name_errors};
+use crate::quantity::Quantity;
 use crate::quota::validate_compute_limits;
 use crate::status::Cause;
 use serde_json::json;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 
 const QUOTA: &str = "policies.resourceQuota";
 const LIMIT_RANGE: &str = "policies.limitRange";
-/// The amounts of a LimitRange. The API server of the tenant cluster checks that they are consistent.
+/// The amounts of a LimitRange. For each resource, none may exceed a later one.
 const AMOUNTS: [&str; 4] = ["min", "defaultRequest", "default", "max"];
 
 type StringMap = BTreeMap<String, String>;
@@ -132,17 +133,20 @@ fn limit_range(values: &mut Reader) -> String {
 }
 
 fn check_amounts(values: &mut Reader, amounts: &[(&str, StringMap)]) {
+    let mut lower_bounds: BTreeMap<&str, (&str, Quantity)> = BTreeMap::new();
     for (name, resources) in amounts {
         for (resource, amount) in resources {
-            let path = format!("{LIMIT_RANGE}.{name}.{resource}");
-            if !is_container_resource(resource) {
-                values.reject::<()>(&path, "must be cpu, memory, ephemeral-storage or an extended resource");
-            } else if let Some(error) = check_limit("requests.cpu", amount) {
-                values.errors.push(Cause {
-                    field: field(&path),
-                    ..error
-                });
-            }
+            let reason = match amount.parse::<Quantity>() {
+                _ if !is_container_resource(resource) => {
+                    "must be cpu, memory, ephemeral-storage or an extended resource".to_owned()
+                }
+                Err(error) => error.to_string(),
+                Ok(amount) => match lower_bounds.insert(resource.as_str(), (*name, amount)) {
+                    Some((lower, bound)) if bound > amount => format!("must not be less than {lower}"),
+                    _ => continue,
+                },
+            };
+            values.reject::<()>(&format!("{LIMIT_RANGE}.{name}.{resource}"), &reason);
         }
     }
 }

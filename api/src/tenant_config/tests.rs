@@ -194,6 +194,20 @@ fn policies_apply_according_to_their_enabled_settings() {
 }
 
 #[test]
+fn amounts_of_a_limit_range_must_be_in_order() {
+    let with = |max: &str| {
+        parse(&format!(
+            "policies: {{limitRange: {{default: {{cpu: 1}}, max: {{cpu: {max}}}}}}}"
+        ))
+    };
+    assert!(with("1000m").errors.is_empty());
+    assert_eq!(
+        error_fields(&with("999m").errors),
+        ["helmRelease.values[policies.limitRange.max.cpu]"]
+    );
+}
+
+#[test]
 fn every_field_that_asks_for_something_unsupported_is_named() {
     let values = "sync: {toHost: {ingresses: {enabled: true}, pods: {enabled: false, x: 1}}}\n\
                   controlPlane: {distro: {k8s: {enabled: false, env: [a], scheduler: {enabled: false}}}}\n\
