@@ -26,17 +26,15 @@ pub(crate) fn for_each_source<E>(
 fn walk<E>(value: &mut Value, path: &mut String, visit: &mut dyn FnMut(Source<'_>) -> Result<(), E>) -> Result<(), E> {
     let length = path.len();
     match value {
-        Value::String(text) => {
-            if has_actions(text) {
-                let holds_yaml = [".values", ".objects", ".parameters"]
-                    .iter()
-                    .any(|key| path.ends_with(*key));
-                visit(Source {
-                    path: path.trim_start_matches('.'),
-                    is_yaml: holds_yaml && !path.contains(".metadata."),
-                    text,
-                })?;
-            }
+        Value::String(text) if has_actions(text) => {
+            let holds_yaml = [".values", ".objects", ".parameters"]
+                .iter()
+                .any(|key| path.ends_with(*key));
+            visit(Source {
+                path: path.trim_start_matches('.'),
+                is_yaml: holds_yaml && !path.contains(".metadata."),
+                text,
+            })?;
         }
         Value::Array(items) => {
             for (index, item) in items.iter_mut().enumerate() {

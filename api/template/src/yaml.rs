@@ -114,12 +114,7 @@ pub(crate) fn parse(cx: &mut Context, text: &str, scalars: Scalars) -> Result<Va
 }
 
 /// Builds the value that begins with `first`. [`scan`] has limited the depth.
-fn compose<'a>(
-    cx: &mut Context,
-    first: &Item,
-    rest: &mut dyn Iterator<Item = &'a Item>,
-    scalars: Scalars,
-) -> Result<Value> {
+fn compose(cx: &mut Context, first: &Item, rest: &mut dyn Iterator<Item = &Item>, scalars: Scalars) -> Result<Value> {
     match first.kind {
         Kind::Scalar => match plain_value(&first.text).filter(|_| first.is_plain && !first.has_tag) {
             Some(Value::Nil) => Ok(Value::Nil),
