@@ -68,7 +68,7 @@ pub(crate) fn parse_version(text: &str) -> std::result::Result<String, String> {
 pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
     let values = args.values.as_deref().map(files::read_required).transpose()?;
     let (management, name) = (app.management()?, &args.name);
-    let mut step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
+    let step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
     request(&management, args, values.as_deref()).await?;
     if args.no_wait {
         step.done("requested; not waiting for it to finish");
