@@ -138,7 +138,7 @@ fn kubelet(address: IpAddr) -> LeafSpec {
     }
 }
 
-/// Returns the spec of kwok's client certificate. kwok writes node and pod status and node leases. It can read the
+/// Returns the spec of kwok's client certificate. kwok writes node and pod status. It can read the
 /// tenant's CA key, so a narrower role would add no protection.
 fn kwok() -> LeafSpec {
     LeafSpec {

@@ -26,10 +26,8 @@ pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CI
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
 pub const SIMULATED_LABEL: &str = "hanse.dev/simulated";
-/// Lease duration of a simulated node. The lease is renewed every quarter of it, and each renewal writes to the
-/// replicated store.
-const NODE_LEASE_SECONDS: u32 = 600;
-/// Time after which a node is considered lost. It exceeds two lease durations.
+/// Time after which a node is considered lost. It exceeds two status heartbeats of a simulated node, which are ten
+/// minutes apart because each one writes to the replicated store.
 const NODE_GRACE_PERIOD: &str = "1500s";
 /// Disables the controllers that are idle without volumes or a cloud provider. The attach-detach controller alone wakes
 /// ten times a second.
@@ -432,7 +430,8 @@ impl RenderContext<'_> {
             format!("--tls-cert-file={}", self.pki_path("kubelet.crt")),
             format!("--tls-private-key-file={}", self.pki_path("kubelet.key")),
             format!("--cidr={POD_CIDR}"),
-            format!("--node-lease-duration-seconds={NODE_LEASE_SECONDS}"),
+            // kwok has a new identity after each start, and would run no pod until its previous leases had expired.
+            "--node-lease-duration-seconds=0".to_owned(),
         ];
         let configs = kwok.stages.iter().cloned().chain([self.kwok_config_path()]);
         args.extend(configs.map(|path| format!("--config={}", path.display())));

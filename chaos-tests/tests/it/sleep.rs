@@ -73,6 +73,11 @@ fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
 
     let pods = installation.kubectl(context, &["get", "pods", "-o", "name"])?;
     ensure!(pods.trim() == "pod/web", "{pods}");
+    installation.kubectl(context, &["run", "after-wake", "--image=nginx"])?;
+    installation.kubectl(
+        context,
+        &["wait", "--for=condition=Ready", "pod/after-wake", "--timeout=60s"],
+    )?;
     let shown = installation.hanse(&["auto-sleep", "dev", "--after", "3s"])?;
     ensure!(shown.contains("by a request from admin with kubectl/"), "{shown}");
     installation.wait_until("sleep after inactivity", TIMEOUT, || {
