@@ -228,7 +228,7 @@ fn find_host<'a>(
     let candidates: Vec<Candidate> = cache
         .clusters
         .iter()
-        .map(|(a, _)| candidate(cache, a, &project.object, version))
+        .map(|(a, _)| candidate(cache, a, &project.object, tenant, version))
         .collect();
     let previous = PlacementRequest {
         cluster: request
@@ -288,8 +288,15 @@ fn has_version(cluster: &Cluster, version: &str) -> bool {
     !available.is_empty() && kubernetes_version::choose(version, None, &available).is_ok()
 }
 
-fn candidate(cache: &ManagementCache, object_ref: &ObjectRef, project: &Project, version: Option<&str>) -> Candidate {
+fn candidate(
+    cache: &ManagementCache,
+    object_ref: &ObjectRef,
+    project: &Project,
+    tenant: &VirtualClusterInstance,
+    version: Option<&str>,
+) -> Candidate {
     let name = &object_ref.name;
+    let (tenants, capacity) = load(cache, name, tenant);
     let cluster = cache.clusters.get(object_ref).map(|item| &item.object);
     Candidate {
         cluster: name.clone(),
