@@ -149,7 +149,7 @@ impl Renderer<'_> {
     /// Returns the field of the first parameter that changes the structure on its own.
     fn blame(&mut self, program: &Program) -> String {
         for index in 0..self.arguments.len() {
-            if !matches!(&self.arguments[index].value, Value::Text(text) if text.real() != text.masked()) {
+            if !matches!(&self.arguments[index].value, Value::Text(text) if text.is_untrusted()) {
                 continue;
             }
             let text = self.run(program, Some(index));

@@ -101,7 +101,10 @@ fn values_cannot_grow_without_bound() {
     ] {
         cases.push((grow("\"a\"", double, 99, "1"), LONG));
     }
-    for consume in ["$x", "toJson $x", "toYaml $x", "deepCopy $x", "deepEqual $x $x"] {
+    for consume in ["$x", "toYaml $x"] {
+        cases.push((grow("list", "list $x $x", 60, consume), LONG));
+    }
+    for consume in ["toJson $x", "deepCopy $x", "deepEqual $x $x"] {
         cases.push((grow("list", "list $x $x", 60, consume), WORK));
     }
     cases.push((grow("list 1", "concat $x $x", 99, "1"), WORK));
