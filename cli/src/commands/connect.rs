@@ -77,7 +77,7 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
     } else {
         json!({ "token": issue_token(app, target, CONTEXT_TOKEN_TTL).await?.0 })
     };
-    let access = connection_info(app, &login, credentials, &management).await?;
+    let access = connection_info(&login, credentials, &management).await?;
     if args.print {
         let config = json!({});
         let text = edit::apply("", &entries::connect(&config, &access, target, true)).map_err(Error::failed)?;
@@ -127,19 +127,11 @@ fn exec_plugin(login: &Login) -> Result<Value> {
 }
 
 /// Collects the endpoints of the installation, including those of its regions.
-async fn connection_info(
-    app: &App,
-    login: &Login,
-    credentials: Value,
-    management: &ManagementClient,
-) -> Result<ConnectionInfo> {
+async fn connection_info(login: &Login, credentials: Value, management: &ManagementClient) -> Result<ConnectionInfo> {
     let servers = match management.list::<Value>(&SERVERS, None).await {
         Ok(servers) => servers,
-        Err(error) if error.kind() == ErrorClass::Denied => {
-            app.output
-                .note("no region-specific contexts were added, because you are not allowed to list servers");
-            Vec::new()
-        }
+        // Project users cannot list servers. They get only the context of the address that they logged in to.
+        Err(error) if error.kind() == ErrorClass::Denied => Vec::new(),
         Err(error) => return Err(error),
     };
     Ok(ConnectionInfo {

@@ -222,6 +222,13 @@ fn setting_changes(args: &AutoSleepArgs) -> Changes {
     settings.into_iter().filter_map(change).collect()
 }
 
+/// Returns true if the `defined` settings keep `--off` or `--timezone` from taking effect. The server accepts both.
+fn is_overridden(off: bool, timezone: Option<&str>, defined: &AutoSleep, effective: &AutoSleep) -> bool {
+    let keeps_sleeping = off && (defined.after_inactivity.is_some() || defined.schedule.is_some());
+    let requested = timezone.filter(|zone| !zone.is_empty() && *defined != AutoSleep::default());
+    keeps_sleeping || requested.is_some_and(|zone| effective.timezone.as_deref() != Some(zone))
+}
+
 /// Runs `hanse auto-sleep`.
 pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     let (management, project, name) = (app.management()?, &args.project.project, &args.name);
@@ -233,6 +240,12 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     let settings = config
         .sleep
         .with_annotations(definition(&vci), &vci.metadata.annotations);
+    if is_overridden(args.off, args.timezone.as_deref(), &config.sleep, &settings) {
+        let error = Error::failed(format!(
+            "the template or vcluster.yaml of {name} sets its automatic sleep"
+        ));
+        return Err(error.with_hint("change `sleep.auto` there; it takes precedence over this command"));
+    }
     // The coordinator may not have computed the next times of new schedules yet.
     hanse_api::sleep::preview_schedules(&mut vci.status.sleep, &settings, now);
     let document = sleep_mode_config(&vci, &settings, config.delete_after, now);
@@ -338,5 +351,18 @@ mod tests {
             "Slept: 12.5% of the last 7 days, 12.5% of the last 30",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn flags_that_the_definition_overrides_are_detected() {
+        let defined = AutoSleep {
+            schedule: Some("0 20 * * *".into()),
+            timezone: Some("Europe/Berlin".into()),
+            ..AutoSleep::default()
+        };
+        assert!(is_overridden(true, None, &defined, &defined));
+        assert!(is_overridden(false, Some("Asia/Tokyo"), &defined, &defined));
+        assert!(!is_overridden(false, Some("Europe/Berlin"), &defined, &defined));
+        assert!(!is_overridden(true, None, &AutoSleep::default(), &AutoSleep::default()));
     }
 }

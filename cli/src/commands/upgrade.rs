@@ -170,7 +170,7 @@ fn edit(vci: &mut Value, version: Option<&str>, values: Option<&str>) -> Result<
         let error = Error::usage(format!(
             "--values cannot be used: the template {template:?} defines vcluster.yaml"
         ));
-        return Err(error.with_hint("change spec.parameters or spec.templateRef with kubectl, or change the template"));
+        return Err(error.with_hint("use `hanse update` with --set or --template, or change the template"));
     }
     let current = text(vci, "/spec/template/helmRelease/values");
     let rewritten = version.filter(|_| values.is_none() && template.is_empty());
