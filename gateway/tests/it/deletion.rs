@@ -6,9 +6,14 @@ use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES, TENANT_STORES,
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_gateway::access_key;
 use hanse_runtime::clock::{Clock as _, SystemClock};
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::engine::memory::MemoryEngine;
+use hanse_state::engine::{LogWriter, WriterOptions};
 use hanse_state::objects::{ObjectKey, Op};
-use hanse_state::{Access, pb};
+use hanse_state::{Access, GroupId, LocalStore, LocalStoreDeps, Store, pb};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PROJECT: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/lab";
@@ -240,8 +245,16 @@ async fn first_owner_is_recorded_and_cannot_be_forged() {
 
 #[tokio::test]
 async fn restore_cannot_exceed_the_projects_quotas() {
-    let fixture = start().await;
+    let deps = LocalStoreDeps {
+        writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+        clock: SystemClock::shared(),
+        rng: SystemRng::shared(),
+        supervisor: Supervisor::default(),
+    };
+    let tenants: Arc<dyn Store> = LocalStore::open(GroupId::TENANTS, deps).unwrap();
+    let fixture = Fixture::with(|deps| deps.tenants = Arc::clone(&tenants)).await;
     let (admin, bob) = (fixture.admin(), fixture.bob());
+    admin.post(&format!("{API}/projects"), &project()).await.ok();
     let path = create(&fixture, "dev", &["get"]).await;
     let tenant = admin.get(&path).await.ok();
     let access = Access::tenant(tenant["metadata"]["uid"].as_str().unwrap());
@@ -259,9 +272,12 @@ async fn restore_cannot_exceed_the_projects_quotas() {
         success: vec![put_pod("a"), put_pod("b")],
         ..Default::default()
     };
-    fixture.objects.store().txn(&access, txn).await.unwrap();
+    tenants.txn(&access, txn).await.unwrap();
     let restore = format!("{}/restore", retain(&fixture, "dev", DAY).await);
-    let quotas = |tenants: &str, pods: &str| json!({ "spec": { "quotas": { "project": { "virtualclusterinstances": tenants, "count/pods": pods } } } });
+    let quotas = |count: &str, pods: &str| {
+        let limits = json!({ "virtualclusterinstances": count, "count/pods": pods });
+        json!({ "spec": { "quotas": { "project": limits } } })
+    };
     for (limits, exceeded) in [
         (quotas("0", "2"), "virtualclusterinstances"),
         (quotas("1", "1"), "pods"),
