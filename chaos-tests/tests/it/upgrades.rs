@@ -5,6 +5,7 @@ use hanse_chaos_tests::Installation;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams, ObjectMeta, PostParams};
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -31,6 +32,7 @@ fn expect(installation: &Installation, args: &[&str], succeeds: bool, output: &s
 
 fn write_file(installation: &Installation, name: &str, content: &str) -> Result<String> {
     fs::write(installation.scratch_path(name), content)?;
+    fs::set_permissions(installation.scratch_path(name), fs::Permissions::from_mode(0o600))?;
     Ok(installation.scratch_path(name).display().to_string())
 }
 
