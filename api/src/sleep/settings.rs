@@ -62,7 +62,8 @@ impl AutoSleep {
     /// Returns true if the annotation `key` has no effect, because it could weaken what the definition requires.
     pub(super) fn overrides(&self, definition: &Value, key: &str) -> bool {
         // Template admission protects the annotations that the definition itself sets.
-        let sets = |key: &str| definition["instanceTemplate"]["metadata"]["annotations"][key].is_string();
+        let sources = [&definition["metadata"], &definition["instanceTemplate"]["metadata"]];
+        let sets = |key: &str| sources.iter().any(|metadata| metadata["annotations"][key].is_string());
         let has_limit = self.after_inactivity.is_some_and(|limit| !limit.is_zero());
         let has_schedule = self.schedule.is_some() || sets(SLEEP_SCHEDULE);
         match key {

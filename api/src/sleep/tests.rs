@@ -245,6 +245,16 @@ fn annotations_cannot_weaken_the_definition() {
 }
 
 #[test]
+fn schedule_in_either_metadata_of_a_definition_cannot_be_weakened() {
+    let metadata = json!({ "metadata": { "annotations": { SLEEP_SCHEDULE: "0 20 * * *" } } });
+    let annotations = map(&[(WAKEUP_SCHEDULE, "* * * * *"), (TIMEZONE, "Asia/Tokyo")]);
+    for definition in [json!({ "instanceTemplate": metadata }), metadata] {
+        let settings = AutoSleep::default().with_annotations(&definition, &annotations);
+        assert_eq!(settings, AutoSleep::default(), "{definition}");
+    }
+}
+
+#[test]
 fn invalid_and_unsupported_annotations_are_rejected() {
     for (key, value) in [
         (FORCE, "yes"),

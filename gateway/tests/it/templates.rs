@@ -239,6 +239,24 @@ async fn user_who_is_limited_to_templates_cannot_escape_by_an_update() {
 }
 
 #[tokio::test]
+async fn user_who_is_limited_to_templates_cannot_block_their_automatic_deletion() {
+    let fixture = start().await;
+    let spec = json!({ "template": values("deletion:\n  auto:\n    afterInactivity: 48h\n") });
+    fixture.admin().post(TEMPLATES, &object("missing", spec)).await.ok();
+    let (bob, field) = (fixture.bob(), "metadata.annotations[loft.sh/non-deletable]");
+    let protect = |value: &str| json!({ "metadata": { "annotations": { "loft.sh/non-deletable": value } } });
+    bob.post(VCIS, &from_template("small")).await.ok();
+    bob.merge(DEV, &protect("true")).await.ok();
+    let switch = json!({ "spec": { "templateRef": { "name": "missing" } } });
+    assert_rejected(&bob.merge(DEV, &switch).await, 403, field);
+    bob.merge(DEV, &protect("false")).await.ok();
+    bob.merge(DEV, &switch).await.ok();
+    assert_rejected(&bob.merge(DEV, &protect("true")).await, 403, field);
+    fixture.admin().merge(DEV, &protect("true")).await.ok();
+    bob.merge(DEV, &json!({ "spec": { "displayName": "x" } })).await.ok();
+}
+
+#[tokio::test]
 async fn unrelated_updates_work_without_the_template() {
     let fixture = start().await;
     let bob = fixture.bob();

@@ -8,12 +8,16 @@ use super::tenant_deletion::admit_auto_deletion;
 use crate::admission::{AuthzContext, TypedChange};
 use crate::context::Context;
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
-use hanse_api::kinds::{CLUSTERS, KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::deletion::auto;
+use hanse_api::kinds::{
+    ANNOTATION_NON_DELETABLE, CLUSTERS, KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::instance_metadata::{self, DefinitionChange};
 use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
 use hanse_api::resources::{Cluster, Project, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::get_typed;
 use hanse_apiserver::kind::{Kind, typed};
 use hanse_apiserver::object;
@@ -66,6 +70,7 @@ pub(super) async fn admit(
     let is_redefined = admission.resolve().await?;
     admission.check_roles(is_redefined).await?;
     let changes_metadata = admission.apply_metadata(is_redefined).await?;
+    admission.check_protection().await?;
     if !is_redefined && !changes_metadata {
         return Ok(());
     }
@@ -326,6 +331,16 @@ impl Admission<'_> {
         Ok(is_changed)
     }
 
+    /// Keeps a caller who is limited to templates from turning off the template's automatic deletion.
+    async fn check_protection(&self) -> Result<(), Box<Status>> {
+        if !blocks_auto_deletion(&self.tenant) || blocks_auto_deletion(&self.before) || !self.is_limited().await {
+            return Ok(());
+        }
+        let field = format!("metadata.annotations[{ANNOTATION_NON_DELETABLE}]");
+        let reason = "the template deletes inactive tenant clusters; omit this, or ask a project administrator";
+        Err(self.forbidden(&field, reason))
+    }
+
     /// Copies the results into the object that is stored, and keeps the fields that the types do not have.
     fn write_to(&self, object: &mut Value) {
         let tenant = &self.tenant;
@@ -392,6 +407,18 @@ impl Admission<'_> {
         status.details.get_or_insert_default().causes = vec![cause("FieldValueForbidden", field, reason)];
         Box::new(status)
     }
+}
+
+/// Returns true if a tenant cluster's own annotation protects it from the automatic deletion that its template sets.
+fn blocks_auto_deletion(vci: &VirtualClusterInstance) -> bool {
+    let protection = vci.metadata.annotations.get(ANNOTATION_NON_DELETABLE);
+    if protection.is_none_or(|value| value != "true") || template_name(vci).is_none() {
+        return false;
+    }
+    let mut defined = vci.metadata.clone();
+    defined.annotations = instance_metadata::entries(definition(vci), "annotations");
+    !defined.annotations.contains_key(ANNOTATION_NON_DELETABLE)
+        && auto::limit(&defined, &TenantConfig::of(vci)).is_some()
 }
 
 fn cause(reason: &str, field: &str, message: &str) -> Cause {
