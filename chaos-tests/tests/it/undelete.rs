@@ -52,10 +52,19 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let id = installation.kubectl(MANAGEMENT, &["-n", "p-default", "get", "dvc", query])?;
     let request = installation.scratch_path("restore.json");
     std::fs::write(&request, r#"{"spec":{"name":"again"}}"#)?;
-    let path = format!("/apis/hanse.dev/v1/namespaces/p-default/deletedvirtualclusters/{id}/restore");
+    let path =
+        format!("/kubernetes/management/apis/hanse.dev/v1/namespaces/p-default/deletedvirtualclusters/{id}/restore");
     installation.kubectl(
         MANAGEMENT,
-        &["create", "-f", &request.to_string_lossy(), "--raw", &path],
+        &[
+            "--server",
+            &installation.url(),
+            "create",
+            "-f",
+            &request.to_string_lossy(),
+            "--raw",
+            &path,
+        ],
     )?;
 
     installation.hanse(&["delete", "again", "--purge"])?;
