@@ -67,6 +67,7 @@ fn pod(name: &str, cpu: &str) -> Value {
 #[test]
 fn concurrent_requests_through_three_regions_never_exceed_a_quota() -> Result<()> {
     let installation = Installation::up(160)?;
+    installation.hanse(&["connect", "--management", "--no-switch"])?;
     installation.hanse(&["quota", "set", "virtualclusterinstances=3"])?;
     let mut commands = Vec::new();
     for (i, gateway) in installation.gateways().iter().cycle().take(12).enumerate() {

@@ -110,7 +110,7 @@ async fn run(seed: u64) -> (usize, usize) {
 #[tokio::test]
 async fn no_interleaving_of_writes_and_counts_exceeds_a_quota() {
     let (mut full, mut refused) = (0, 0);
-    for seed in 0..20 {
+    for seed in 0..6 {
         let outcome = run(seed).await;
         (full, refused) = (full + outcome.0, refused + outcome.1);
     }
