@@ -60,6 +60,7 @@ pub fn run(options: &Options) -> Result<()> {
 async fn measure(options: &Options) -> Result<()> {
     println!("{}", machine());
     let installation = Installation::up(ADDRESS_BLOCK)?;
+    installation.hanse(&["connect", "--management"])?;
     let client = installation.client("hanse_management").await?;
     let mut servers = Vec::new();
     for region in REGIONS {
