@@ -115,7 +115,7 @@ pub struct VciStatus {
     pub target_kubernetes_version: String,
     /// Settings with which the control plane last ran successfully. It starts with them when it wakes.
     #[serde(skip_serializing_if = "crate::intent::ControlPlaneConfig::is_default")]
-    #[schemars(with = "Value")]
+    #[schemars(with = "Value", extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub control_plane: crate::intent::ControlPlaneConfig,
     /// Address range of Services. It is recorded when the control plane is first deployed, and never changes.
     #[serde(rename = "serviceCIDR", skip_serializing_if = "String::is_empty")]
@@ -124,6 +124,7 @@ pub struct VciStatus {
     pub online: bool,
     /// Definition that was rendered from the template.
     #[serde(skip_serializing_if = "Value::is_null")]
+    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub virtual_cluster: Value,
     /// Template from which the definition was rendered. Absent until the template is resolved for the host.
     #[serde(skip_serializing_if = "Option::is_none")]
