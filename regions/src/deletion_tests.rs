@@ -163,21 +163,21 @@ fn message(vci: &VirtualClusterInstance, kind: &str) -> String {
     condition.map(|c| c.message.clone()).unwrap_or_default()
 }
 
-#[tokio::test]
-async fn tenant_is_deleted_once_it_has_been_idle_for_its_limit() {
-    let sim = two_regions().await;
-    let names = ["recent", "idle", "held", "protected"];
-    for name in names {
-        running(&sim, name, Some("us")).await;
+const IDLE_TENANTS: [&str; 4] = ["recent", "idle", "held", "protected"];
+
+/// Creates four tenants that are deleted after 48 hours of inactivity. Returns the time at which they became idle.
+async fn create_idle_tenants(sim: &Simulation) -> Timestamp {
+    for name in IDLE_TENANTS {
+        running(sim, name, Some("us")).await;
     }
     let start = sim.clock.wall();
-    for name in names {
+    for name in IDLE_TENANTS {
         let last_activity = if name == "recent" {
             start.plus(2 * MINUTE)
         } else {
             start
         };
-        edit(&sim, name, |vci| {
+        edit(sim, name, |vci| {
             vci.status.sleep.last_activity = Some(last_activity);
             vci.metadata
                 .annotations
@@ -191,6 +191,13 @@ async fn tenant_is_deleted_once_it_has_been_idle_for_its_limit() {
         })
         .await;
     }
+    start
+}
+
+#[tokio::test]
+async fn tenant_is_deleted_once_it_has_been_idle_for_its_limit() {
+    let sim = two_regions().await;
+    let start = create_idle_tenants(&sim).await;
     let jump_to = async |minutes: u32| jump(&sim, start.plus(minutes * MINUTE).since(sim.clock.wall())).await;
     for (minutes, reason) in [(37 * 60, "AutoDeletionPending"), (46 * 60 + 5, "AutoDeletionImminent")] {
         jump_to(minutes).await;
@@ -218,7 +225,7 @@ async fn tenant_is_deleted_once_it_has_been_idle_for_its_limit() {
         message(&protected, AUTO_DELETION_BLOCKED).contains(ANNOTATION_NON_DELETABLE),
         "{protected:?}"
     );
-    for (name, count) in names.into_iter().zip([0, 1, 1, 0]) {
+    for (name, count) in IDLE_TENANTS.into_iter().zip([0, 1, 1, 0]) {
         let events = audited_deletions(&sim, name).await;
         assert_eq!(events.len(), count, "{name}: {events:?}");
         assert!(
