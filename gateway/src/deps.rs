@@ -121,6 +121,9 @@ impl Default for Limits {
     }
 }
 
+/// The files of the web UI, as pairs of a relative path and its content. `NAME.gz` is the gzip encoding of `NAME`.
+pub type WebFiles = &'static [(&'static str, &'static [u8])];
+
 /// Dependencies and settings of a gateway.
 #[derive(Clone)]
 pub struct GatewayDeps {
@@ -160,6 +163,8 @@ pub struct GatewayDeps {
     pub audit_policy: AuditPolicy,
     /// External destinations of the audit log.
     pub audit_sinks: AuditSinks,
+    /// The files of the web UI.
+    pub web_files: WebFiles,
     /// Limits and timeouts.
     pub limits: Limits,
 }

@@ -9,6 +9,7 @@ use crate::listener;
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
+use crate::web_ui::WebUi;
 use hanse_api::ownership::Propagation;
 use hanse_api::status::Status;
 use hanse_apiserver::backend::Backend;
@@ -84,6 +85,7 @@ impl Gateway {
             management_flow,
             proxy_flow: FlowController::new(deps.limits.requests, deps.clock.clone()),
             gzip: Gzip::default(),
+            web_ui: WebUi::new(deps.web_files),
             metrics: GatewayMetrics::new(&deps.metrics),
             login_metrics,
             proxy_recorder: start_proxy_audit(&deps, recorder.clone()),

@@ -11,6 +11,7 @@
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
+//! - `web_ui`: the files of the web UI, with their caching and security headers.
 //!
 //! The rest is in the crates nested in this folder: `apiserver`, `audit`, `auth`, `oidc` and `resources`. This crate
 //! re-exports what the server needs from them.
@@ -36,9 +37,10 @@ mod router;
 mod secret_sync;
 mod sleep;
 mod state;
+mod web_ui;
 
 pub use client_address::{Network, TrustedProxies};
-pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, PreparedRestore, ProgressFn};
+pub use deps::{BackupScope, BackupStream, Backups, GatewayDeps, Limits, PreparedRestore, ProgressFn, WebFiles};
 pub use error::GatewayError;
 pub use gateway::Gateway;
 pub use hanse_audit::policy::{AuditLevel, AuditPolicy, AuditResources, AuditRule, AuditStage, AuditTarget};

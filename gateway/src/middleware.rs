@@ -4,7 +4,7 @@
 //!    servers ([`observe`]).
 //! 2. Catch panics, so that a panic fails only its own request, with 500.
 //! 3. Record metrics for all later steps.
-//! 4. Serve health probes and the version, which must work when nothing else does.
+//! 4. Serve health probes, the version and the files of the web UI, which must work when nothing else does.
 //! 5. Take an in-flight permit before doing any lookup for an unauthenticated client ([`limit_in_flight`]).
 //! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
 //!    Likewise, forward requests with a tenant cluster's own tokens ([`crate::proxy::service_account`]).

@@ -16,6 +16,8 @@ pub(crate) enum Route {
     Health,
     /// Server version. Needs no credentials.
     Version,
+    /// A file of the web UI. Needs no credentials.
+    Ui,
     /// Login endpoint. Needs no credentials if login is enabled, and is treated as unknown otherwise.
     Login(LoginRoute),
     /// Metrics, for members of the admin group.
@@ -41,7 +43,7 @@ pub(crate) enum Route {
 impl Route {
     /// Returns true if the route never needs credentials and must work even when the store does not.
     pub(crate) const fn is_public(&self) -> bool {
-        matches!(self, Self::Health | Self::Version)
+        matches!(self, Self::Health | Self::Version | Self::Ui)
     }
 
     /// Parses `/kubernetes/management[/...]`.
@@ -96,7 +98,7 @@ impl Route {
             },
             Self::Cluster { name, rest } => Destination::Cluster { name, path: rest },
             Self::Login(login) => Destination::Login { verb: login.verb() },
-            Self::Health | Self::Version | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
+            Self::Health | Self::Version | Self::Ui | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
                 Destination::Server
             }
         }
@@ -107,6 +109,7 @@ impl Route {
         match self {
             Self::Health => "health",
             Self::Version => "version",
+            Self::Ui => "ui",
             Self::Login(_) => "login",
             Self::Metrics => "metrics",
             Self::Backup => "backup",

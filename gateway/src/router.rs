@@ -3,7 +3,7 @@
 //! Every endpoint states who may call it, which selects its [`crate::middleware`]. Paths that are not listed require
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
-use crate::handlers::{backup, management, ops, restore};
+use crate::handlers::{backup, management, ops, restore, ui};
 use crate::middleware::{self, ApiError};
 use crate::proxy;
 use crate::route::{Resolver, Route};
@@ -50,6 +50,10 @@ fn endpoints() -> Vec<Endpoint> {
         public("/readyz", Route::Health, get(ops::ready)),
         public("/version", Route::Version, get(ops::version)),
         public("/version/", Route::Version, get(ops::version)),
+        public("/", Route::Ui, get(ui::redirect)),
+        public("/ui", Route::Ui, get(ui::redirect)),
+        public("/ui/", Route::Ui, get(ui::serve)),
+        public("/ui/{*rest}", Route::Ui, get(ui::serve)),
         login("/login", LoginRoute::LoginPage),
         login("/login/device", LoginRoute::DevicePage),
         login("/login/reset", LoginRoute::ResetPage),
@@ -196,12 +200,15 @@ mod tests {
     }
 
     #[test]
-    fn only_probes_and_the_version_are_public() {
+    fn only_probes_the_version_and_the_ui_are_public() {
         let public = endpoints()
             .into_iter()
             .filter(|endpoint| endpoint.access == Access::Public);
         let patterns: Vec<&str> = public.map(|endpoint| endpoint.pattern).collect();
-        assert_eq!(patterns, ["/healthz", "/livez", "/readyz", "/version", "/version/"]);
+        assert_eq!(
+            patterns.join(" "),
+            "/healthz /livez /readyz /version /version/ / /ui /ui/ /ui/{*rest}"
+        );
     }
 
     #[tokio::test]
@@ -278,7 +285,7 @@ mod tests {
     async fn unknown_paths_have_no_route() {
         for unknown in [
             "*",
-            "/",
+            "/uix",
             "/kubernetes",
             "/kubernetes/",
             "/kubernetes/cluster",

@@ -6,6 +6,7 @@ use crate::gzip::Gzip;
 use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation};
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
+use crate::web_ui::WebUi;
 use hanse_api::status::{Reason, Status};
 use hanse_audit::context::AuditContext;
 use hanse_audit::context::writer::AuditWriter;
@@ -45,6 +46,7 @@ pub(crate) struct GatewayState {
     /// Flow control for proxied requests, which spend most of their time waiting for the upstream server.
     pub(crate) proxy_flow: FlowController,
     pub(crate) gzip: Gzip,
+    pub(crate) web_ui: WebUi,
     pub(crate) metrics: GatewayMetrics,
     pub(crate) login_metrics: LoginMetrics,
     pub(crate) recorder: Recorder,

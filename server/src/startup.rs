@@ -26,7 +26,9 @@ use hanse_api::intent::KeyPair;
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
 use hanse_etcd::ListenerTls;
-use hanse_gateway::{AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate};
+use hanse_gateway::{
+    AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate, WebFiles,
+};
 use hanse_regions::audit::server_author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
@@ -70,6 +72,7 @@ struct ProcessContext {
     metrics: Registry,
     /// Lower-priority threads for CPU-heavy clients and tenants.
     cpu_isolation: CpuIsolation,
+    web_files: WebFiles,
 }
 
 struct Secrets {
@@ -85,11 +88,12 @@ struct Secrets {
 }
 
 /// Runs the server configured at `path` until SIGTERM, SIGINT or a failure. A second signal stops it immediately.
+/// The gateway serves `web_files` as the web UI.
 ///
 /// # Errors
 ///
 /// Returns an error if the server cannot start, or if a critical task fails.
-pub async fn run(path: &Path) -> Result<(), ServerError> {
+pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     let file_config: ServerConfig = hanse_runtime::config::load(path)?;
     telemetry::init(file_config.log_format);
     let clock = SystemClock::shared();
@@ -100,6 +104,7 @@ pub async fn run(path: &Path) -> Result<(), ServerError> {
         rng: SystemRng::shared(),
         supervisor: Supervisor::new(Shutdown::new()),
         metrics: Registry::new(),
+        web_files,
     };
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
@@ -360,6 +365,7 @@ async fn serve(
         oidc: Some(identity_providers(config, context, &secrets.sealer)?),
         audit_policy: config.audit.policy(),
         audit_sinks: audit_sinks(config, context)?,
+        web_files: context.web_files,
         limits: limits(config),
     });
     listen(context, &gateway, gateway_listener, &secrets)?;

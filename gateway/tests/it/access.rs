@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Without credentials, every route except the health probes returns 401 for every method, and never redirects.
+/// Without credentials, every route except the public ones returns 401 for every method, and never redirects.
 #[tokio::test]
 async fn every_route_needs_credentials() {
     let fixture = Fixture::start().await;
     let anonymous = fixture.client(None);
     let protected = [
-        "/",
+        "/uix",
         "/metrics",
         "/kubernetes",
         "/kubernetes/management",

@@ -265,6 +265,7 @@ impl Fixture {
             oidc: None,
             audit_policy: AuditPolicy::default(),
             audit_sinks: AuditSinks::default(),
+            web_files: &[],
             limits: Limits::default(),
         };
         adapt(&mut deps);

@@ -75,4 +75,5 @@ mod throttle;
 mod undecodable;
 mod unsupported_fields;
 mod watches;
+mod web_ui;
 mod webhook_receiver;

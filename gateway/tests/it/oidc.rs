@@ -569,7 +569,6 @@ async fn only_login_routes_are_public() {
         anonymous.post(path, &json!("x".repeat(20_000))).await.fails(413);
     }
     for path in [
-        "/",
         "/auth",
         "/auth/corp",
         "/login/x",

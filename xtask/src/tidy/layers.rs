@@ -39,7 +39,8 @@ const LAYERS: &[(&str, &str)] = &[
         "server",
         "meta api runtime state etcd tunnel consensus controller quota gateway regions",
     ),
-    ("hanse", "meta api template runtime tunnel agent server"),
+    ("web", ""),
+    ("hanse", "meta api template runtime tunnel agent server web"),
     ("chaos-tests", "meta api runtime state etcd consensus testkit"),
     (
         "bench",

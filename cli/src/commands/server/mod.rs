@@ -142,7 +142,7 @@ pub(crate) fn run(app: &App, args: ServerArgs) -> Result<()> {
 /// Runs the server until it fails or receives a shutdown signal.
 fn run_process(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
-    let outcome = daemon::runtime()?.block_on(hanse_server::run(&args.config));
+    let outcome = daemon::runtime()?.block_on(hanse_server::run(&args.config, hanse_web::files()));
     outcome.map_err(|e| Error::failed(error_chain(&e)))
 }
 
