@@ -1,10 +1,18 @@
-//! Writes the management API reference to a directory and removes stale pages. Usage: `api_docs DIRECTORY`.
+//! Writes the management API reference to a directory and removes stale pages. Also writes the OpenAPI v3 documents to
+//! a second directory, if one is given. Usage: `api_docs DIRECTORY [OPENAPI_DIRECTORY]`.
 
+use hanse_apiserver::openapi::OpenApi;
+use hanse_resources::kinds::REGISTRY;
+use serde_json::Value;
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let directory = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: api_docs DIRECTORY")?);
+    let directory = PathBuf::from(
+        std::env::args_os()
+            .nth(1)
+            .ok_or("usage: api_docs DIRECTORY [OPENAPI_DIRECTORY]")?,
+    );
     std::fs::create_dir_all(&directory)?;
     let files = hanse_gateway::api_reference();
     for entry in std::fs::read_dir(&directory)? {
@@ -18,5 +26,20 @@ fn main() -> Result<(), Box<dyn Error>> {
         std::fs::write(directory.join(name), text)?;
     }
     println!("{} files in {}", files.len(), directory.display());
-    Ok(())
+    match std::env::args_os().nth(2) {
+        Some(directory) => write_openapi(Path::new(&directory)),
+        None => Ok(()),
+    }
+}
+
+/// Writes the index as `index.json`, and each document as `KEY/openapi.json`, where `KEY` is its key in the index.
+fn write_openapi(directory: &Path) -> Result<(), Box<dyn Error>> {
+    let openapi = OpenApi::new(&REGISTRY);
+    let index: Value = serde_json::from_slice(&openapi.index())?;
+    for key in index["paths"].as_object().ok_or("the index has no paths")?.keys() {
+        let document = openapi.document(key).ok_or("the index lists a missing document")?;
+        std::fs::create_dir_all(directory.join(key))?;
+        std::fs::write(directory.join(key).join("openapi.json"), document)?;
+    }
+    Ok(std::fs::write(directory.join("index.json"), openapi.index())?)
 }

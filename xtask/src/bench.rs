@@ -8,6 +8,7 @@ use clap::ValueEnum;
 
 use crate::cargo::{self, Profile};
 use crate::tools::{self, kubernetes, programs};
+use crate::web;
 
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
@@ -61,7 +62,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     }
     let hanse = match &options.hanse {
         Some(path) => std::path::absolute(path).context("resolve --hanse")?,
-        None => cargo::build_binary("hanse", Profile::Release)?,
+        None => {
+            web::build()?;
+            cargo::build_binary("hanse", Profile::Release)?
+        }
     };
     run_against(&hanse, options.benchmark, &options.args)
 }

@@ -5,15 +5,18 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::step::Step;
-use crate::{cargo, tidy, tools};
+use crate::{cargo, tidy, tools, web};
 
-/// Runs rustfmt, the project rules, clippy and cargo-deny.
+/// Runs rustfmt, the project rules, the web UI's checks, clippy and cargo-deny.
 pub(crate) fn run() -> Result<()> {
     let step = Step::start("format", "");
     step.run(cargo::command().args(["fmt", "--all", "--check"]))
         .context("the code is not formatted; run `cargo fmt --all`")?;
     step.finish("ok");
     tidy()?;
+    web::check()?;
+    // Before clippy, or it would check the binary again once a later command has built the UI.
+    web::build()?;
     tools::ensure_build_dependencies()?;
     clippy()?;
     deny()

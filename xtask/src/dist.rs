@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use crate::bench::{self, Benchmark};
 use crate::cargo::{self, Profile};
 use crate::step::Step;
-use crate::tools;
+use crate::{tools, web};
 
 /// Workloads that record the profile, with their arguments and weights.
 ///
@@ -38,6 +38,7 @@ pub(crate) struct Options {
 /// Builds `target/dist/hanse`.
 pub(crate) fn run(options: &Options) -> Result<()> {
     tools::ensure_build_dependencies()?;
+    web::build()?;
     let target = cargo::target_dir()?;
     let binary = if options.pgo {
         build_with_pgo(&target.join("pgo"))?

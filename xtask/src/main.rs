@@ -16,6 +16,7 @@ mod test;
 mod tidy;
 mod tools;
 mod up;
+mod web;
 
 #[derive(Parser)]
 #[command(
@@ -45,7 +46,11 @@ enum Task {
     Bench(bench::Options),
     /// Build the optimized binary into target/dist
     Dist(dist::Options),
-    /// Generate the reference of the management API in docs/api
+    /// Build the web UI into web/dist, which the next build of the binary embeds
+    Web,
+    /// Regenerate the screenshots of the web UI in docs/images
+    Screenshots(web::ScreenshotOptions),
+    /// Generate the reference of the management API in docs/api, and the API types of the web UI
     ApiDocs,
     /// Build the RocksDB library into the cache and configure Cargo to use it
     Rocksdb,
@@ -78,6 +83,8 @@ fn run(task: Task) -> Result<()> {
         Task::Tidy => check::tidy(),
         Task::Bench(options) => bench::run(&options),
         Task::Dist(options) => dist::run(&options),
+        Task::Web => web::build(),
+        Task::Screenshots(options) => web::screenshots(&options),
         Task::ApiDocs => api_docs::write(),
         Task::Rocksdb => tools::ensure_build_dependencies(),
         Task::KubeTools { kubernetes } => {
@@ -124,6 +131,7 @@ mod tests {
         let up = parse(&["up", "--regions", "a,b", "--address-block", "9", "--no-tenant"]);
         let expected = ["--regions=a,b", "--address-block=9", "--no-tenant"];
         assert!(matches!(&up, Ok(Task::Up(options)) if options.hanse_args() == expected));
+        assert!(matches!(parse(&["up", "--demo"]), Ok(Task::Up(options)) if options.hanse_args() == ["--demo"]));
 
         let test = parse(&["test", "-p", "hanse-state", "--lib", "mvcc", "--", "--nocapture"]);
         let expected = [

@@ -1,4 +1,5 @@
-//! `cargo xtask test`: runs the tests with cargo-nextest, which `.config/nextest.toml` configures.
+//! `cargo xtask test`: runs the tests with cargo-nextest, which `.config/nextest.toml` configures, and the tests of
+//! the web UI.
 
 use std::process::Command;
 
@@ -7,17 +8,19 @@ use serde_json::Value;
 
 use crate::cargo::{self, Profile};
 use crate::step::Step;
-use crate::{check, tools};
+use crate::{check, tools, web};
 
 /// Crate through which tests find external programs. A package that does not depend on it needs none.
 const TESTKIT: &str = "hanse-testkit";
 /// Packages whose tests run the `hanse` binary, although Cargo does not know that they depend on it.
 const RUN_HANSE: [&str; 2] = ["hanse-chaos-tests", "hanse-bench"];
+/// Names that select the tests of the web UI, which are not written in Rust.
+const WEB: [&str; 2] = ["web", "hanse-web"];
 
 /// Selection of tests. An empty selection runs the static checks and all tests.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Build and run only the tests of this package
+    /// Build and run only the tests of this package. `web` selects the unit tests and journeys of the web UI
     #[arg(short, long, value_name = "NAME")]
     package: Vec<String>,
     /// Build and run only unit tests
@@ -55,6 +58,10 @@ impl Options {
         self.package.is_empty() && !self.lib && self.name.is_none()
     }
 
+    fn selects_any(&self, packages: &[&str]) -> bool {
+        self.package.iter().any(|name| packages.contains(&name.as_str()))
+    }
+
     /// Returns true if the selected tests run external programs. Fails if a selected package does not exist.
     fn needs_tools(&self, metadata: &Value) -> Result<bool> {
         let members = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -73,15 +80,22 @@ impl Options {
 
 /// Runs the selected tests, and builds and installs only what they need.
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if options.selects_any(&WEB) {
+        ensure!(options.package.len() == 1, "select `web` without other packages");
+        return web::test(options.name.as_deref(), options.lib, &options.harness_args);
+    }
     let needs_tools = options.needs_tools(&cargo::metadata()?)?;
     if options.selects_everything() {
         check::run()?;
     } else {
         tools::ensure_build_dependencies()?;
+        if options.package.is_empty() || options.selects_any(&["hanse"]) || options.selects_any(&RUN_HANSE) {
+            web::build()?;
+        }
     }
     if needs_tools {
         tools::ensure_test_tools()?;
-        if options.package.iter().any(|name| RUN_HANSE.contains(&name.as_str())) {
+        if options.selects_any(&RUN_HANSE) {
             cargo::build_binary("hanse", Profile::Dev)?;
         }
     }
@@ -95,6 +109,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 .args(cargo::locked()),
         )?;
         step.finish("ok");
+        web::test(None, false, &[])?;
     }
     Ok(())
 }

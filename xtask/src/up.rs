@@ -8,9 +8,9 @@ use std::thread;
 use anyhow::{Context, Result, anyhow, bail};
 
 use crate::cargo::{self, Profile};
-use crate::step;
 use crate::tools::packages::{self, on_path};
 use crate::tools::{cache, kubernetes, rocksdb};
+use crate::{step, web};
 
 /// Number of cores from which the builds run in parallel. Each build alone keeps two cores busy.
 const MIN_CORES_FOR_PARALLEL: usize = 4;
@@ -27,6 +27,9 @@ pub(crate) struct Options {
     /// Do not create the first tenant cluster
     #[arg(long)]
     no_tenant: bool,
+    /// Add sample projects, users, templates and tenant clusters
+    #[arg(long)]
+    demo: bool,
     /// Let `kubectl exec` in a simulated pod run its command on this machine (only for trusted users)
     #[arg(long)]
     exec_on_host: bool,
@@ -41,8 +44,9 @@ impl Options {
         let regions = self.regions.as_ref().map(|names| format!("--regions={names}"));
         let block = self.address_block.map(|block| format!("--address-block={block}"));
         let no_tenant = self.no_tenant.then(|| "--no-tenant".to_owned());
+        let demo = self.demo.then(|| "--demo".to_owned());
         let exec_on_host = self.exec_on_host.then(|| "--exec-on-host".to_owned());
-        [regions, block, no_tenant, exec_on_host]
+        [regions, block, no_tenant, demo, exec_on_host]
             .into_iter()
             .flatten()
             .collect()
@@ -52,6 +56,7 @@ impl Options {
 /// Installs dependencies, builds Hanse, and replaces this process with `hanse up`. Returns only on failure.
 pub(crate) fn run(options: &Options) -> Result<()> {
     packages::install_build_packages()?;
+    web::build()?;
     let profile = if options.release {
         Profile::Release
     } else {

@@ -78,3 +78,16 @@ fn committed_reference_is_up_to_date() {
     let missing: Vec<&String> = wanted.keys().collect();
     assert!(missing.is_empty(), "docs/api lacks {missing:?}: {remedy}");
 }
+
+/// The generator of the types saves the OpenAPI index next to them. It contains a hash of every document.
+#[tokio::test]
+async fn committed_types_of_the_web_ui_are_up_to_date() {
+    let fixture = Fixture::start().await;
+    let served = fixture.admin().get("/kubernetes/management/openapi/v3").await.ok();
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../web/src/api/generated/openapi-index.json");
+    let committed: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    assert_eq!(
+        committed, served,
+        "web/src/api/generated is out of date: run `cargo xtask api-docs`"
+    );
+}

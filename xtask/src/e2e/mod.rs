@@ -6,7 +6,7 @@
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::{test, tools};
+use crate::{test, tools, web};
 
 mod etcd;
 
@@ -33,6 +33,7 @@ enum Suite {
 pub(crate) fn run(options: &Options) -> Result<()> {
     tools::ensure_build_dependencies()?;
     tools::ensure_test_tools()?;
+    web::build()?;
     let name = options.name.as_deref();
     for suite in options
         .suite

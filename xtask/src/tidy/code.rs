@@ -44,18 +44,17 @@ const SINGLE_USE: &[(&str, &str)] = &[
     ("quinn", "tunnel/src/quic.rs"),
 ];
 
-/// Checks one file. `code` is its content after [`source::code_only`].
+/// Checks the length of a source file in any language.
+pub(super) fn check_length(file: &Path, text: &str) -> Option<Finding> {
+    let length = text.lines().count();
+    let message = format!("{length} lines, the limit is {MAX_FILE_LINES}: split the file");
+    (length > MAX_FILE_LINES).then(|| Finding::new(file, MAX_FILE_LINES, "file-length", message))
+}
+
+/// Checks one Rust file. `code` is its content after [`source::code_only`].
 pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(check_length(file, code));
     let mut add = |line, rule, message: String| findings.push(Finding::new(file, line, rule, message));
-    let length = code.lines().count();
-    if length > MAX_FILE_LINES {
-        add(
-            MAX_FILE_LINES,
-            "file-length",
-            format!("{length} lines, the limit is {MAX_FILE_LINES}: split the file"),
-        );
-    }
     let test_lines = source::test_lines(code);
     let is_test = |line: usize| source::is_test_file(file) || test_lines.iter().any(|range| range.contains(&line));
     for source::Function { name, first, last } in source::functions(code) {

@@ -15,11 +15,17 @@ mod source;
 
 pub(crate) use finding::Finding;
 
+/// Directory of generated TypeScript, to which no rule applies.
+const GENERATED_TYPES: &str = "web/src/api/generated";
+
 /// Checks every file that git tracks or would track, and returns the violations sorted by location.
 pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
     let mut findings = layers::check(root)?;
     let mut rust_files = Vec::new();
-    for file in list_files(root)? {
+    for file in list_files(root)?
+        .into_iter()
+        .filter(|file| !file.starts_with(GENERATED_TYPES))
+    {
         // The file is binary, or deleted but not yet committed.
         let Ok(text) = fs::read_to_string(root.join(&file)) else {
             continue;
@@ -29,6 +35,8 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
             let code = source::code_only(&text);
             findings.extend(code::check(&file, &code));
             rust_files.push((file, code));
+        } else if source::is_typescript(&file) {
+            findings.extend(code::check_length(&file, &text));
         }
     }
     findings.extend(cycles::check(&rust_files));

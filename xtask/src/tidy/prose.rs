@@ -62,7 +62,8 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
         .extension()
         .and_then(|extension| extension.to_str())
         .unwrap_or_default();
-    let is_ours = ["rs", "md", "proto", "toml", "mjs", "go", "css"].contains(&extension);
+    let is_typescript = source::is_typescript(file);
+    let is_ours = is_typescript || ["rs", "md", "proto", "toml", "mjs", "go", "css"].contains(&extension);
     let mut in_code_block = false;
     let mut findings = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -87,8 +88,13 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
         let is_prose = match extension {
             "md" => !in_code_block,
             "toml" => trimmed.starts_with('#'),
+            _ if is_typescript => ["//", "/*", "* "].iter().any(|start| trimmed.starts_with(start)),
             _ => trimmed.starts_with("//"),
         };
+        // HTML and ARIA have their own vocabulary, such as `meter`.
+        if is_typescript && !is_prose {
+            continue;
+        }
         for message in word_problems(line, is_prose) {
             add("retired-word", message);
         }
@@ -161,6 +167,7 @@ mod tests {
             ("a.rs", "pub(crate) struct Place {"),
             ("a.rs", "/// Returns his key."),
             ("a.md", "Whoever asks."),
+            ("a.tsx", "/** Shows the audit trail. */"),
         ] {
             assert_eq!(rules(file, text), ["retired-word"], "{text}");
         }
@@ -172,6 +179,11 @@ mod tests {
         ] {
             assert_eq!(rules("a.rs", text), [""; 0], "{text}");
         }
+    }
+
+    #[test]
+    fn typescript_code_may_use_the_vocabulary_of_html() {
+        assert_eq!(rules("a.tsx", "<div role=\"meter\" />"), [""; 0]);
     }
 
     #[test]

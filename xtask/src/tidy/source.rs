@@ -159,6 +159,11 @@ fn function_name(bytes: &[u8], at: usize) -> Option<String> {
     separate.then(|| String::from_utf8_lossy(&name[..length]).into_owned())
 }
 
+pub(crate) fn is_typescript(file: &Path) -> bool {
+    file.extension()
+        .is_some_and(|extension| extension == "ts" || extension == "tsx")
+}
+
 /// Returns true if all of `file` is test or benchmark code.
 pub(crate) fn is_test_file(file: &Path) -> bool {
     let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();

@@ -9,6 +9,7 @@ pub(crate) mod cache;
 mod conda;
 pub(crate) mod go;
 pub(crate) mod kubernetes;
+pub(crate) mod node;
 mod oidc_provider;
 pub(crate) mod packages;
 pub(crate) mod programs;
@@ -21,10 +22,15 @@ pub(crate) fn ensure_build_dependencies() -> Result<()> {
     rocksdb::ensure()
 }
 
+/// Installs a browser, and the programs that a local installation runs.
+pub(crate) fn ensure_browser_test_tools() -> Result<()> {
+    packages::install_test_packages()?;
+    kubernetes::ensure_all().map(drop)
+}
+
 /// Installs the programs that `cargo xtask test` runs.
 pub(crate) fn ensure_test_tools() -> Result<()> {
-    packages::install_test_packages()?;
-    kubernetes::ensure_all()?;
+    ensure_browser_test_tools()?;
     programs::etcd()?;
     programs::etcdctl()?;
     programs::etcdutl()?;

@@ -59,12 +59,14 @@ const TEST_PACKAGES: &[Requirement] = &[
         package: "chromium",
         present: || on_path("chromium").is_some(),
     },
-    Requirement {
-        name: "npm",
-        package: "npm",
-        present: || on_path("npm").is_some(),
-    },
+    NPM,
 ];
+
+const NPM: Requirement = Requirement {
+    name: "npm",
+    package: "npm",
+    present: || on_path("npm").is_some(),
+};
 
 /// Installs the missing packages that a build needs.
 pub(crate) fn install_build_packages() -> Result<()> {
@@ -74,6 +76,11 @@ pub(crate) fn install_build_packages() -> Result<()> {
 /// Installs the missing packages that the tests need.
 pub(super) fn install_test_packages() -> Result<()> {
     install_all("test packages", TEST_PACKAGES)
+}
+
+/// Installs the system's npm if there is none.
+pub(super) fn install_npm() -> Result<()> {
+    install_all("npm", &[NPM])
 }
 
 fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> {

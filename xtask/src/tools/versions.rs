@@ -15,6 +15,7 @@ pub(super) struct Versions {
     pub(super) prebuilt: PrebuiltVersions,
     pub(super) go: GoVersions,
     pub(super) cargo: CargoVersions,
+    pub(super) node: NodeVersions,
 }
 
 /// Versions of conda-forge packages.
@@ -46,6 +47,14 @@ pub(super) struct GoVersions {
 pub(super) struct CargoVersions {
     pub(super) deny: String,
     pub(super) nextest: String,
+}
+
+/// Versions of Node.js and npm, for machines without a recent Node.js.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NodeVersions {
+    pub(super) node: String,
+    pub(super) npm: String,
 }
 
 impl Versions {
