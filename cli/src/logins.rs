@@ -102,6 +102,11 @@ impl Logins {
         }
     }
 
+    /// Returns the path of the file `name` in the same directory.
+    pub(crate) fn sibling(&self, name: &str) -> PathBuf {
+        self.path.with_file_name(name)
+    }
+
     /// Writes the file.
     pub(crate) fn save(&self) -> Result<()> {
         let text = toml::to_string(&self.content).map_err(|e| Error::failed(format!("cannot write logins: {e}")))?;

@@ -6,6 +6,7 @@
 //! - [`client`]: the HTTPS client and the management API client.
 //! - [`objects`], [`tenant`]: helpers for management API objects and for tenant clusters.
 //! - [`logins`]: stored credentials.
+//! - [`browser`]: opens pages in the user's browser.
 //! - [`kubeconfig`]: kubeconfig contexts.
 //! - [`local`]: the files and processes of a local installation.
 //! - [`load_balancer`]: the TCP load balancer in front of the local gateways.
@@ -15,6 +16,7 @@
 //! - [`files`]: file access with errors for users.
 
 mod app;
+mod browser;
 mod client;
 mod commands;
 mod daemon;

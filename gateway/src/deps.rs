@@ -127,6 +127,10 @@ pub type WebFiles = &'static [(&'static str, &'static [u8])];
 /// Dependencies and settings of a gateway.
 #[derive(Clone)]
 pub struct GatewayDeps {
+    /// Name of this server.
+    pub server: String,
+    /// Region of this server.
+    pub region: String,
     /// Object registry, backed by the management group's store.
     pub objects: Objects,
     /// Store of the tenant group, in which the usage of a tenant cluster is counted before it is undeleted.

@@ -91,6 +91,7 @@ impl Gateway {
             proxy_recorder: start_proxy_audit(&deps, recorder.clone()),
             recorder,
             throttle: Mutex::new(LoginThrottle::new(deps.limits.logins)),
+            cookie_throttle: Mutex::new(LoginThrottle::new(deps.limits.logins)),
             shutdown,
             deps,
         };

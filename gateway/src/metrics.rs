@@ -19,6 +19,8 @@ pub(crate) struct GatewayMetrics {
     pub(crate) panics: IntCounter,
     pub(crate) untrusted_proxy_headers: IntCounter,
     pub(crate) rejected: IntCounter,
+    pub(crate) sessions: IntCounterVec,
+    pub(crate) ignored_cookies: IntCounterVec,
 }
 
 impl GatewayMetrics {
@@ -51,6 +53,16 @@ impl GatewayMetrics {
             untrusted_proxy_headers: counter(
                 "hanse_gateway_untrusted_proxy_headers_total",
                 "Number of PROXY protocol headers that were ignored because their sender is not a trusted proxy.",
+            ),
+            sessions: counter_vec(
+                "hanse_gateway_browser_sessions_started_total",
+                "Number of browser sessions that were started.",
+                &["method"],
+            ),
+            ignored_cookies: counter_vec(
+                "hanse_gateway_session_cookies_ignored_total",
+                "Number of requests whose session cookie was ignored because they did not come from the web UI.",
+                &["reason"],
             ),
             panics: counter(
                 "hanse_gateway_panics_total",

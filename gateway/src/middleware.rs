@@ -1,5 +1,6 @@
 //! The steps that a request passes through after the router has matched its path, in order:
 //!
+//! 0. Turn the session cookie of a request from the web UI into a bearer credential ([`session_cookie`]).
 //! 1. Assign an `Audit-Id`, ignoring any that the client sent. It correlates the logs of the gateway and the API
 //!    servers ([`observe`]).
 //! 2. Catch panics, so that a panic fails only its own request, with 500.
@@ -24,6 +25,7 @@ use hanse_api::access::Principal;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::{body, response};
 use hanse_audit::context::{AUDIT_ID, AuditContext, denial_reason};
+use hanse_auth::authn::cookie::{CookieDecision, UI_HEADER, changes_cookie};
 use hanse_auth::authn::impersonation_headers::parse_headers;
 use hanse_auth::authn::{Authenticator, Identity};
 use hanse_auth::throttle::Throttled;
@@ -34,7 +36,7 @@ use hanse_oidc::route::LoginRoute;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
-use http::header::{CONNECTION, HeaderValue, WARNING};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, COOKIE, HeaderValue, LINK, WARNING, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Version};
 use http_body_util::BodyExt as _;
@@ -45,6 +47,10 @@ use std::sync::Arc;
 /// IP address of the client. The listener adds it to every request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientAddress(pub(crate) IpAddr);
+
+/// Marks a request whose credential came from the session cookie.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FromCookie;
 
 /// A failed request. Its response is the `Status`, which [`observe`] also records in the audit log.
 #[derive(Clone, Debug)]
@@ -105,6 +111,35 @@ fn internal_error() -> ApiError {
     ApiError(Box::new(Status::new(Reason::InternalError, message)))
 }
 
+/// Step 0. No later step sees the cookie, so each treats a browser like any other client.
+pub(crate) async fn session_cookie(State(state): State<Arc<GatewayState>>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    let bearer = match state.browser_request(&head).decide() {
+        CookieDecision::Absent => None,
+        CookieDecision::Ignored(reason) => {
+            state.metrics.ignored_cookies.with_label_values(&[reason]).inc();
+            None
+        }
+        CookieDecision::Accepted(key) => HeaderValue::from_str(&format!("Bearer {key}")).ok(),
+    };
+    head.headers.remove(COOKIE);
+    head.headers.remove(UI_HEADER);
+    let Some(mut bearer) = bearer else {
+        return next.run(Request::from_parts(head, body)).await;
+    };
+    bearer.set_sensitive(true);
+    head.headers.insert(AUTHORIZATION, bearer);
+    head.extensions.insert(FromCookie);
+    let mut response = next.run(Request::from_parts(head, body)).await;
+    let headers = response.headers_mut();
+    // The browser's cache outlives the session, and would serve a later navigation.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    // With these, a tenant could make the browser ask for a password or load other URLs.
+    headers.remove(WWW_AUTHENTICATE);
+    headers.remove(LINK);
+    response
+}
+
 /// Steps 1 to 3. Also records denials and, if the policy asks for them, responses in the audit log.
 pub(crate) async fn observe(
     State((state, resolver)): State<(Arc<GatewayState>, Resolver)>,
@@ -123,7 +158,7 @@ pub(crate) async fn observe(
     let audit = Arc::new(AuditContext::new(
         id,
         &request,
-        route.audit_destination(),
+        route.audit_destination(request.method()),
         registry,
         client,
         now,
@@ -181,8 +216,12 @@ pub(crate) async fn login(
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let oidc = state.deps.oidc.as_deref().filter(|oidc| oidc.is_enabled());
     let observed = request.extensions().get::<Observed>().cloned();
+    // The sign-in page asks for the login methods even if there are none.
+    let is_info = observed
+        .as_ref()
+        .is_some_and(|observed| observed.route == Route::Login(LoginRoute::Info));
+    let oidc = state.deps.oidc.as_deref().filter(|oidc| is_info || oidc.is_enabled());
     let (
         Some(oidc),
         Some(Observed {
@@ -197,7 +236,11 @@ pub(crate) async fn login(
     let _login = state.limiter.reserve_login(audit.source)?;
     let _in_flight = take::<InFlightPermit>(request.extensions_mut())?.outside_reserve(&state.limiter)?;
     let result = serve_login(&state, oidc, request, login_route.clone(), Arc::clone(&audit)).await;
-    Ok(count_rejected_login(&state, &audit, &login_route, result)?.into_response())
+    let response = count_rejected_login(&state, &audit, &login_route, result)?;
+    if changes_cookie(response.headers()) {
+        state.metrics.sessions.with_label_values(&["oidc"]).inc();
+    }
+    Ok(response.into_response())
 }
 
 /// Steps 7 and 8.
@@ -209,7 +252,13 @@ pub(crate) async fn authenticate(
     let Observed { route, audit } = take(request.extensions_mut())?;
     let in_flight: InFlightPermit = take(request.extensions_mut())?;
     let identity = state.context.authenticator.authenticate(request.headers()).await;
-    let mut identity = identity.map_err(|status| failed_login(&state, request.headers(), &audit, status))?;
+    let mut identity = match identity {
+        Ok(identity) => identity,
+        Err(status) if status.code == 401 && request.extensions().get::<FromCookie>().is_some() => {
+            return Ok(ended_session(&state, &audit, status));
+        }
+        Err(status) => return Err(failed_login(&state, request.headers(), &audit, status).into()),
+    };
     if let Some(connection) = request.extensions().get::<ConnectionAccount>() {
         connection.set_caller(&identity.principal.user);
     }
@@ -328,6 +377,27 @@ fn failed_login(
     }
 }
 
+/// Returns the 401 for an invalid session cookie. An open page causes many at once when its session ends, so they never
+/// become a 429 and do not count against the user's next login. Only their audit events are throttled.
+fn ended_session(state: &GatewayState, audit_context: &AuditContext, status: Box<Status>) -> Response {
+    let (source, now) = (audit_context.source, state.deps.clock.mono());
+    let counted = state.cookie_throttle.lock().record_failure(source, None, now);
+    match counted {
+        Ok(times) => {
+            audit_context.set_failed_logins(times);
+            ApiError(status).into_response()
+        }
+        Err(_) => response::failure(&status).into_response(),
+    }
+}
+
+/// Counts a login request that causes work before authentication. Fails with 429 if its address sends too many.
+pub(crate) fn count_login_request(state: &GatewayState, audit_context: &AuditContext) -> Result<(), Box<Status>> {
+    let now = state.deps.clock.mono();
+    let result = state.throttle.lock().record_request(audit_context.source, now);
+    result.map_err(|exceeded| throttled_error(state, exceeded))
+}
+
 fn count_failure(state: &GatewayState, audit_context: &AuditContext, account: Option<&str>) -> Result<(), Box<Status>> {
     state.login_metrics.login_failed();
     let now = state.deps.clock.mono();
@@ -368,19 +438,17 @@ async fn audit_response(state: &GatewayState, audit_context: &AuditContext, resp
 }
 
 /// Handles an unauthenticated login request. It counts against the in-flight limit like any other request.
-async fn serve_login(
+pub(crate) async fn serve_login(
     state: &GatewayState,
     oidc: &Oidc,
     request: Request<body::Body>,
     login_route: LoginRoute,
     audit_context: Arc<AuditContext>,
 ) -> Result<body::Response, Box<Status>> {
-    if login_route.is_expensive() {
-        let now = state.deps.clock.mono();
-        let result = state.throttle.lock().record_request(audit_context.source, now);
-        if let Err(exceeded) = result {
-            return endpoints::render_rejection(&login_route, request.headers(), throttled_error(state, exceeded));
-        }
+    if login_route.is_expensive()
+        && let Err(status) = count_login_request(state, &audit_context)
+    {
+        return endpoints::render_rejection(&login_route, request.headers(), status);
     }
     let limit = state.deps.limits.request;
     let source = audit_context.source;
@@ -406,7 +474,7 @@ async fn serve_login(
 }
 
 /// Counts a rejected login. Returns the result unchanged, or 429 after too many failures.
-fn count_rejected_login(
+pub(crate) fn count_rejected_login(
     state: &GatewayState,
     audit_context: &AuditContext,
     login_route: &LoginRoute,

@@ -20,6 +20,12 @@ pub(crate) enum Route {
     Ui,
     /// Login endpoint. Needs no credentials if login is enabled, and is treated as unknown otherwise.
     Login(LoginRoute),
+    /// The start or end of a browser session. The handler checks the credentials.
+    Session,
+    /// Creation of a one-time sign-in link.
+    SessionLink,
+    /// The stream that tells whether this server's data is current.
+    Heartbeat,
     /// Metrics, for members of the admin group.
     Metrics,
     /// A backup, for administrators.
@@ -88,7 +94,7 @@ impl Route {
     }
 
     /// Describes the route for the audit log.
-    pub(crate) fn audit_destination(&self) -> Destination {
+    pub(crate) fn audit_destination(&self, method: &http::Method) -> Destination {
         match self.clone() {
             Self::Management { rest } => Destination::Management { path: rest },
             Self::Tenant { project, name, rest } => Destination::Tenant {
@@ -98,6 +104,9 @@ impl Route {
             },
             Self::Cluster { name, rest } => Destination::Cluster { name, path: rest },
             Self::Login(login) => Destination::Login { verb: login.verb() },
+            Self::Session if *method == http::Method::DELETE => Destination::Login { verb: "logout" },
+            Self::Session => Destination::Login { verb: "login" },
+            Self::SessionLink | Self::Heartbeat => Destination::Server,
             Self::Health | Self::Version | Self::Ui | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
                 Destination::Server
             }
@@ -110,7 +119,8 @@ impl Route {
             Self::Health => "health",
             Self::Version => "version",
             Self::Ui => "ui",
-            Self::Login(_) => "login",
+            Self::Login(_) | Self::Session | Self::SessionLink => "login",
+            Self::Heartbeat => "heartbeat",
             Self::Metrics => "metrics",
             Self::Backup => "backup",
             Self::Restore => "restore",

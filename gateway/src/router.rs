@@ -3,7 +3,7 @@
 //! Every endpoint states who may call it, which selects its [`crate::middleware`]. Paths that are not listed require
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
-use crate::handlers::{backup, management, ops, restore, ui};
+use crate::handlers::{backup, heartbeat, management, ops, restore, session, ui};
 use crate::middleware::{self, ApiError};
 use crate::proxy;
 use crate::route::{Resolver, Route};
@@ -25,6 +25,8 @@ enum Access {
     Public,
     /// Anyone, if login is enabled. Otherwise the endpoint is treated as unknown.
     Login,
+    /// Anyone, within the limits of login requests. The handler checks the credentials that the request contains.
+    Session,
     /// Authenticated callers. The handler authorizes them, and only then checks the method.
     Authenticated,
     /// Authenticated callers, and holders of a service account token that the addressed tenant cluster has signed.
@@ -85,6 +87,12 @@ fn endpoints() -> Vec<Endpoint> {
         issuer("/oidc/token", IssuerEndpoint::Token),
         issuer("/oidc/userinfo", IssuerEndpoint::UserInfo),
         issuer("/oidc/revoke", IssuerEndpoint::Revoke),
+        Endpoint {
+            access: Access::Session,
+            ..authenticated("/auth/session", Fixed(Route::Session), any(session::serve))
+        },
+        authenticated("/auth/session/link", Fixed(Route::SessionLink), any(session::link)),
+        authenticated("/heartbeat", Fixed(Route::Heartbeat), any(heartbeat::serve)),
         authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
         authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
@@ -162,7 +170,9 @@ pub(crate) fn router(state: &Arc<GatewayState>) -> Router {
 /// Wraps a handler in the middleware for its kind of access. The layer that is added last runs first.
 fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver, mut handler: Handler) -> MethodRouter {
     if access != Access::Public {
-        handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::authenticate));
+        if access != Access::Session {
+            handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::authenticate));
+        }
         if access == Access::Login {
             handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::login));
         }
@@ -172,7 +182,11 @@ fn with_middleware(state: &Arc<GatewayState>, access: Access, resolve: Resolver,
         handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::limit_in_flight));
     }
     let observe = from_fn_with_state((Arc::clone(state), resolve), middleware::observe);
-    handler.layer(observe).with_state(Arc::clone(state))
+    handler = handler.layer(observe);
+    if matches!(access, Access::Authenticated | Access::Tenant) {
+        handler = handler.layer(from_fn_with_state(Arc::clone(state), middleware::session_cookie));
+    }
+    handler.with_state(Arc::clone(state))
 }
 
 #[cfg(test)]
@@ -230,6 +244,10 @@ mod tests {
             ("/readyz", Route::Health),
             ("/version", Route::Version),
             ("/metrics", Route::Metrics),
+            ("/heartbeat", Route::Heartbeat),
+            ("/auth/session", Route::Session),
+            ("/auth/session/link", Route::SessionLink),
+            ("/auth/session/login", Route::Login(LoginRoute::Start("session".into()))),
             ("/login", Route::Login(LoginRoute::LoginPage)),
             ("/login/device", Route::Login(LoginRoute::DevicePage)),
             ("/login/reset", Route::Login(LoginRoute::ResetPage)),

@@ -12,6 +12,7 @@ use hanse_audit::context::AuditContext;
 use hanse_audit::context::writer::AuditWriter;
 use hanse_audit::proxied::ProxyRecorder;
 use hanse_audit::recorder::Recorder;
+use hanse_auth::authn::cookie::BrowserRequest;
 use hanse_auth::authn::service_account::ServiceAccountVerifier;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::rbac_cache::LookupCache;
@@ -19,6 +20,7 @@ use hanse_auth::throttle::LoginThrottle;
 use hanse_resources::context::Context;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::{Phase, Shutdown};
+use http::request::Parts;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -52,6 +54,8 @@ pub(crate) struct GatewayState {
     pub(crate) recorder: Recorder,
     pub(crate) proxy_recorder: ProxyRecorder,
     pub(crate) throttle: Mutex<LoginThrottle>,
+    /// Limits the audit events for invalid session cookies, which are not failed logins.
+    pub(crate) cookie_throttle: Mutex<LoginThrottle>,
     pub(crate) shutdown: Shutdown,
 }
 
@@ -149,6 +153,15 @@ impl GatewayState {
         match audit_context.request_received_event(&self.deps.audit_policy, self.deps.clock.wall()) {
             Some(event) => self.recorder.record(event).await,
             None => Ok(()),
+        }
+    }
+
+    /// Returns the parts of a request that tell whether it comes from the web UI.
+    pub(crate) fn browser_request<'a>(&'a self, head: &'a Parts) -> BrowserRequest<'a> {
+        BrowserRequest {
+            headers: &head.headers,
+            uri: &head.uri,
+            external_url: self.deps.oidc.as_deref().map(|oidc| oidc.external_url()),
         }
     }
 

@@ -347,6 +347,8 @@ async fn serve(
     spawn_registry_sync(context, (node, &objects), &hub);
     report_status(config, context, &secrets, (node, &hub))?;
     let gateway = Gateway::new(GatewayDeps {
+        server: config.name.clone(),
+        region: config.region.clone(),
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,

@@ -31,7 +31,8 @@ pub struct AccessKeySpec {
     /// Name of the team that the key authenticates as, if it does not belong to a user.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub team: String,
-    /// Type of the key: `User`, `Login` (created by a login), `Reset` (can only set a password), or empty.
+    /// Type of the key: `User`, `Login` (created by a login), `Reset` (can only set a password), `Link` (can only
+    /// start a browser session), or empty.
     #[serde(rename = "type", skip_serializing_if = "String::is_empty")]
     pub kind: String,
     /// SHA-256 of the secret, in lower-case hex. The secret has 256 random bits, so an unsalted hash is sufficient.
@@ -81,6 +82,9 @@ pub struct KeyBinding {
     /// True if the key is the direct result of a login by password or at an identity provider.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub login: bool,
+    /// True if the key is a browser session, or a one-time link that starts one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub browser: bool,
     /// The key with which this key was created. This key is valid only while its parent is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<KeyReference>,

@@ -27,6 +27,7 @@ mod store;
 mod team;
 mod template;
 mod token;
+mod ui;
 mod undelete;
 mod up;
 mod update;
@@ -77,6 +78,8 @@ pub(crate) enum Command {
     Login(login::LoginArgs),
     /// Log out and remove the installation's contexts from the kubeconfig
     Logout(KubeconfigArgs),
+    /// Open the web UI in a browser, signed in with a one-time link
+    Ui(ui::UiArgs),
     /// Create a tenant cluster and wait until its API server is ready
     Create(create::CreateArgs),
     /// Change the template, template version, parameters or vcluster.yaml of a tenant cluster
@@ -179,6 +182,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Start(args) => block_on(region::start(app, &args)),
         Command::Login(args) => block_on(login::login(app, &args)),
         Command::Logout(kubeconfig) => block_on(login::logout(app, kubeconfig.path())),
+        Command::Ui(args) => block_on(ui::ui(app, &args)),
         Command::Create(args) => block_on(create::create(app, args)),
         Command::Update(args) => block_on(update::update(app, &args)),
         Command::Upgrade(args) => block_on(upgrade::upgrade(app, &args)),

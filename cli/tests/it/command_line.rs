@@ -11,6 +11,7 @@ pub(crate) fn server() -> Server {
         let path = path.split('?').next().unwrap();
         let tenant = r#"{"metadata":{"name":"demo","namespace":"p-default"},"status":{"phase":"Ready"}}"#;
         match (method, path.strip_prefix("/kubernetes/management/apis/").unwrap_or(path)) {
+            ("POST", "/auth/session/link") => (200, r#"{"code":"id.once","expiresInSeconds":600}"#.into()),
             ("GET", "management.loft.sh/v1/projects") => (200, r#"{"items":[{"metadata":{"name":"default"}}]}"#.into()),
             ("GET", "management.loft.sh/v1/projects/default") => (200, r#"{"metadata":{"name":"default"}}"#.into()),
             ("DELETE", "management.loft.sh/v1/projects/default") => (200, "{}".into()),
@@ -253,6 +254,17 @@ fn results_go_to_stdout_without_colours_in_a_pipe() {
         run.out.starts_with(&format!("hanse {}\n", env!("CARGO_PKG_VERSION"))) && run.code == 0,
         "{run:?}"
     );
+}
+
+#[test]
+fn ui_prints_only_the_link_on_standard_output() {
+    let (user, server) = (User::new(), server());
+    user.log_in(&server);
+    let link = format!("{}/ui/sign-in#code=id.once\n", server.url);
+    let run = user.run(&["ui", "--no-browser"]);
+    assert_eq!((run.code, run.out.as_str(), run.err.as_str()), (0, link.as_str(), ""));
+    let run = user.run(&["ui"]);
+    assert!(run.out == link && run.err.contains("within 10 minutes"), "{run:?}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Authentication and authorization for the gateway.
 //!
-//! - `authn`: turns access keys, scoped tokens and ID tokens into an identity.
+//! - `authn`: turns access keys, session cookies, scoped tokens and ID tokens into an identity.
 //! - `authz`: the `Authorizer`, which makes every access decision, including impersonation, the identity inside a
 //!   cluster, filtered lists and the re-authorization of long-running requests.
 //! - `rbac_cache`, `subject_index`, `permission_changes`: the caches and watches behind both.

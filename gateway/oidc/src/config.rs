@@ -95,6 +95,11 @@ impl Oidc {
         &self.external_url
     }
 
+    /// Returns the lifetime of login keys and browser sessions.
+    pub const fn session_ttl(&self) -> Duration {
+        self.session_ttl
+    }
+
     /// Returns a summary of the login methods for administrators. It contains no secrets.
     pub fn summary(&self) -> serde_json::Value {
         let connector = |p: &Arc<Provider>| {

@@ -36,6 +36,7 @@ pub async fn serve(
         let body = body::read(&head.headers, body, MAX_BODY_BYTES).await?;
         match route {
             LoginRoute::PasswordLogin => handler.password_login(&head.headers, &query, &body).await,
+            LoginRoute::PasswordSession => handler.password_session(&head.headers, &body).await,
             LoginRoute::SetPassword => handler.reset_password(&head.headers, &body).await,
             _ => handler.handle_post(&route, &body).await,
         }

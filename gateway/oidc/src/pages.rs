@@ -95,7 +95,7 @@ fn page(code: StatusCode, tone: Outcome, title: &str, content: &str) -> Response
 pub(crate) fn error_page(code: StatusCode, reason: &str) -> Response {
     let content = format!(
         "<p class=\"why\">{}</p><p class=\"soft\">If an application sent you here, start again from there. \
-         Otherwise, <a href=\"/login\">log in again</a>.</p>",
+         Otherwise, <a href=\"/ui/sign-in\">log in again</a>.</p>",
         escape(reason)
     );
     page(code, Outcome::Failure, "Login failed", &content)
@@ -171,7 +171,7 @@ pub(crate) fn reset_password_page() -> Response {
 pub(crate) fn password_set_page(user: &str) -> Response {
     let content = format!(
         "<p>You are <b>{}</b>. Your new password is active, and all your sessions have been logged out.</p><p><a \
-         class=\"button\" href=\"/login\">Log in</a></p>",
+         class=\"button\" href=\"/ui/sign-in\">Log in</a></p>",
         escape(user)
     );
     page(StatusCode::OK, Outcome::Success, "Your password is set", &content)

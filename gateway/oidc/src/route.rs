@@ -25,6 +25,8 @@ pub enum LoginRoute {
     Exchange,
     /// `/auth/password/login`: logs in with a name and password.
     PasswordLogin,
+    /// `/auth/session` with a name and password: starts a browser session.
+    PasswordSession,
     /// `/login/reset`: page for entering a new password.
     ResetPage,
     /// `/auth/password/reset`: sets a password with a reset code.
@@ -50,6 +52,7 @@ impl LoginRoute {
                 | Self::DeviceConfirm
                 | Self::BackChannelLogout(_)
                 | Self::PasswordLogin
+                | Self::PasswordSession
                 | Self::SetPassword
         )
     }
@@ -73,6 +76,7 @@ impl LoginRoute {
         match self {
             Self::Start(_) | Self::Callback(_) | Self::Exchange | Self::DeviceStart | Self::DeviceConfirm => true,
             Self::BackChannelLogout(_) | Self::FrontChannelLogout(_) | Self::PasswordLogin | Self::SetPassword => true,
+            Self::PasswordSession => true,
             Self::Issuer(step) => step.is_expensive(),
             Self::LoginPage | Self::DevicePage | Self::DonePage | Self::Info | Self::DevicePoll | Self::ResetPage => {
                 false
@@ -84,6 +88,7 @@ impl LoginRoute {
     pub(crate) const fn is_browser_facing(&self) -> bool {
         match self {
             Self::Info | Self::Exchange | Self::DeviceStart | Self::DevicePoll | Self::BackChannelLogout(_) => false,
+            Self::PasswordSession => false,
             Self::Issuer(step) => matches!(step, IssuerEndpoint::Authorize),
             Self::LoginPage | Self::DevicePage | Self::DonePage | Self::Start(_) | Self::Callback(_) => true,
             Self::DeviceConfirm | Self::FrontChannelLogout(_) => true,

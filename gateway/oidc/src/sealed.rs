@@ -46,6 +46,11 @@ pub(crate) enum PostLoginAction {
         /// Value by which the client recognizes its own request.
         state: String,
     },
+    /// Start a browser session, and redirect to the web UI.
+    Ui {
+        /// Path and query of a page of the web UI.
+        path: String,
+    },
     /// Ask the user to approve a device.
     Device {
         /// User code that the device shows.

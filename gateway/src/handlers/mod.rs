@@ -4,9 +4,12 @@
 //! - `management`: the mount point of the management API.
 //! - `backup`, `restore`: store backups and tenant restores, for administrators.
 //! - `ui`: the web UI.
+//! - `session`, `heartbeat`: browser sessions, and the stream that tells the web UI whether its data is current.
 
 pub(crate) mod backup;
+pub(crate) mod heartbeat;
 pub(crate) mod management;
 pub(crate) mod ops;
 pub(crate) mod restore;
+pub(crate) mod session;
 pub(crate) mod ui;

@@ -173,7 +173,7 @@ const HOP_BY_HOP: [&str; 9] = [
     "http2-settings",
 ];
 /// Response headers with which a tenant's server could affect the gateway's origin in a browser.
-const ORIGIN_BOUND: [&str; 11] = [
+const ORIGIN_BOUND: [&str; 21] = [
     "refresh",
     "service-worker-allowed",
     "nel",
@@ -185,6 +185,16 @@ const ORIGIN_BOUND: [&str; 11] = [
     "strict-transport-security",
     "clear-site-data",
     "public-key-pins",
+    "expect-ct",
+    "accept-ch",
+    "critical-ch",
+    "origin-agent-cluster",
+    "set-login",
+    "use-as-dictionary",
+    "speculation-rules",
+    "timing-allow-origin",
+    "sec-session-registration",
+    "secure-session-registration",
 ];
 
 /// Returns the header names listed in `Connection`, which are hop-by-hop (RFC 9110, section 7.6.1). Values are parsed

@@ -18,7 +18,7 @@ mod wake;
 
 use crate::deps::GatewayDeps;
 use crate::limits::Account;
-use crate::middleware::{ApiError, Authenticated, request_body};
+use crate::middleware::{ApiError, Authenticated, FromCookie, request_body};
 use crate::route::Route;
 use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, Seat};
@@ -97,7 +97,7 @@ struct UpstreamRequest {
     upstream: Upstream,
     /// Description of the upstream, for error messages.
     upstream_name: String,
-    /// Path at which the gateway serves the upstream's root, if it is an API server.
+    /// Path at which the gateway serves the upstream's root. `None` if the upstream may not redirect the caller.
     prefix: Option<String>,
     grant: Option<Grant>,
     /// The identity whose limit on streams applies.
@@ -273,11 +273,13 @@ async fn send(
         headers,
         upgrade: protocol.is_some(),
     };
+    // A browser would follow a redirect with its session, to a request that the web UI did not make.
+    let may_redirect = request.extensions().get::<FromCookie>().is_none();
     let outgoing = UpstreamRequest {
         cluster: admitted.cluster,
         head,
         upstream_name: describe(&admitted.upstream),
-        prefix: path_prefix(&admitted.upstream),
+        prefix: path_prefix(&admitted.upstream).filter(|_| may_redirect),
         upstream: admitted.upstream,
         info,
         grant: admitted.grant,

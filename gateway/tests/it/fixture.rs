@@ -247,6 +247,8 @@ impl Fixture {
         let ca_pem = pki.authority().cert_pem().to_owned();
         let seal_key = Sealer::generate(rng.as_ref());
         let mut deps = GatewayDeps {
+            server: "eu-1".into(),
+            region: "eu".into(),
             tenants: objects.store().clone(),
             objects: objects.clone(),
             hub: hub.clone(),

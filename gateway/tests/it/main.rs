@@ -20,6 +20,7 @@ mod audit;
 mod audit_policy;
 mod audit_sinks;
 mod backup;
+mod browser_sessions;
 mod builtin_kinds;
 mod client_addresses;
 mod compression;

@@ -4,6 +4,7 @@
 //! without the secret verifier that this process holds.
 
 use crate::app::App;
+use crate::browser;
 use crate::client::HttpClient;
 use crate::client::http::{HttpRequest, HttpResponse};
 use crate::error::{Error, ErrorClass, Result};
@@ -15,7 +16,6 @@ use hanse_runtime::clock::timeout;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, IsTerminal as _, Read as _};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -98,7 +98,7 @@ async fn browser_flow(app: &App, page: &str) -> Result<String> {
     let state = app.rng.token();
     let page = format!("{page}&port={port}&state={state}");
     app.output.note(&format!("log in with your browser:\n  {page}"));
-    if !open_browser(&page) {
+    if !browser::open(&page) {
         app.output
             .note("(use a browser on this machine; for another machine, use --headless or --device)");
     }
@@ -124,23 +124,6 @@ fn timeout_error() -> Error {
         LOGIN_TIMEOUT.as_secs() / 60
     ))
     .with_hint("run the command again")
-}
-
-/// Opens `page` in a browser if the session is interactive and graphical. Returns true if a browser was started.
-fn open_browser(page: &str) -> bool {
-    let set = |name: &str| std::env::var_os(name).is_some_and(|v| !v.is_empty());
-    let graphical = cfg!(target_os = "macos") || set("DISPLAY") || set("WAYLAND_DISPLAY");
-    if !std::io::stderr().is_terminal() || !graphical {
-        return false;
-    }
-    let program = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-    let mut command = Command::new(program);
-    command
-        .arg(page)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    command.spawn().is_ok()
 }
 
 /// Handles one connection to the callback listener. Returns the code if the request has the right state.

@@ -54,12 +54,13 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     let launcher = Launcher::new(app, &installation, &lock)?;
     launcher.start_servers(&regions).await?;
     launcher.start_agents(&regions).await?;
-    log_in(&installation)?;
+    let login = log_in(&installation)?;
     launcher.ensure_templates().await?;
     let suggested = launcher.ensure_tenants(!args.no_tenant).await?;
     let took = format_duration(app.clock.mono().saturating_sub(start));
     app.output
-        .line(&summary(&installation.plan, suggested.as_deref(), &took))
+        .line(&summary(&installation.plan, suggested.as_deref(), &took))?;
+    super::ui::print_local_link(app, &login).await
 }
 
 /// Returns the existing plan or a new one. The flag is true if the plan already existed.
@@ -119,15 +120,16 @@ async fn prepare(app: &App, layout: &Layout, plan: &Plan, existing: bool) -> Res
 }
 
 /// Logs the user in to the installation, so that later commands use it.
-fn log_in(installation: &Installation) -> Result<()> {
+fn log_in(installation: &Installation) -> Result<Login> {
     let mut logins = Logins::load()?;
-    logins.set(Login {
+    let login = Login {
         server: installation.plan.url(),
         access_key: installation.admin_key()?,
         insecure: false,
         ca: Some(installation.ca()?),
-    });
-    logins.save()
+    };
+    logins.set(login.clone());
+    logins.save().map(|()| login)
 }
 
 fn summary(plan: &Plan, tenant: Option<&str>, took: &str) -> String {

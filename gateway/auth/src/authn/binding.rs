@@ -40,6 +40,19 @@ pub struct ValidKey {
     pub(super) has_idle_timeout: bool,
     /// True if a key in the chain is marked as not counting as activity of tenant clusters.
     pub(super) ignores_activity: bool,
+    /// Time of the login, if the key is its direct result.
+    pub(super) logged_in: Option<Timestamp>,
+    /// The lifetime of the key's parent, if it has one.
+    pub(super) parent: Option<ParentLifetime>,
+}
+
+/// The lifetime of a key's parent, as its own ancestors limit it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ParentLifetime {
+    pub(super) expires: Option<Timestamp>,
+    pub(super) has_idle_timeout: bool,
+    /// Time of the login, if the parent is its direct result.
+    pub(super) logged_in: Option<Timestamp>,
 }
 
 /// How the objects that a credential names are recognized.
@@ -116,6 +129,13 @@ impl Authenticator {
             valid.expires = [valid.expires, ancestor.expires].into_iter().flatten().min();
             valid.has_idle_timeout |= ancestor.has_idle_timeout;
             valid.ignores_activity |= ancestor.ignores_activity;
+            let lifetime = valid.parent.get_or_insert(ParentLifetime {
+                expires: None,
+                has_idle_timeout: false,
+                logged_in: ancestor.logged_in,
+            });
+            lifetime.expires = [lifetime.expires, ancestor.expires].into_iter().flatten().min();
+            lifetime.has_idle_timeout |= ancestor.has_idle_timeout;
             valid.chain.push(reference);
             next = above;
         }
@@ -150,6 +170,7 @@ impl Authenticator {
         let bound = binding.map_or(Bound::ToRevision(stored.created), |b| Bound::ToUids(&b.scope_uids));
         let scope = self.current_scope(&key.spec.scope, bound).await?;
         let (scope, scope_uids) = scope.ok_or_else(|| invalid("everything in its scope was deleted"))?;
+        let is_login = binding.is_some_and(|binding| binding.login);
         let valid = ValidKey {
             principal: Principal {
                 scope,
@@ -166,6 +187,8 @@ impl Authenticator {
             ignores_activity: [&key.metadata.labels, &key.metadata.annotations]
                 .iter()
                 .any(|map| map.get(IGNORE_ACTIVITY).is_some_and(|value| value == "true")),
+            logged_in: key.metadata.creation_timestamp.filter(|_| is_login),
+            parent: None,
         };
         Ok((valid, binding.and_then(|binding| binding.parent.clone())))
     }
@@ -183,7 +206,7 @@ impl Authenticator {
         {
             return Err(invalid("it has expired"));
         }
-        if key.spec.kind == LOGIN_KEY_TYPE {
+        if key.spec.kind == LOGIN_KEY_TYPE && !key.spec.user.is_empty() {
             let signed_out = sessions::is_signed_out(&self.objects, &key.spec.user, &stored.name, stored.created).await;
             if signed_out.map_err(|e| registry_error(&e))? {
                 return Err(invalid("its user signed out of all sessions"));

@@ -2,8 +2,11 @@
 //!
 //! A new key is a child of the caller's key and ends with it. The exception is a recent login, in which a person has
 //! just proven their identity: its keys are independent, so that a key for automation can outlast a session.
+//!
+//! Likewise, a person who has just started a browser session with an access key has proven that they hold that key. The
+//! session's keys are then children of that key (docs/design/0040-browser-sessions.md).
 
-use super::binding::MAX_CHAIN_LEN;
+use super::binding::{MAX_CHAIN_LEN, ParentLifetime};
 use super::{Credential, Identity};
 use hanse_api::Timestamp;
 use hanse_api::resources::{KeyCreator, KeyReference};
@@ -22,8 +25,12 @@ pub(super) struct Lineage {
     pub(super) chain: Vec<KeyReference>,
     /// Creator of the key, unless that is its owner.
     pub(super) creator: Option<KeyCreator>,
-    /// Time of the login, if the key is its direct result.
+    /// Time of the login, if the key or its `source` is its direct result.
     pub(super) logged_in: Option<Timestamp>,
+    /// Creation time of the key, if it is a browser session or a sign-in link.
+    pub(super) signed_in: Option<Timestamp>,
+    /// The access key with which that session or link was created, if any.
+    pub(super) source: Option<ParentLifetime>,
     /// True if the caller presented a secret that rotation has replaced.
     pub(super) is_previous_secret: bool,
 }
@@ -66,9 +73,24 @@ impl Identity {
         !self.lineage.is_previous_secret && self.lineage.logged_in.is_some_and(|at| now.since(at) < RECENT_LOGIN)
     }
 
-    /// Returns true if the caller's credential neither expires nor has an idle timeout.
-    pub const fn is_permanent(&self) -> bool {
-        self.expires.is_none() && !self.has_idle_timeout
+    /// Returns true if the caller's key is a browser session.
+    pub const fn is_browser_session(&self) -> bool {
+        self.lineage.signed_in.is_some()
+    }
+
+    /// Returns the access key with which the caller started a browser session less than [`RECENT_LOGIN`] ago.
+    fn recent_source(&self, now: Timestamp) -> Option<ParentLifetime> {
+        let is_recent = self.lineage.signed_in.is_some_and(|at| now.since(at) < RECENT_LOGIN);
+        self.lineage.source.filter(|_| is_recent)
+    }
+
+    /// Returns true if the caller's credential, or the key with which the caller has recently started a browser
+    /// session, neither expires nor has an idle timeout.
+    pub fn is_permanent(&self, now: Timestamp) -> bool {
+        match self.recent_source(now) {
+            Some(source) => source.expires.is_none() && !source.has_idle_timeout,
+            None => self.expires.is_none() && !self.has_idle_timeout,
+        }
     }
 
     /// Returns true if the caller presented the current secret of `key`.
@@ -108,9 +130,15 @@ impl Identity {
                 expires: requested,
             });
         }
-        let expires = [requested, self.expires].into_iter().flatten().min();
+        let source = self.recent_source(now).filter(|_| purpose == Purpose::Standalone);
+        let (parent, limit) = match source {
+            Some(source) => (self.lineage.chain.get(1), source.expires),
+            None => (self.lineage.chain.first(), self.expires),
+        };
+        let expires = [requested, limit].into_iter().flatten().min();
+        let is_session = self.lineage.logged_in.is_some() || (self.is_browser_session() && source.is_none());
         // A person expects the key to outlast the session, and would not notice that it was shortened.
-        if purpose == Purpose::Standalone && self.lineage.logged_in.is_some() && expires != requested {
+        if purpose == Purpose::Standalone && is_session && expires != requested {
             let minutes = RECENT_LOGIN.as_secs() / 60;
             return Err(forbidden(format!(
                 "a key that outlasts your session needs a login within the last {minutes} minutes; log in again, or \
@@ -122,7 +150,9 @@ impl Identity {
                 "this key is the last in a chain of {MAX_CHAIN_LEN} keys; use a login or an earlier key of the chain"
             )));
         }
-        let parent = self.lineage.chain.first().cloned();
-        Ok(Derived { parent, expires })
+        Ok(Derived {
+            parent: parent.cloned(),
+            expires,
+        })
     }
 }

@@ -7,6 +7,8 @@
 pub mod activity;
 mod bearer;
 pub mod binding;
+pub mod browser;
+pub mod cookie;
 pub mod derive;
 pub mod id_token;
 pub mod impersonation_headers;
@@ -50,12 +52,14 @@ const MAX_LEADER_LOOKUPS: usize = 4;
 /// Timeout of a lookup at the leader.
 const LEADER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Key types that can authenticate requests. A reset key can only set a password.
+/// Key types that can authenticate requests. One-time keys are not among them.
 const REQUEST_KEY_TYPES: [&str; 3] = ["", "User", LOGIN_KEY_TYPE];
 /// Type of a key created by a login.
 pub(crate) const LOGIN_KEY_TYPE: &str = "Login";
 /// Type of a one-time key that sets a password.
 pub const RESET_KEY_TYPE: &str = "Reset";
+/// Type of a one-time key that starts a browser session.
+const LINK_KEY_TYPE: &str = "Link";
 
 /// The credential that a caller presented, kept for later revalidation.
 #[derive(Clone, Debug)]
@@ -211,7 +215,7 @@ impl Authenticator {
             None => {
                 let key = self.get_stored(&ACCESS_KEYS, id).await?;
                 let key = key.ok_or_else(|| unauthorized("unknown access key"))?;
-                let identity = self.identity_from_key(&key, presented).await?;
+                let identity = self.identity_from_key(&key, presented, &REQUEST_KEY_TYPES).await?;
                 // A key with an idle timeout is not cached, because each use moves its expiry.
                 if !identity.has_idle_timeout {
                     self.cache.put(cache_key, state, identity.clone());
@@ -243,7 +247,7 @@ impl Authenticator {
         };
         let key = self.get_stored(&ACCESS_KEYS, &identity.key).await?;
         let key = key.ok_or_else(|| unauthorized("the access key was deleted"))?;
-        let owner = self.identity_from_key(&key, presented).await?;
+        let owner = self.identity_from_key(&key, presented, &REQUEST_KEY_TYPES).await?;
         match token {
             Some(token) => self.narrow(token, owner).await,
             None => Ok(owner),
@@ -305,11 +309,12 @@ impl Authenticator {
         })
     }
 
-    /// Validates a stored key against the presented secret, and resolves its owner.
+    /// Validates a stored key of one of the `types` against the presented secret, and resolves its owner.
     async fn identity_from_key(
         &self,
         stored: &StoredObject,
         presented: &PresentedKey,
+        types: &[&str],
     ) -> Result<Identity, Box<Status>> {
         let secret_hash = sha256_hex(presented.secret.as_bytes());
         let now = self.clock.wall();
@@ -317,14 +322,15 @@ impl Authenticator {
         let Some(secret_expiry) = secret_validity(&secret_hash, &key.spec, now) else {
             return Err(unauthorized("wrong or rotated secret"));
         };
-        if !REQUEST_KEY_TYPES.contains(&key.spec.kind.as_str()) {
+        if !types.contains(&key.spec.kind.as_str()) {
             return Err(unauthorized("the access key is of the wrong type"));
         }
         let valid = self.validate_key(stored).await.map_err(|error| match error.reason {
             Reason::Unauthorized => unauthorized(&error.message),
             _ => error,
         })?;
-        let is_login = key.spec.binding.as_ref().is_some_and(|binding| binding.login);
+        let is_browser = key.spec.binding.as_ref().is_some_and(|binding| binding.browser);
+        let source = valid.parent.filter(|_| is_browser);
         Ok(Identity {
             principal: valid.principal,
             key: stored.name.clone(),
@@ -334,7 +340,9 @@ impl Authenticator {
                 owner_uid: valid.owner_uid,
                 chain: valid.chain,
                 creator: key.spec.binding.and_then(|binding| binding.creator),
-                logged_in: key.metadata.creation_timestamp.filter(|_| is_login),
+                logged_in: source.map_or(valid.logged_in, |source| source.logged_in),
+                signed_in: key.metadata.creation_timestamp.filter(|_| is_browser),
+                source,
                 is_previous_secret: secret_expiry.is_some(),
             },
             expires: [secret_expiry, valid.expires].into_iter().flatten().min(),

@@ -19,9 +19,11 @@ use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
+use hanse_auth::authn::cookie::set_cookie;
 use hanse_auth::authn::id_token::ProviderError;
-use hanse_auth::authn::keys::login_key;
+use hanse_auth::authn::keys::{browser_login_key, login_key};
 use hanse_auth::sealed::{Sealed, open, seal};
+use hanse_state::objects::Op;
 use openidconnect::url::Url;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -31,6 +33,8 @@ use std::sync::Arc;
 const VCLUSTER_CLI_CALLBACK: &str = "http://localhost:25843/login";
 /// Maximum number of characters of a provider's error message that are shown.
 const MAX_PROVIDER_ERROR_CHARS: usize = 300;
+/// Maximum length of the page to return to. It is part of the login attempt's cookie, which browsers limit to 4 KiB.
+const MAX_UI_PATH_BYTES: usize = 1024;
 
 fn rejected(text: impl Into<String>) -> LoginError {
     LoginError::Refused(ProviderError::Refused(text.into()))
@@ -99,7 +103,7 @@ impl LoginHandler<'_> {
         let sso: Vec<_> = self.oidc.enabled_providers().iter().map(methods).collect();
         let value = json!({
             "methods": { "sso": sso, "password": { "enabled": self.oidc.passwords } },
-            "loginUrl": format!("{}/login", self.oidc.external_url),
+            "loginUrl": self.oidc.is_enabled().then(|| format!("{}/login", self.oidc.external_url)),
         });
         response::json(StatusCode::OK, &value)
     }
@@ -109,9 +113,10 @@ impl LoginHandler<'_> {
         let purpose = match &action {
             PostLoginAction::Device { code } => LoginPurpose::Device(code),
             PostLoginAction::VclusterCli | PostLoginAction::Code { .. } => LoginPurpose::Terminal,
-            PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
-                LoginPurpose::Direct
-            }
+            PostLoginAction::ShowConfirmation
+            | PostLoginAction::Client(_)
+            | PostLoginAction::TestLogin
+            | PostLoginAction::Ui { .. } => LoginPurpose::Direct,
         };
         Ok(self.render_login_methods(&to_query(&action), purpose, self.has_passwords().await))
     }
@@ -139,7 +144,11 @@ impl LoginHandler<'_> {
             return self.start_test_login(provider, ticket);
         }
         check_enabled(provider)?;
-        self.requested_action(query)
+        match query.non_empty("ui") {
+            Some(path) if is_ui_path(path) => Ok(PostLoginAction::Ui { path: path.to_owned() }),
+            Some(_) => Err(rejected("ui: must be the path of a page below /ui/")),
+            None => self.requested_action(query),
+        }
     }
 
     /// Determines the post-login action from the query: a sealed authorization request of an OIDC client, or plain
@@ -222,17 +231,10 @@ impl LoginHandler<'_> {
             key_ttl: self.oidc.session_ttl,
         };
         let key = Mutex::new(None);
-        let description = format!("Login by {}", provider.settings.title());
         let extra_ops = |logged_in: &AuthenticatedUser| {
-            if attempt.action != PostLoginAction::VclusterCli {
+            let Some((op, new_key)) = self.key_for_action(&attempt.action, provider, logged_in)? else {
                 return Ok(Vec::new());
-            }
-            let owner = (
-                logged_in.user.as_str(),
-                logged_in.uid.as_str(),
-                logged_in.session.as_str(),
-            );
-            let (op, new_key) = login_key(self.backend, owner, &description, self.oidc.session_ttl)?;
+            };
             *key.lock() = Some(new_key);
             Ok(vec![op])
         };
@@ -248,6 +250,26 @@ impl LoginHandler<'_> {
             self.redirect_with_code(*request, logged_in, proof).await
         } else {
             self.finish_login(attempt.action, logged_in, key).await
+        }
+    }
+
+    /// Returns the login key that `action` needs, if any, and the operation that creates it.
+    fn key_for_action(
+        &self,
+        action: &PostLoginAction,
+        provider: &Provider,
+        logged_in: &AuthenticatedUser,
+    ) -> Result<Option<(Op, String)>, Box<Status>> {
+        let owner = (
+            logged_in.user.as_str(),
+            logged_in.uid.as_str(),
+            logged_in.session.as_str(),
+        );
+        let (title, ttl) = (provider.settings.title(), self.oidc.session_ttl);
+        match action {
+            PostLoginAction::VclusterCli => login_key(self.backend, owner, &format!("Login by {title}"), ttl).map(Some),
+            PostLoginAction::Ui { .. } => browser_login_key(self.backend, owner, title, ttl).map(Some),
+            _ => Ok(None),
         }
     }
 
@@ -292,6 +314,11 @@ impl LoginHandler<'_> {
         match action {
             PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => {
                 Ok(pages::login_complete_page(Some(&logged_in.user)))
+            }
+            PostLoginAction::Ui { path } => {
+                let (key, mut response) = (key.ok_or_else(sealing_failed)?, pages::redirect(&path));
+                set_cookie(response.headers_mut(), &key, self.oidc.session_ttl);
+                Ok(response)
             }
             // The `vcluster` CLI expects the key in the URL, which only goes to the user's own machine.
             PostLoginAction::VclusterCli => {
@@ -343,6 +370,16 @@ fn url_with_params(base: &str, parameters: &[(&str, &str)]) -> Result<String, Lo
     Ok(url.into())
 }
 
+/// Returns true if a browser resolves `location` to a page of the web UI.
+fn is_ui_path(location: &str) -> bool {
+    let path = location.split(['?', '#']).next().unwrap_or_default();
+    // Browsers ignore tabs, read a backslash as a slash, and decode the dots of a dot segment.
+    let is_plain = location.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    let decoded = path.to_ascii_lowercase().replace("%2e", ".");
+    let leads_up = decoded.split('/').any(|segment| segment == "..");
+    location.len() <= MAX_UI_PATH_BYTES && path.starts_with("/ui/") && is_plain && !leads_up
+}
+
 /// Parses the post-login action from the query.
 fn parse_action(query: &Query) -> Result<PostLoginAction, String> {
     if query.flag("cli") {
@@ -377,6 +414,8 @@ fn to_query(action: &PostLoginAction) -> String {
     match action {
         // An OIDC client's request is passed separately, sealed.
         PostLoginAction::ShowConfirmation | PostLoginAction::Client(_) | PostLoginAction::TestLogin => String::new(),
+        // The web UI has its own page with the login methods.
+        PostLoginAction::Ui { .. } => String::new(),
         PostLoginAction::VclusterCli => "?cli=true".into(),
         PostLoginAction::Device { code } => format!("?device={code}"),
         PostLoginAction::Code { challenge, port, state } => {
@@ -389,6 +428,28 @@ fn to_query(action: &PostLoginAction) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn login_returns_only_to_a_page_of_the_ui() {
+        for good in ["/ui/", "/ui/tenants/a?tab=logs&q=..#top", "/ui/a?next=//b/../c"] {
+            assert!(is_ui_path(good), "{good}");
+        }
+        let long = format!("/ui/{}", "a".repeat(MAX_UI_PATH_BYTES));
+        for bad in [
+            "https://evil.example/ui/",
+            "//evil.example/ui/",
+            "/uix",
+            "ui/",
+            "/ui/../kubernetes/cluster/eu",
+            "/ui/%2E./x",
+            "/ui/..\\x",
+            "/ui/.\t./x",
+            "/ui/\r\nset-cookie: a=b",
+            long.as_str(),
+        ] {
+            assert!(!is_ui_path(bad), "{bad}");
+        }
+    }
 
     #[test]
     fn post_login_action_round_trips_through_query() {

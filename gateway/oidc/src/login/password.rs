@@ -15,10 +15,11 @@ use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
+use hanse_auth::authn::cookie::set_cookie;
 use hanse_auth::authn::id_token::ProviderError;
-use hanse_auth::authn::keys::login_key;
+use hanse_auth::authn::keys::{browser_login_key, login_key};
 use hanse_auth::passwords::{reset, verify_password};
-use hanse_state::objects::{ObjectError, Page};
+use hanse_state::objects::{ObjectError, Op, Page};
 use serde::Deserialize;
 use serde_json::json;
 use zeroize::Zeroizing;
@@ -97,6 +98,54 @@ impl LoginHandler<'_> {
         self.check_passwords_enabled()?;
         let submitted = parse_form(headers, body)?;
         let action = self.requested_action(query)?;
+        let (logged_in, mut ops) = self.check_password(submitted).await?;
+        let mut key = None;
+        if is_json(headers) || action == PostLoginAction::VclusterCli {
+            let (create_key, new_key) = login_key(
+                self.backend,
+                (&logged_in.user, &logged_in.uid, ""),
+                "Login by password",
+                self.oidc.session_ttl,
+            )?;
+            ops.push(create_key);
+            key = Some(new_key);
+        }
+        self.commit_password_login(&logged_in.user, ops).await?;
+        if is_json(headers) {
+            let value = json!({ "user": logged_in.user, "username": logged_in.user, "accessKey": key });
+            return Ok(response::json(StatusCode::OK, &value));
+        }
+        redirect_as_page(match action {
+            PostLoginAction::Client(request) => {
+                let auth_details = AuthenticationDetails {
+                    auth_time: Some(self.backend.clock.wall()),
+                    ..AuthenticationDetails::default()
+                };
+                self.redirect_with_code(*request, logged_in, auth_details).await?
+            }
+            action => self.finish_login(action, logged_in, key).await?,
+        })
+    }
+
+    /// Starts a browser session with a password. The caller has checked the origin of the request.
+    pub(crate) async fn password_session(&self, headers: &HeaderMap, body: &[u8]) -> Result<Response, LoginError> {
+        self.check_passwords_enabled()?;
+        let (logged_in, mut ops) = self.check_password(parse_form(headers, body)?).await?;
+        let (owner, ttl) = (
+            (logged_in.user.as_str(), logged_in.uid.as_str(), ""),
+            self.oidc.session_ttl,
+        );
+        let (create_key, key) = browser_login_key(self.backend, owner, "a password", ttl)?;
+        ops.push(create_key);
+        self.commit_password_login(&logged_in.user, ops).await?;
+        let mut response = response::json(StatusCode::OK, &json!({ "user": logged_in.user }));
+        set_cookie(response.headers_mut(), &key, ttl);
+        Ok(response)
+    }
+
+    /// Verifies a password. Returns its user, and the preconditions that the user is still enabled and that the
+    /// password is unchanged.
+    async fn check_password(&self, submitted: PasswordForm) -> Result<(AuthenticatedUser, Vec<Op>), LoginError> {
         let invalid_credentials = || rejected("the name or the password is wrong, or the user has no password");
         let proof = verify_password(
             self.backend,
@@ -112,44 +161,22 @@ impl LoginHandler<'_> {
             uid: proof.uid,
             session: String::new(),
         };
-        // The transaction requires that the user is still enabled and that the password is unchanged.
         let mut ops = require_valid_user(self.backend, &logged_in).await?;
         ops.push(proof.precondition);
-        let mut key = None;
-        if is_json(headers) || action == PostLoginAction::VclusterCli {
-            let (create_key, new_key) = login_key(
-                self.backend,
-                (&logged_in.user, &logged_in.uid, ""),
-                "Login by password",
-                self.oidc.session_ttl,
-            )?;
-            ops.push(create_key);
-            key = Some(new_key);
-        }
+        Ok((logged_in, ops))
+    }
+
+    async fn commit_password_login(&self, user: &str, ops: Vec<Op>) -> Result<(), LoginError> {
         match self.backend.objects.commit(ops).await {
-            Ok(_) => {}
-            Err(ObjectError::PreconditionFailed { .. }) => {
-                return Err(rejected(
-                    "your user or password was changed during the login; log in again",
-                ));
+            Ok(_) => {
+                tracing::info!(user, "user logged in with a password");
+                Ok(())
             }
-            Err(error) => return Err(registry_error(&error).into()),
+            Err(ObjectError::PreconditionFailed { .. }) => Err(rejected(
+                "your user or password was changed during the login; log in again",
+            )),
+            Err(error) => Err(registry_error(&error).into()),
         }
-        tracing::info!(user = logged_in.user, "user logged in with a password");
-        if is_json(headers) {
-            let value = json!({ "user": logged_in.user, "username": logged_in.user, "accessKey": key });
-            return Ok(response::json(StatusCode::OK, &value));
-        }
-        redirect_as_page(match action {
-            PostLoginAction::Client(request) => {
-                let auth_details = AuthenticationDetails {
-                    auth_time: Some(self.backend.clock.wall()),
-                    ..AuthenticationDetails::default()
-                };
-                self.redirect_with_code(*request, logged_in, auth_details).await?
-            }
-            action => self.finish_login(action, logged_in, key).await?,
-        })
     }
 
     /// Sets a password with a reset code.

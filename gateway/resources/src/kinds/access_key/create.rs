@@ -329,7 +329,7 @@ async fn bind_key(
 ) -> Result<(), Box<Status>> {
     let (backend, now) = (&context.backend, context.backend.clock.wall());
     let derived = caller.derive_key(purpose, key.expires, now)?;
-    if resource == KeyResource::Reset && !caller.is_recent_login(now) && !caller.is_permanent() {
+    if resource == KeyResource::Reset && !caller.is_recent_login(now) && !caller.is_permanent(now) {
         let message = "a password outlives the caller's key, so a reset code needs a recent login or a key that does \
                        not expire; log in again";
         return Err(Box::new(Status::new(Reason::Forbidden, message)));
@@ -345,6 +345,7 @@ async fn bind_key(
         owner_uid,
         scope_uids: binding::scope_uids(context, &caller.principal, resource.names().kind, &key.scope).await?,
         login: false,
+        browser: false,
         parent: derived.parent,
         creator,
     });

@@ -62,6 +62,10 @@ async fn rebind(
     if key.spec.kind == RESET_KEY_TYPE {
         return Err(conflict("it is single-use"));
     }
+    // The response would reveal a secret that scripts must not be able to read.
+    if key.spec.binding.as_ref().is_some_and(|binding| binding.browser) {
+        return Err(conflict("it belongs to a browser session"));
+    }
     let valid = context
         .authenticator
         .validate_key(stored)
@@ -88,6 +92,7 @@ async fn rebind(
         owner_uid: valid.owner_uid,
         scope_uids: valid.scope_uids,
         login: false,
+        browser: false,
         parent: derived.parent,
         creator: binding::creator(caller, &key.spec.owner()),
     });

@@ -145,12 +145,12 @@ async fn set_password(
         Err(denied) if !is_self => return Err(denied),
         result => result.is_ok(),
     };
-    let is_recent_login = caller.is_recent_login(context.backend.clock.wall());
+    let now = context.backend.clock.wall();
     let setter = PasswordSetter {
         source: request.source,
         key: &caller.key,
         is_self,
-        may_skip_current: is_recent_login || (may_impersonate && caller.is_permanent()),
+        may_skip_current: caller.is_recent_login(now) || (may_impersonate && caller.is_permanent(now)),
     };
     change_password(&context.backend, &context.passwords, setter, name, passwords).await
 }
