@@ -65,12 +65,18 @@ fn is_removed(servers: &[Value], region: &str) -> Option<bool> {
     (!servers.is_empty() && own().next().is_none()).then_some(true)
 }
 
+/// Returns true if a tenant cluster is expected to become ready without a change by its user.
+fn should_run(vci: &Value) -> bool {
+    !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed")
+        && objects::text(vci, "/status/reason") != "NoClusterFits"
+}
+
 /// Starts the parts of an installation and waits for them to become ready.
 pub(crate) struct Launcher<'a> {
     app: &'a App,
     installation: &'a Installation,
     lock: &'a InstallationLock,
-    management: ManagementClient,
+    pub(super) management: ManagementClient,
 }
 
 impl<'a> Launcher<'a> {
@@ -392,9 +398,8 @@ impl<'a> Launcher<'a> {
     /// Waits for the tenant clusters in `all` that should be running, and returns the ready ones. A failure of one is
     /// reported but does not fail the command.
     async fn wait_for_tenants(&self, all: &[Value]) -> Vec<(String, String)> {
-        let should_run = |vci: &&Value| !matches!(tenant::phase(vci), "Sleeping" | "Terminating" | "Failed");
         let mut ready_tenants = Vec::new();
-        for vci in all.iter().filter(should_run).take(MAX_TENANTS_TO_AWAIT) {
+        for vci in all.iter().filter(|vci| should_run(vci)).take(MAX_TENANTS_TO_AWAIT) {
             let (project, name) = project_and_name(vci);
             let mut step = self.step(&format!("tenant {name}"));
             match tenant::wait_ready(&self.management, &project, &name, &mut step, TENANT_RESTART_TIMEOUT).await {
@@ -538,5 +543,13 @@ mod tests {
     fn start_summary_counts_running_processes() {
         assert_eq!(start_summary(3, 0), "all 3 already running");
         assert_eq!(start_summary(3, 1), "1 started, 2 already running");
+    }
+
+    #[test]
+    fn tenant_that_fits_no_cluster_is_not_awaited() {
+        let tenant = |phase, reason| json!({ "status": { "phase": phase, "reason": reason } });
+        assert!(should_run(&tenant("Pending", "AgentOffline")));
+        assert!(!should_run(&tenant("Pending", "NoClusterFits")));
+        assert!(!should_run(&tenant("Sleeping", "Sleeping")));
     }
 }

@@ -1,5 +1,6 @@
 //! `hanse up`: brings the local installation to a running state from any current state.
 
+mod demo;
 mod exec_on_host;
 pub(super) mod launcher;
 mod templates;
@@ -31,6 +32,9 @@ pub(crate) struct UpArgs {
     /// Do not create an initial tenant cluster
     #[arg(long)]
     pub(crate) no_tenant: bool,
+    /// Add sample projects, users, templates and sleeping tenant clusters
+    #[arg(long, conflicts_with = "no_tenant")]
+    pub(crate) demo: bool,
     /// Let `kubectl exec` in a simulated pod run its command on this machine (only for trusted users)
     #[arg(long)]
     pub(crate) exec_on_host: bool,
@@ -57,6 +61,9 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
     let login = log_in(&installation)?;
     launcher.ensure_templates().await?;
     let suggested = launcher.ensure_tenants(!args.no_tenant).await?;
+    if args.demo {
+        demo::apply(app, &launcher.management, &installation.plan.regions).await?;
+    }
     let took = format_duration(app.clock.mono().saturating_sub(start));
     app.output
         .line(&summary(&installation.plan, suggested.as_deref(), &took))?;
@@ -177,6 +184,7 @@ mod tests {
             regions: (!regions.is_empty()).then(|| regions.iter().map(|r| (*r).to_owned()).collect()),
             address_block: block,
             no_tenant: false,
+            demo: false,
             exec_on_host: false,
         };
         let (new, existing) = resolve_plan(&layout, &args(&[], None)).unwrap();
