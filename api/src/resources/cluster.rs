@@ -47,6 +47,9 @@ pub struct ClusterStatus {
     pub message: String,
     /// True if the cluster's agent is connected to the coordinator of its region.
     pub online: bool,
+    /// Version of the agent's binary, as last reported.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent_version: String,
     /// Kubernetes versions that tenant clusters can run here, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,

@@ -3,7 +3,7 @@
 //!
 //! **Flow.** A cluster's status follows from whether its agent has a session with this server. A disconnected agent
 //! counts as lost after a grace period, and a revoked agent immediately. The region's status names the coordinator and
-//! any offline agents. What a revoked agent has reported is deleted.
+//! any offline agents. What a revoked agent has reported is deleted. An event records each connection and loss.
 //!
 //! **Guarantees.** Neither the steady state nor a short disconnect, such as an agent restart or a network path change,
 //! causes a write.
@@ -21,11 +21,12 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{CLUSTERS, REGIONS};
 use hanse_api::resources::{Cluster, ClusterStatus, Region};
-use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::Op;
 
 use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition};
+use crate::object_events::Event;
 use crate::observation::OBSERVATIONS;
 
 /// Time that an agent may be without a session before its cluster counts as offline.
@@ -151,7 +152,18 @@ impl Reconciler for AgentHealth {
             }
             Step::Cluster(cluster, revision) => {
                 let key = ObjectRef::cluster_scoped(&cluster.metadata.name).key(CLUSTERS);
-                ctx.update(key, cluster.as_ref(), *revision).await
+                // If the stored revision differs, the commit fails anyway.
+                let before = ctx.objects.get_local(&key).await.map_err(StepError::Management)?;
+                let before = before.and_then(|stored| serde_json::from_slice::<Cluster>(&stored.value).ok());
+                let mut ops = vec![Op::Update {
+                    key,
+                    value: encode(cluster.as_ref())?,
+                    expected: *revision,
+                }];
+                if let Some(event) = before.and_then(|before| connection_event(&before.status, &cluster.status)) {
+                    ops.push(event.record(ctx, CLUSTERS, &cluster.metadata).await?);
+                }
+                ctx.commit(ops).await
             }
             Step::Region(region, revision) => {
                 let key = ObjectRef::cluster_scoped(&region.metadata.name).key(REGIONS);
@@ -255,6 +267,7 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
     status.online = connected;
     if let Some(observation) = cache.observations.get_by_name(name) {
         let reported = &observation.object.spec;
+        status.agent_version.clone_from(&reported.version);
         status.kubernetes_versions.clone_from(&reported.kubernetes_versions);
         status
             .default_kubernetes_version
@@ -281,6 +294,21 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
         (false, false) => "its agent is disconnected",
     };
     Plan::one(reason, Step::Cluster(Box::new(changed), cluster.revision))
+}
+
+/// Returns the event for a status change, if the agent has connected or was lost.
+fn connection_event(before: &ClusterStatus, after: &ClusterStatus) -> Option<Event> {
+    let (reason, message) = match (before.online, after.online) {
+        (false, true) => (AGENT_CONNECTED, "the agent is connected"),
+        (true, false) if after.reason == AGENT_REVOKED => (AGENT_REVOKED, after.message.as_str()),
+        (true, false) => ("AgentOffline", after.message.as_str()),
+        (true, true) | (false, false) => return None,
+    };
+    Some(Event {
+        is_warning: !after.online,
+        reason,
+        message: message.to_owned(),
+    })
 }
 
 /// Returns the status message of a cluster whose agent was revoked.
@@ -480,5 +508,35 @@ mod tests {
         fixture.put(AGENT_KEYS, &name, &second);
         assert!(clears(&fixture), "the observation is from before the revocation");
         assert!(!clears(fixture.observed("eu", 1, &[])));
+    }
+
+    #[test]
+    fn status_has_the_reported_agent_version() {
+        let mut fixture = Fixture::new();
+        fixture.cache.set_sessions(&BTreeSet::from(["eu".to_owned()]), START);
+        let mut observation = crate::observation::Observation::default();
+        observation.metadata.name = "eu".into();
+        observation.spec.version = "1.2.3".into();
+        fixture.put(OBSERVATIONS, &ObjectRef::cluster_scoped("eu"), &observation);
+        assert_eq!(cluster_status(&fixture, START).unwrap().agent_version, "1.2.3");
+    }
+
+    #[test]
+    fn only_a_change_of_the_connection_is_an_event() {
+        let status = |online: bool, reason: &str| ClusterStatus {
+            online,
+            reason: reason.to_owned(),
+            ..ClusterStatus::default()
+        };
+        for (was_online, after, expected) in [
+            (false, status(true, ""), Some((AGENT_CONNECTED, false))),
+            (true, status(false, "AgentOffline"), Some(("AgentOffline", true))),
+            (true, status(false, AGENT_REVOKED), Some((AGENT_REVOKED, true))),
+            (true, status(true, ""), None),
+            (false, status(false, "NoAgentYet"), None),
+        ] {
+            let event = connection_event(&status(was_online, ""), &after);
+            assert_eq!(event.map(|event| (event.reason, event.is_warning)), expected);
+        }
     }
 }
