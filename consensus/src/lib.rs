@@ -55,6 +55,7 @@ pub use node::{Node, NodeDeps};
 pub use recovery::rejoin::Rejoin;
 pub use replicated_store::ReplicatedStore;
 pub use status::MemberStatus;
+pub use transport::round_trips::RoundTrips;
 pub use types::{
     ClusterMembership, GROUPS, GroupId, Leadership, Member, MemberInfo, MemberKeys, MembershipChange,
     MembershipRejection, NodeId, PeerKeys,

@@ -408,6 +408,8 @@ fn live_status(
         objects: objects.clone(),
         rng: Arc::clone(&context.rng),
         agents_ready: await_agents(node, hub, &context.clock, &context.supervisor),
+        clock: Arc::clone(&context.clock),
+        sample: status::SharedSample::default(),
     })
 }
 

@@ -3,9 +3,11 @@
 use crate::membership;
 use crate::shared_settings::{SettingDigests, differing};
 use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use hanse_api::kinds::SERVERS;
-use hanse_api::resources::{Server, ServerStatus};
-use hanse_consensus::{ClusterMembership, MemberStatus, Node};
+use hanse_api::resources::{RoundTrip, Server, ServerStatus};
+use hanse_consensus::{ClusterMembership, MemberStatus, Node, NodeId};
 use hanse_gateway::{ClusterStatus, MembershipError};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{self, Registry};
@@ -13,9 +15,10 @@ use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{Objects, Page};
 use hanse_tunnel::AgentHub;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of agents in a status response, to bound its size.
@@ -24,6 +27,8 @@ const MAX_REPORTED_AGENTS: usize = 10_000;
 const SETTINGS_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of such checks after which a difference is logged again.
 const CHECKS_PER_LOG: u64 = 30;
+/// Time for which all watches of servers share one sample.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(2);
 
 /// Provides the gateway with server status and membership changes.
 pub struct LiveStatus {
@@ -35,6 +40,29 @@ pub struct LiveStatus {
     pub rng: SharedRng,
     /// Cancelled once this server no longer waits for agents. See [`crate::readiness`].
     pub agents_ready: CancellationToken,
+    /// Source of time.
+    pub clock: SharedClock,
+    /// The sample that watches share.
+    pub sample: SharedSample,
+}
+
+/// A sample that is complete or being taken. Every waiter drives it, so a client that stops reading delays no other.
+type Sample = Shared<BoxFuture<'static, Vec<Server>>>;
+
+/// The latest sample of the status of all servers, with the monotonic time at which it was started.
+#[derive(Default)]
+pub struct SharedSample(Mutex<Option<(Duration, Sample)>>);
+
+impl SharedSample {
+    /// Returns the latest sample, or the result of `take` if that is older than [`SAMPLE_LIFETIME`].
+    async fn get(&self, now: Duration, take: BoxFuture<'static, Vec<Server>>) -> Vec<Server> {
+        let sample = {
+            let mut latest = self.0.lock().await;
+            latest.take_if(|(started, _)| now.saturating_sub(*started) >= SAMPLE_LIFETIME);
+            latest.get_or_insert_with(|| (now, take.shared())).1.clone()
+        };
+        sample.await
+    }
 }
 
 /// Returns all Server objects with their live status.
@@ -71,6 +99,12 @@ impl ClusterStatus for LiveStatus {
         servers(&self.node, &self.objects).await
     }
 
+    async fn sampled_servers(&self) -> Vec<Server> {
+        let (node, objects) = (self.node.clone(), self.objects.clone());
+        let take = async move { servers(&node, &objects).await };
+        self.sample.get(self.clock.mono(), take.boxed()).await
+    }
+
     fn is_awaiting_agents(&self) -> bool {
         !self.agents_ready.is_cancelled()
     }
@@ -91,17 +125,26 @@ struct StatusExtra {
     agents: Vec<String>,
     #[serde(default)]
     settings: SettingDigests,
+    /// Round-trip time to each peer, in microseconds.
+    #[serde(default)]
+    round_trips: BTreeMap<NodeId, u64>,
 }
 
-/// Includes this server's connected agents and the digests of its shared settings in its status responses.
+/// Includes this server's agents, round-trip times and the digests of its shared settings in its status responses.
 pub(crate) fn report_extra(node: &Node, hub: Arc<dyn AgentHub>, settings: SettingDigests) {
+    let round_trips = node.round_trips();
     node.set_status_extra(move || {
         let agents = connected_agents(hub.as_ref())
             .into_iter()
             .take(MAX_REPORTED_AGENTS)
             .collect();
-        let settings = settings.clone();
-        serde_json::to_vec(&StatusExtra { agents, settings }).unwrap_or_default()
+        let in_micros = |(id, time): (NodeId, Duration)| (id, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        let extra = StatusExtra {
+            agents,
+            settings: settings.clone(),
+            round_trips: round_trips.current().into_iter().map(in_micros).collect(),
+        };
+        serde_json::to_vec(&extra).unwrap_or_default()
     });
 }
 
@@ -158,6 +201,18 @@ pub(crate) fn reported_agents(member: &MemberStatus) -> Vec<String> {
     }
 }
 
+/// Returns the round-trip times that `member` reported to the current members.
+fn reported_round_trips(member: &MemberStatus, live: &[MemberStatus]) -> Vec<RoundTrip> {
+    let extra = serde_json::from_slice::<StatusExtra>(&member.extra).unwrap_or_default();
+    let to_peer = |peer: &MemberStatus| {
+        extra.round_trips.get(&peer.id).map(|microseconds| RoundTrip {
+            server: peer.name.clone(),
+            microseconds: *microseconds,
+        })
+    };
+    live.iter().filter_map(to_peer).collect()
+}
+
 /// Fills in the status of a Server object.
 fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &ClusterMembership) -> Server {
     let member = live.iter().find(|member| member.id == server.spec.id);
@@ -169,6 +224,7 @@ fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &Clus
         groups: member.groups.clone(),
         agents: reported_agents(member),
         differing_settings: differing_settings(member, live),
+        round_trips: reported_round_trips(member, live),
     });
     server
 }
@@ -201,5 +257,34 @@ mod tests {
         }];
         let joined = with_live_status(server, &live, &ClusterMembership::default());
         assert!(joined.status.online && joined.status.version == "x" && joined.status.agents == ["eu"]);
+    }
+
+    #[test]
+    fn round_trips_name_only_current_members() {
+        let member = |id: NodeId, name: &str| MemberStatus {
+            id,
+            name: name.into(),
+            extra: br#"{"round_trips": {"2": 81000, "9": 5}}"#.to_vec(),
+            ..MemberStatus::default()
+        };
+        let live = [member(1, "eu-1"), member(2, "us-1"), member(3, "ap-1")];
+        let expected = RoundTrip {
+            server: "us-1".into(),
+            microseconds: 81_000,
+        };
+        assert_eq!(reported_round_trips(&live[0], &live), [expected]);
+    }
+
+    #[tokio::test]
+    async fn sample_is_shared_until_it_expires_even_if_its_first_waiter_stops() {
+        let shared = SharedSample::default();
+        let of_size = |size: usize| std::future::ready(vec![Server::default(); size]).boxed();
+        let (sender, receiver) = tokio::sync::oneshot::channel::<Vec<Server>>();
+        let slow = async move { receiver.await.unwrap() };
+        let mut stalled = shared.get(Duration::ZERO, slow.boxed()).boxed();
+        assert!((&mut stalled).now_or_never().is_none());
+        sender.send(vec![Server::default()]).unwrap();
+        assert_eq!(shared.get(SAMPLE_LIFETIME / 2, of_size(2)).await.len(), 1);
+        assert_eq!(shared.get(SAMPLE_LIFETIME, of_size(3)).await.len(), 3);
     }
 }

@@ -40,7 +40,7 @@ pub use oidc::{OidcClient, OidcClientSpec, OidcGrant, OidcGrantSpec, OidcKey, Oi
 pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use secret::{ProjectSecret, SecretSpec, SharedSecret};
-pub use server::{MemberRole, Server, ServerSpec, ServerStatus};
+pub use server::{MemberRole, RoundTrip, Server, ServerSpec, ServerStatus};
 pub use template::{AppliedTemplate, Parameter, TemplateRef, TemplateSpec, TemplateStatus, VirtualClusterTemplate};
 pub use user::{
     ClusterRoleTemplate, ClusterRoleTemplateSpec, EntityInfo, RoleName, Team, TeamSpec, User, UserSpec, UserStatus,

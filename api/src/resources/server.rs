@@ -78,4 +78,17 @@ pub struct ServerStatus {
     /// Settings that must be the same on every server, and in which this server differs from most of the others.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub differing_settings: Vec<String>,
+    /// Round-trip times from this server to each other server that responds to it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub round_trips: Vec<RoundTrip>,
+}
+
+/// The round-trip time to another server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RoundTrip {
+    /// Name of the other server.
+    pub server: String,
+    /// Duration of the fastest of the last five status requests to it, in microseconds.
+    pub microseconds: u64,
 }

@@ -15,6 +15,7 @@ use crate::replicated_store::ReplicatedStore;
 use crate::rpc::server::Service;
 use crate::status::{LocalStatus, MemberStatus, member_statuses};
 use crate::transport::peers::Peers;
+use crate::transport::round_trips::RoundTrips;
 use crate::transport::status::{fetch_all_statuses, fetch_statuses};
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId, group_name};
@@ -364,6 +365,11 @@ impl Node {
             .collect();
         responses.insert(self.id(), Some(self.inner.local_status.reply()));
         member_statuses(&members, &responses)
+    }
+
+    /// Returns a handle to the round-trip times from this server to its peers. It does not keep the node alive.
+    pub fn round_trips(&self) -> RoundTrips {
+        self.inner.peers.round_trips().clone()
     }
 
     /// Returns the members of the management group as this server knows them. All groups have the same members.

@@ -2,7 +2,7 @@
 //!
 //! - `peers` is the pool of outgoing connections, `outgoing` opens one, and `incoming` wraps an accepted one.
 //! - [`tls`] authenticates both ends, and `revocation` rejects peers that are not members.
-//! - `status` requests the status of other servers.
+//! - `status` requests the status of other servers, and `round_trips` records how long that takes.
 //! - `streams` has helpers for long-lived request/response streams.
 //!
 //! The Raft RPCs that use these connections are in `rpc`.
@@ -11,6 +11,7 @@ pub(crate) mod incoming;
 mod outgoing;
 pub(crate) mod peers;
 pub(crate) mod revocation;
+pub(crate) mod round_trips;
 pub(crate) mod status;
 pub(crate) mod streams;
 pub mod tls;

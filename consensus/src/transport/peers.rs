@@ -8,6 +8,7 @@ use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
 use crate::transport::outgoing::MemberConnector;
 use crate::transport::revocation::Revocations;
+use crate::transport::round_trips::RoundTrips;
 use crate::transport::tls::Tls;
 use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::clock::SharedClock;
@@ -76,6 +77,7 @@ struct Inner {
     peers: Mutex<HashMap<NodeId, Peer>>,
     /// Number of incoming peer connections that have closed.
     disconnects: watch::Sender<u64>,
+    round_trips: RoundTrips,
 }
 
 impl fmt::Debug for Peers {
@@ -120,6 +122,7 @@ impl Peers {
                 updated: Mutex::default(),
                 peers: Mutex::default(),
                 disconnects: watch::Sender::new(0),
+                round_trips: RoundTrips::default(),
             }),
         }
     }
@@ -133,6 +136,7 @@ impl Peers {
             let configured = &self.inner.configured;
             let mut peers = self.inner.peers.lock();
             peers.retain(|id, _| infos.contains_key(id) || configured.contains_key(id));
+            self.inner.round_trips.retain(|id| infos.contains_key(id));
         }
     }
 
@@ -162,6 +166,11 @@ impl Peers {
             return info.member.address.clone();
         }
         self.configured(id, &info.member).address
+    }
+
+    /// Returns the round-trip times to the peers.
+    pub(crate) fn round_trips(&self) -> &RoundTrips {
+        &self.inner.round_trips
     }
 
     /// Records that an incoming peer connection has closed.

@@ -57,7 +57,7 @@ fn classify_error(status: &tonic::Status) -> StatusError {
     classified.unwrap_or(StatusError::ConnectionClosed)
 }
 
-/// Requests the status of all `members` except this server, concurrently.
+/// Requests the status of all `members` except this server, concurrently, and records the round-trip times.
 pub(crate) async fn fetch_all_statuses(
     peers: &Peers,
     members: &BTreeMap<NodeId, Member>,
@@ -65,7 +65,13 @@ pub(crate) async fn fetch_all_statuses(
     let calls: FuturesUnordered<_> = members
         .iter()
         .filter(|(id, _)| **id != peers.me())
-        .map(|(id, member)| async move { (*id, fetch_status(peers, *id, member, TrafficClass::Control).await.ok()) })
+        .map(|(id, member)| async move {
+            let start = peers.clock().mono();
+            let reply = fetch_status(peers, *id, member, TrafficClass::Control).await.ok();
+            let time = peers.clock().mono().saturating_sub(start);
+            peers.round_trips().record(*id, reply.is_some().then_some(time));
+            (*id, reply)
+        })
         .collect();
     calls.collect().await
 }

@@ -6,6 +6,10 @@ use hanse_api::access::Principal;
 use hanse_api::status::Status;
 use hanse_state::objects::Op;
 use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The `status` of cluster-scoped objects, by name.
+pub type Statuses = BTreeMap<String, Value>;
 
 /// The caller, as seen by a kind's hooks.
 #[derive(Clone, Copy, Debug)]
@@ -94,4 +98,9 @@ pub trait Hooks: Send + Sync {
 
     /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]);
+
+    /// Returns the current status of the objects of a kind that has a [`Kind::status_interval`].
+    async fn sample_statuses(&self, _kind: &dyn Kind) -> Statuses {
+        Statuses::new()
+    }
 }

@@ -124,6 +124,12 @@ pub trait Kind: Send + Sync + 'static {
         true
     }
 
+    /// Returns the interval at which a watch samples the status, if that changes without a write. Only for
+    /// cluster-scoped kinds with few objects. See [`crate::hooks::Hooks::sample_statuses`].
+    fn status_interval(&self) -> Option<std::time::Duration> {
+        None
+    }
+
     /// Returns the subresources other than `/status`.
     fn subresources(&self) -> &'static [Subresource] {
         &[]

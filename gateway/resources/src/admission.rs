@@ -8,7 +8,7 @@ use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::hooks::{Caller, DeletePlan};
+use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
 use hanse_apiserver::kind::Kind;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_auth::authz::{self, Authorizer};
@@ -67,6 +67,11 @@ pub(crate) trait KindHooks: Kind {
 
     /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, _context: &Context, _caller: Caller<'_>, _objects: &mut [Value]) {}
+
+    /// Returns the current status of each object by name, for a kind with a `status_interval`.
+    async fn sample_statuses(&self, _context: &Context) -> Statuses {
+        Statuses::new()
+    }
 }
 
 /// A create or update, decoded as the type that the authorizer and the controllers read.

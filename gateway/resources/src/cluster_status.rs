@@ -19,6 +19,10 @@ pub enum MembershipError {
 pub trait ClusterStatus: Send + Sync + 'static {
     /// Returns all servers with their status. An unreachable server is listed with `online: false`.
     async fn servers(&self) -> Vec<Server>;
+    /// Like [`ClusterStatus::servers`], but may return a recent result again, so that many watches cost as much as one.
+    async fn sampled_servers(&self) -> Vec<Server> {
+        self.servers().await
+    }
     /// Returns true if this server started recently and is waiting for agents that are connected to other servers.
     /// Until then it is not ready, because a load balancer would send it requests for tenants that it cannot reach.
     fn is_awaiting_agents(&self) -> bool;

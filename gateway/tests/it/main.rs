@@ -65,6 +65,7 @@ mod schema_checks;
 mod schema_properties;
 mod scoped_tokens;
 mod secrets;
+mod server_watches;
 mod sleep;
 mod smuggling;
 mod template_previews;

@@ -328,6 +328,13 @@ async fn leader_transfers_leadership_before_shutdown() {
         .filter(|group| group.role == "Leader")
         .count();
     assert_eq!(leaders, GROUPS.len());
+    let round_trips = cluster.processes[&other].run(|node| async move { node.round_trips().current() });
+    let measured: Vec<u64> = round_trips.await.unwrap().into_keys().collect();
+    assert_eq!(
+        measured,
+        [6 - leader - other],
+        "only the running peer has a round-trip time"
+    );
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use crate::encoding::raw::Item;
 use crate::encoding::stream::Encoder;
 use crate::encoding::table::Renderer;
 use crate::errors::{expired, registry_error};
-use crate::hooks::Caller;
+use crate::hooks::{Caller, Statuses};
 use crate::kind::Kind;
 use crate::options::{ListOptions, ReadVersion};
 use crate::selector::Selector;
@@ -24,7 +24,7 @@ use futures::{FutureExt, StreamExt, poll};
 use hanse_api::access::Principal;
 use hanse_api::status::Status;
 use hanse_runtime::BoxError;
-use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, StoredObject};
+use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Page, StoredObject};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -69,6 +69,7 @@ pub(crate) async fn watch(
         grants: None,
         buffer: LineBuffer::default(),
         revision: 0,
+        statuses: Statuses::new(),
         first: true,
         bookmarks: options.bookmarks,
         signals: FuturesUnordered::new(),
@@ -82,6 +83,7 @@ pub(crate) async fn watch(
         .signals
         .push(terminator(call.filtered).map(Signal::Ended).boxed());
     watcher.schedule_bookmark();
+    watcher.schedule_sample();
     watcher.start(&options).await?;
     // Boxed, because the state is moved for every frame.
     let frames = stream::unfold(Box::new(watcher), |mut watcher| async move {
@@ -115,6 +117,8 @@ struct Watcher {
     buffer: LineBuffer,
     /// Revision up to which all events were processed.
     revision: i64,
+    /// The sampled statuses that were sent since the last stored change.
+    statuses: Statuses,
     first: bool,
     bookmarks: bool,
     /// Timers and termination futures. `FuturesUnordered` polls them only when they are woken, not for every event.
@@ -125,6 +129,7 @@ struct Watcher {
 /// An input other than a store event.
 enum Signal {
     Bookmark,
+    Sampled(Statuses),
     Ended(EndReason),
 }
 
@@ -332,6 +337,10 @@ impl Watcher {
                     self.schedule_bookmark();
                     self.bookmark();
                 }
+                Input::Signal(Signal::Sampled(statuses)) => {
+                    self.schedule_sample();
+                    self.send_changed_statuses(statuses).await;
+                }
                 Input::Signal(Signal::Ended(EndReason::Terminated)) => self.finish(),
                 // Resuming from the last revision would miss newly visible objects, so force the client to relist.
                 Input::Signal(Signal::Ended(EndReason::PermissionsChanged)) => self.fail(&expired()),
@@ -432,6 +441,8 @@ impl Watcher {
     }
 
     async fn send(&mut self, event_type: &'static str, item: Item) {
+        // This event has a status of its own, which the next sample must be able to correct.
+        self.statuses.clear();
         let item = match item {
             Item::Decoded(value) if !self.filter.as_stored => {
                 let caller = Caller {
@@ -479,6 +490,51 @@ impl Watcher {
         let mut text = json!({ "type": kind, "object": object }).to_string();
         text.push('\n');
         self.buffer.push(text.into());
+    }
+
+    /// Schedules the next sample, if the kind's status is not stored. A slow sample does not delay other events.
+    fn schedule_sample(&mut self) {
+        let kind = self.filter.kind;
+        if let Some(interval) = kind.status_interval() {
+            let timer = self.filter.server.backend.clock.sleep(interval);
+            let hooks = std::sync::Arc::clone(&self.filter.server.hooks);
+            let sample = async move {
+                timer.await;
+                Signal::Sampled(hooks.sample_statuses(kind).await)
+            };
+            self.signals.push(sample.boxed());
+        }
+    }
+
+    /// Sends the visible objects whose status differs from the one that was sent last.
+    async fn send_changed_statuses(&mut self, mut sampled: Statuses) {
+        let page = Page {
+            local: true,
+            ..Page::default()
+        };
+        let objects = &self.filter.server.backend.objects;
+        let listed = objects.list(self.filter.kind.stored_as(), None, page).await;
+        let items = match listed {
+            Ok(list) => list.items,
+            Err(error) => return self.fail(&registry_error(&error)),
+        };
+        for stored in items {
+            let name = stored.name.clone();
+            let Some(status) = sampled.remove(&name) else { continue };
+            // A newer object is sent when its own event arrives.
+            if stored.revision > self.revision || self.statuses.get(&name) == Some(&status) {
+                continue;
+            }
+            let (_, visible) = self.filter.visible_change(None, Some(stored)).await;
+            let Some(Ok(mut object)) = visible.map(Item::value) else {
+                continue;
+            };
+            object["status"] = status.clone();
+            self.statuses.insert(name, status);
+            // Clients resume from the revision of the last event, so it must not be the object's older one.
+            let item = Item::Decoded(object).with_revision(self.revision);
+            self.push(self.encode_event("MODIFIED", item));
+        }
     }
 
     fn schedule_bookmark(&mut self) {

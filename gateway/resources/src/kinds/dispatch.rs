@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::status::Status;
 use hanse_apiserver::errors::unknown_path;
-use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks};
+use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks, Statuses};
 use hanse_apiserver::kind::Kind;
 use hanse_apiserver::server::ApiServer;
 use hanse_state::objects::Op;
@@ -80,6 +80,13 @@ impl Hooks for Context {
     async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]) {
         if let Some(hooks) = hooks_of(kind.names()) {
             hooks.decorate(self, caller, objects).await;
+        }
+    }
+
+    async fn sample_statuses(&self, kind: &dyn Kind) -> Statuses {
+        match hooks_of(kind.names()) {
+            Some(hooks) => hooks.sample_statuses(self).await,
+            None => Statuses::new(),
         }
     }
 }

@@ -9,11 +9,15 @@ use async_trait::async_trait;
 use hanse_api::kinds::{KindName, SERVERS};
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::errors::registry_error;
-use hanse_apiserver::hooks::Caller;
+use hanse_apiserver::hooks::{Caller, Statuses};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
 use hanse_apiserver::object;
 use serde_json::Value;
+use std::time::Duration;
+
+/// Interval at which a watch looks for changes of the status.
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Servers;
 
@@ -56,6 +60,10 @@ impl Kind for Servers {
 
     fn has_status(&self) -> bool {
         false
+    }
+
+    fn status_interval(&self) -> Option<Duration> {
+        Some(STATUS_INTERVAL)
     }
 
     fn schemas(&self) -> KindSchemas {
@@ -109,6 +117,13 @@ impl KindHooks for Servers {
         removed
             .map_err(|error| subresources::membership_error(&format!("server {name:?} cannot be removed"), &error))?;
         Ok(true)
+    }
+
+    async fn sample_statuses(&self, context: &Context) -> Statuses {
+        let servers = context.cluster_status.sampled_servers().await.into_iter();
+        servers
+            .map(|server| (server.metadata.name, serde_json::json!(server.status)))
+            .collect()
     }
 
     async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {
