@@ -182,8 +182,8 @@ impl SessionRequest {
         oidc.map_or(DEFAULT_SESSION_TTL, Oidc::session_ttl)
     }
 
-    /// Attributes the request to `identity`, and applies its limits. The limits of logins do not apply, so that a stolen
-    /// key can neither end its user's other sessions nor keep the user from logging in.
+    /// Attributes the request to `identity`, and applies its limits. The limits of logins do not apply, so that a
+    /// stolen key can neither end its user's other sessions nor keep the user from logging in.
     async fn admit(&self, identity: &Identity) -> Result<Account, Box<Status>> {
         let (state, principal) = (&self.state, &identity.principal);
         self.audit.set_user(principal, &identity.key, principal);
