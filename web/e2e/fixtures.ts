@@ -1,0 +1,84 @@
+import { execFile } from 'node:child_process';
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { test as base, expect, type BrowserContext } from '@playwright/test';
+
+export { expect };
+
+/** Path of the `management.loft.sh` API group, below the management API. */
+export const LOFT = '/apis/management.loft.sh/v1';
+
+/** Returns a name that no other test or run uses. */
+export function uniqueName(prefix: string): string {
+  return `${prefix}-${Math.random().toString(36).slice(2, 7)}`;
+}
+
+function adminKey(): string {
+  const key = /access_key = "(.+)"/.exec(readFileSync(process.env.HANSE_CONFIG ?? '', 'utf8'))?.[1];
+  if (!key) throw new Error('HANSE_CONFIG must name the login file of an administrator');
+  return key;
+}
+
+/** Runs the CLI as an administrator and returns its standard output. */
+export async function hanse(...args: string[]): Promise<string> {
+  return (await promisify(execFile)(process.env.HANSE_BIN ?? 'hanse', args)).stdout;
+}
+
+/** Serves the UI from the directory in HANSE_UI_DIST, if set, so that a change needs no new server binary. */
+async function serveLocalBuild(context: BrowserContext): Promise<void> {
+  const dist = process.env.HANSE_UI_DIST;
+  if (!dist) return;
+  await context.route(
+    (url) => url.pathname.startsWith('/ui/'),
+    async (route) => {
+      const file = join(dist, new URL(route.request().url()).pathname.slice('/ui/'.length));
+      if (/\.\w+$/.test(file) && existsSync(file)) return route.fulfill({ path: file });
+      const policy = (await route.fetch()).headers()['content-security-policy'];
+      return route.fulfill({
+        path: join(dist, 'index.html'),
+        headers: policy ? { 'content-security-policy': policy } : {},
+      });
+    },
+  );
+}
+
+/** Replaces the context's session with one for these credentials. */
+export async function signIn(
+  context: BrowserContext,
+  credentials: { accessKey: string } | { username: string; password: string },
+) {
+  const response = await context.request.post('/auth/session', { data: credentials, headers: { 'X-Hanse-UI': '1' } });
+  expect(response.status(), await response.text()).toBe(200);
+}
+
+/** Sends a request to the management API as an administrator, and returns the JSON response. Throws if it fails. */
+// oxlint-disable-next-line no-explicit-any -- Tests inspect responses of every kind.
+export type Api = (method: string, path: string, body?: unknown) => Promise<any>;
+
+interface Fixtures {
+  /** Whether `page` starts signed in as an administrator. Change it with `test.use({ signedIn: false })`. */
+  signedIn: boolean;
+  api: Api;
+}
+
+export const test = base.extend<Fixtures>({
+  signedIn: [true, { option: true }],
+  context: async ({ context, signedIn }, provide) => {
+    await serveLocalBuild(context);
+    if (signedIn) await signIn(context, { accessKey: adminKey() });
+    const errors: string[] = [];
+    context.on('weberror', (error) => errors.push(String(error.error().stack)));
+    await provide(context);
+    expect(errors, 'uncaught errors in the page').toEqual([]);
+  },
+  api: async ({ request }, provide) => {
+    await provide(async (method, path, data) => {
+      const type = method === 'PATCH' ? 'application/merge-patch+json' : 'application/json';
+      const headers = { Authorization: `Bearer ${adminKey()}`, 'Content-Type': type };
+      const response = await request.fetch(`/kubernetes/management${path}`, { method, headers, data });
+      if (!response.ok()) throw new Error(`${method} ${path}: ${response.status()} ${await response.text()}`);
+      return response.json();
+    });
+  },
+});

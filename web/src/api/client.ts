@@ -1,0 +1,111 @@
+import { Store } from '@/lib/store';
+
+/** Path of the management API. */
+export const MANAGEMENT = '/kubernetes/management';
+/** Longest line of a stream, in UTF-16 code units. A tenant cluster could otherwise exhaust the tab's memory. */
+const MAX_LINE_LENGTH = 8 * 1024 * 1024;
+
+/** One invalid field of a rejected request. */
+export interface FieldError {
+  field: string;
+  message: string;
+}
+
+/** A failed request. `code` is the HTTP status, or 0 if the server could not be reached. */
+export class ApiError extends Error {
+  constructor(
+    readonly code: number,
+    message: string,
+    readonly causes: FieldError[] = [],
+  ) {
+    super(message);
+  }
+
+  /** Converts a Kubernetes `Status`. A tenant cluster may send anything in its place. */
+  static fromStatus(code: number, status: unknown): ApiError {
+    const { message, details } = Object(status) as { message?: unknown; details?: { causes?: unknown } };
+    const causes: Partial<FieldError>[] = Array.isArray(details?.causes) ? details.causes : [];
+    return new ApiError(
+      code,
+      typeof message === 'string' && message ? message : `The server responded with status ${code}.`,
+      causes.filter(
+        (cause): cause is FieldError => typeof cause?.field === 'string' && typeof cause.message === 'string',
+      ),
+    );
+  }
+
+  static from(error: unknown): ApiError {
+    return error instanceof ApiError ? error : new ApiError(0, error instanceof Error ? error.message : String(error));
+  }
+}
+
+export type Query = Record<string, string | number | boolean | undefined>;
+
+export interface RequestOptions {
+  /** Defaults to POST if there is a body, and to GET otherwise. */
+  method?: 'GET' | 'POST' | 'PUT' | 'PATCH' | 'DELETE';
+  query?: Query;
+  /** Value that is sent as JSON. With PATCH, it is a merge patch. */
+  body?: unknown;
+  headers?: Record<string, string>;
+  signal?: AbortSignal;
+}
+
+/** True once the gateway has rejected the session. */
+export const sessionEnded = new Store(false);
+
+/** Returns true if the gateway answers the path itself, so that a 401 is about the session. */
+function isGatewayPath(path: string): boolean {
+  return path === '/heartbeat' || (path.startsWith(`${MANAGEMENT}/`) && !path.endsWith('/log'));
+}
+
+/** Appends the parameters that are defined. */
+export function withQuery(path: string, query: Query = {}): string {
+  const entries = Object.entries(query).flatMap(([key, value]) => (value === undefined ? [] : [[key, String(value)]]));
+  return entries.length > 0 ? `${path}?${new URLSearchParams(entries)}` : path;
+}
+
+/** Sends a request with the session and returns the response. Throws an `ApiError` unless it is successful. */
+export async function send(path: string, options: RequestOptions = {}): Promise<Response> {
+  const { body, signal, method = body === undefined ? 'GET' : 'POST' } = options;
+  const headers: Record<string, string> = { 'X-Hanse-UI': '1', 'X-Hanse-No-Activity': 'true', ...options.headers };
+  if (body !== undefined) {
+    headers['Content-Type'] ??= method === 'PATCH' ? 'application/merge-patch+json' : 'application/json';
+  }
+  let response: Response;
+  try {
+    // A redirect from a tenant cluster would repeat the request, with the session, at a path of the tenant's choice.
+    const init = { method, headers, signal, body: JSON.stringify(body), redirect: 'error', cache: 'no-store' } as const;
+    response = await fetch(withQuery(path, options.query), init);
+  } catch {
+    throw new ApiError(0, 'The server could not be reached. Check your connection and try again.');
+  }
+  if (response.ok) return response;
+  if (response.status === 401 && isGatewayPath(path)) sessionEnded.set(true);
+  throw ApiError.fromStatus(response.status, await response.json().catch(() => undefined));
+}
+
+/** Sends a request and returns its JSON response. */
+export async function request<T>(path: string, options?: RequestOptions): Promise<T> {
+  return (await send(path, options)).json() as Promise<T>;
+}
+
+/** Yields the lines of a streaming response as they arrive. Throws if a line is too long. */
+export async function* readLines(response: Response): AsyncGenerator<string> {
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+  if (!reader) return;
+  try {
+    let rest = '';
+    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+      const lines = chunk.value.split('\n');
+      lines[0] = rest + lines[0];
+      rest = lines.pop() ?? '';
+      if (rest.length > MAX_LINE_LENGTH) throw new ApiError(0, 'The response contains a line that is too long.');
+      yield* lines;
+    }
+    if (rest) yield rest;
+  } finally {
+    // Cancelling fails only if the stream has failed, which the caller already sees.
+    reader.cancel().catch(() => undefined);
+  }
+}

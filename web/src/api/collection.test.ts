@@ -1,0 +1,73 @@
+import { afterEach, expect, test, vi } from 'vitest';
+import { Collection } from './collection';
+
+const object = (name: string, resourceVersion: string) => ({ metadata: { name, resourceVersion } });
+const list = (resourceVersion: string, items: unknown[], next?: string) =>
+  Response.json({ metadata: { resourceVersion, continue: next }, items });
+const events = (...lines: [string, unknown][]) =>
+  new Response(lines.map(([type, value]) => `${JSON.stringify({ type, object: value })}\n`).join(''));
+const failure = (status: number) => Response.json({ message: `status ${status}` }, { status });
+const openWatch = () => new Response(new ReadableStream());
+
+let collection: Collection<ReturnType<typeof object>>;
+afterEach(() => collection.stop());
+
+/** Starts a collection whose requests get these responses in order, and then none. Returns the requested URLs. */
+function start(responses: Response[], objectPath?: string): string[] {
+  const urls: string[] = [];
+  vi.stubGlobal('fetch', (url: string) => {
+    urls.push(url);
+    return responses.shift() ?? new Promise(() => undefined);
+  });
+  collection = new Collection({ path: '/things', query: {}, objectPath });
+  collection.restart();
+  return urls;
+}
+
+const options = { timeout: 10_000 };
+const names = () => collection.state.get().items.map((item) => item.metadata.name);
+
+test('a watch continues after all pages of the list, and resumes from the last event', async () => {
+  const urls = start([
+    list('5', [object('a', '1')], 'next'),
+    list('5', [object('b', '2')]),
+    events(['DELETED', object('a', '6')], ['ADDED', object('c', '7')], ['BOOKMARK', object('', '9')]),
+  ]);
+  await expect.poll(() => urls.length, options).toBe(4);
+  await expect.poll(names, options).toEqual(['b', 'c']);
+  expect(urls[1]).toContain('continue=next');
+  expect(urls[2]).toContain('resourceVersion=5');
+  expect(urls[3]).toContain('resourceVersion=9');
+});
+
+test('an expired watch is followed by a new list', async () => {
+  start([list('5', [object('a', '1')]), events(['ERROR', { code: 410 }]), list('9', [object('b', '8')])]);
+  await expect.poll(names, options).toEqual(['b']);
+});
+
+test('objects are marked stale until the watch is back', async () => {
+  const responses = [list('5', [object('a', '1')]), failure(503)];
+  start(responses);
+  await expect.poll(() => collection.state.get().stale, options).toBe(true);
+  expect(names()).toEqual(['a']);
+  responses.push(openWatch());
+  collection.restart();
+  await expect.poll(() => collection.state.get().stale, options).toBe(false);
+});
+
+test('objects are dropped when access is lost', async () => {
+  start([list('5', [object('a', '1')]), failure(403), failure(403)]);
+  await expect.poll(() => collection.state.get().error?.code, options).toBe(403);
+  expect(names()).toEqual([]);
+});
+
+test('an object that may not be listed is read directly', async () => {
+  const urls = start([failure(403), Response.json(object('a', '1'))], '/things/a');
+  await expect.poll(names, options).toEqual(['a']);
+  expect(urls.at(-1)).toBe('/things/a');
+});
+
+test('items without a name are ignored', async () => {
+  start([list('5', [null, 7, { metadata: { name: {} } }, object('a', '1')])]);
+  await expect.poll(names, options).toEqual(['a']);
+});

@@ -1,0 +1,78 @@
+import { conflictingFields, mergePatch } from '@/lib/json';
+import { ApiError, request, send, type RequestOptions } from './client';
+import { refresh } from './live';
+import { apiPath, objectPath, toManifest, type KubeObject, type Resource } from './resources';
+
+/** Most attempts to save an object whose other fields keep changing. */
+const MAX_SAVE_ATTEMPTS = 5;
+
+export interface WriteOptions {
+  /** If true, the server validates the change and returns the result, but stores nothing. */
+  dryRun?: boolean;
+}
+
+/** Sends a change, and then refreshes whatever has no watch. */
+export async function write<T>(path: string, options: RequestOptions & WriteOptions): Promise<T> {
+  const query = { ...options.query, dryRun: options.dryRun ? 'All' : undefined };
+  const text = await (await send(path, { ...options, query })).text();
+  if (!options.dryRun) refresh();
+  return (text ? JSON.parse(text) : undefined) as T;
+}
+
+const STRICT = { fieldManager: 'hanse-ui', fieldValidation: 'Strict' };
+
+export function create<T extends KubeObject>(kind: Resource<T>, object: T, options?: WriteOptions): Promise<T> {
+  const body = { apiVersion: kind.apiVersion, kind: kind.kind, ...object };
+  return write(apiPath(kind, { namespace: object.metadata.namespace }), { body, query: STRICT, ...options });
+}
+
+/** Applies a JSON Merge Patch, in which `null` removes a field. It fails if the object has been replaced. */
+export function patch<T extends KubeObject>(kind: Resource<T>, object: T, changes: object, options?: WriteOptions) {
+  const { metadata } = changes as { metadata?: object };
+  const body = { ...changes, metadata: { ...metadata, uid: object.metadata.uid } };
+  return write<T>(objectPath(kind, object), { method: 'PATCH', body, query: { fieldManager: 'hanse-ui' }, ...options });
+}
+
+/** Deletes an object, unless another one has taken its name. */
+export async function remove(kind: Resource, object: KubeObject, options?: WriteOptions): Promise<void> {
+  const body = { apiVersion: 'v1', kind: 'DeleteOptions', preconditions: { uid: object.metadata.uid } };
+  await write(objectPath(kind, object), { method: 'DELETE', body, ...options });
+}
+
+/** An edit that would overwrite someone else's change to the same fields. */
+export class EditConflict<T> extends ApiError {
+  constructor(
+    readonly fields: string[],
+    readonly latest: T,
+  ) {
+    super(409, `Someone else changed ${fields.join(', ')} while you were editing.`);
+  }
+}
+
+/**
+ * Saves the difference between `base` and `edited` on top of the latest object, as a three-way merge. Changes to other
+ * fields are kept. Throws an `EditConflict` if the same field has changed, unless `overwrite` is set.
+ */
+export async function saveEdit<T extends KubeObject>(
+  kind: Resource<T>,
+  base: T,
+  edited: T,
+  { overwrite, dryRun }: WriteOptions & { overwrite?: boolean } = {},
+): Promise<T> {
+  const [path, from, to] = [objectPath(kind, base), toManifest(base), toManifest(edited)];
+  for (let attempt = 1; ; attempt++) {
+    const latest = await request<T>(path);
+    if (latest.metadata.uid !== base.metadata.uid) {
+      throw new ApiError(409, `"${base.metadata.name}" was deleted and created again while you were editing.`);
+    }
+    const fields = overwrite ? [] : conflictingFields(from, to, toManifest(latest));
+    if (fields.length > 0) throw new EditConflict(fields, latest);
+    const body = mergePatch(from, to) as { metadata?: object };
+    body.metadata = { ...body.metadata, resourceVersion: latest.metadata.resourceVersion };
+    try {
+      return await write<T>(path, { method: 'PATCH', body, query: STRICT, dryRun });
+    } catch (error) {
+      if (ApiError.from(error).code !== 409 || attempt === MAX_SAVE_ATTEMPTS) throw error;
+    }
+  }
+}

@@ -1,0 +1,100 @@
+import {
+  Boxes,
+  FolderKanban,
+  Globe,
+  KeyRound,
+  LayoutDashboard,
+  LayoutTemplate,
+  LogIn,
+  ScrollText,
+  Server,
+  ShieldCheck,
+  ShieldQuestionMark,
+  User,
+  Users,
+  type LucideIcon,
+} from 'lucide-react';
+import type { ComponentType } from 'react';
+import * as api from '@/api/resources';
+import type { Action } from '@/api/session';
+
+type Load = () => Promise<{ default: ComponentType }>;
+
+/** The pages inside the shell, by path below /ui. `$name` is a parameter, and `{-$tab}` an optional one. */
+export const ROUTES: Record<string, Load> = {
+  '/': () => import('@/pages/overview/OverviewPage'),
+  '/tenants': () => import('@/pages/tenants/TenantsPage'),
+  '/tenants/new': () => import('@/pages/create-tenant/CreateTenantPage'),
+  '/tenants/$project/$name/{-$tab}': () => import('@/pages/tenant/TenantPage'),
+
+  '/projects': () => import('@/pages/projects/ProjectsPage'),
+  '/projects/$name/{-$tab}': () => import('@/pages/projects/ProjectPage'),
+  '/templates': () => import('@/pages/templates/TemplatesPage'),
+  '/templates/$name/{-$tab}': () => import('@/pages/templates/TemplatePage'),
+
+  '/clusters': () => import('@/pages/clusters/ClustersPage'),
+  '/clusters/$name/{-$tab}': () => import('@/pages/clusters/ClusterPage'),
+  '/regions': () => import('@/pages/regions/RegionsPage'),
+
+  '/access/users': () => import('@/pages/access/UsersPage'),
+  '/access/users/$name/{-$tab}': () => import('@/pages/access/UserPage'),
+  '/access/teams': () => import('@/pages/access/TeamsPage'),
+  '/access/teams/$name/{-$tab}': () => import('@/pages/access/TeamPage'),
+  '/access/roles': () => import('@/pages/access/RolesPage'),
+  '/access/roles/$name/{-$tab}': () => import('@/pages/access/RolePage'),
+  '/access/keys': () => import('@/pages/access/AccessKeysPage'),
+  '/access/providers': () => import('@/pages/access/ProvidersPage'),
+  '/access/review': () => import('@/pages/access/ReviewPage'),
+  '/profile/{-$tab}': () => import('@/pages/profile/ProfilePage'),
+
+  '/audit': () => import('@/pages/audit/AuditPage'),
+};
+
+/** The pages that need no session. */
+export const PUBLIC_ROUTES: Record<string, Load> = {
+  '/sign-in': () => import('@/pages/sign-in/SignInPage'),
+  '/reset-password': () => import('@/pages/sign-in/ResetPasswordPage'),
+};
+
+/** An entry of the sidebar and the command palette. */
+export interface NavigationItem {
+  label: string;
+  to: string;
+  icon: LucideIcon;
+  /** Key that opens the page when pressed after `g`. */
+  key?: string;
+  /** The sidebar hides the entry from users who may not take this action. */
+  requires?: Action;
+}
+
+const list = (resource: api.Resource): Action => ({ verb: 'list', resource });
+
+export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
+  {
+    items: [
+      { label: 'Overview', to: '/', icon: LayoutDashboard, key: 'o' },
+      { label: 'Tenant clusters', to: '/tenants', icon: Boxes, key: 't' },
+      { label: 'Projects', to: '/projects', icon: FolderKanban, key: 'p' },
+      { label: 'Templates', to: '/templates', icon: LayoutTemplate, key: 'm' },
+    ],
+  },
+  {
+    title: 'Infrastructure',
+    items: [
+      { label: 'Connected clusters', to: '/clusters', icon: Server, key: 'c', requires: list(api.CLUSTERS) },
+      { label: 'Regions', to: '/regions', icon: Globe, key: 'r', requires: list(api.SERVERS) },
+    ],
+  },
+  {
+    title: 'Access',
+    items: [
+      { label: 'Users', to: '/access/users', icon: User, key: 'u', requires: list(api.USERS) },
+      { label: 'Teams', to: '/access/teams', icon: Users, requires: list(api.TEAMS) },
+      { label: 'Roles', to: '/access/roles', icon: ShieldCheck, requires: list(api.ROLES) },
+      { label: 'Access keys', to: '/access/keys', icon: KeyRound, key: 'k' },
+      { label: 'Identity providers', to: '/access/providers', icon: LogIn, requires: list(api.IDENTITY_PROVIDERS) },
+      { label: 'Permission checks', to: '/access/review', icon: ShieldQuestionMark },
+      { label: 'Audit log', to: '/audit', icon: ScrollText, key: 'a', requires: list(api.AUDIT_EVENTS) },
+    ],
+  },
+];

@@ -1,0 +1,45 @@
+import { Tooltip } from '@mantine/core';
+import { CircleCheck, CircleDashed, CircleX, Moon, Trash2, type LucideIcon } from 'lucide-react';
+import type { ReactNode } from 'react';
+import type { Tenant } from '@/api/resources';
+import { sentence } from '@/lib/format';
+import { tenantState, waitingFor, type TenantState } from '@/lib/tenant';
+import classes from './components.module.css';
+
+export type Tone = 'success' | 'warning' | 'danger' | 'info' | 'neutral';
+
+interface BadgeProps {
+  tone?: Tone;
+  icon?: LucideIcon;
+  /** Explanation that appears on hover. */
+  hint?: string;
+  children: ReactNode;
+}
+
+/** A status or a tag. Use it instead of Mantine's badge, whose colors lack contrast. */
+export function Badge({ tone = 'neutral', icon: Icon, hint, children }: BadgeProps) {
+  const badge = (
+    <span className={classes.badge} data-tone={tone}>
+      {Icon && <Icon size={12} aria-hidden />}
+      {children}
+    </span>
+  );
+  return hint ? <Tooltip label={sentence(hint)}>{badge}</Tooltip> : badge;
+}
+
+export const TENANT_STATE_STYLES: Record<TenantState, { tone: Tone; icon: LucideIcon }> = {
+  Running: { tone: 'success', icon: CircleCheck },
+  Starting: { tone: 'info', icon: CircleDashed },
+  Sleeping: { tone: 'neutral', icon: Moon },
+  Failed: { tone: 'danger', icon: CircleX },
+  Terminating: { tone: 'warning', icon: Trash2 },
+};
+
+export function TenantStatus({ tenant }: { tenant: Tenant }) {
+  const state = tenantState(tenant);
+  return (
+    <Badge {...TENANT_STATE_STYLES[state]} hint={state === 'Running' ? undefined : waitingFor(tenant)}>
+      {state}
+    </Badge>
+  );
+}

@@ -1,0 +1,95 @@
+import { CircleCheck, CircleDashed, Info, TriangleAlert, type LucideIcon } from 'lucide-react';
+import type { ReactNode } from 'react';
+import { useList } from '@/api/live';
+import { EVENTS, type KubeObject } from '@/api/resources';
+import { sentence } from '@/lib/format';
+import { Age } from './Age';
+import type { Tone } from './Badge';
+import classes from './components.module.css';
+import { EmptyState, ErrorState, Loading } from './states';
+
+const MAX_EVENTS = 50;
+
+interface FeedItemProps {
+  icon: LucideIcon;
+  tone: Tone;
+  title: ReactNode;
+  /** Short text after the title. */
+  note?: ReactNode;
+  time?: string | null;
+  children?: ReactNode;
+}
+
+/** A list of `FeedItem`s. Put it in a `Card` with `flush`. */
+export function Feed({ children }: { children: ReactNode }) {
+  return <ul className={classes.feed}>{children}</ul>;
+}
+
+export function FeedItem({ icon: Icon, tone, title, note, time, children }: FeedItemProps) {
+  return (
+    <li data-tone={tone}>
+      <Icon size={15} aria-hidden />
+      <div>
+        <span className={classes.feedTitle}>{title}</span> {note && <span className={classes.feedNote}>{note}</span>}
+        {children && <div className={classes.description}>{children}</div>}
+      </div>
+      {time && <Age time={time} relative />}
+    </li>
+  );
+}
+
+interface Condition {
+  type?: string;
+  status?: string;
+  reason?: string;
+  message?: string;
+  lastTransitionTime?: string | null;
+}
+
+/** The conditions of an object, with those that are not met first. */
+export function Conditions({ conditions = [] }: { conditions?: Condition[] }) {
+  if (conditions.length === 0) return <EmptyState title="No conditions yet" />;
+  const sorted = conditions.toSorted((a, b) => Number(a.status === 'True') - Number(b.status === 'True'));
+  return (
+    <Feed>
+      {sorted.map(({ type, status, reason, message, lastTransitionTime }) => (
+        <FeedItem
+          key={type}
+          icon={status === 'True' ? CircleCheck : status === 'False' ? TriangleAlert : CircleDashed}
+          tone={status === 'True' ? 'success' : status === 'False' ? 'warning' : 'neutral'}
+          title={type}
+          note={[status, reason].filter(Boolean).join(' · ')}
+          time={lastTransitionTime}
+        >
+          {message && sentence(message)}
+        </FeedItem>
+      ))}
+    </Feed>
+  );
+}
+
+/** The latest Kubernetes events about an object of the management API. */
+export function ObjectEvents({ object: { metadata } }: { object: KubeObject }) {
+  const query = { fieldSelector: `involvedObject.uid=${metadata.uid}` };
+  const { items, loading, error } = useList(EVENTS, { namespace: metadata.namespace, query });
+  if (loading) return <Loading />;
+  if (error) return <ErrorState error={error} />;
+  if (items.length === 0) return <EmptyState title="No recent events">Events are kept for one hour.</EmptyState>;
+  const latest = items.toSorted((a, b) => Number(b.metadata.resourceVersion) - Number(a.metadata.resourceVersion));
+  return (
+    <Feed>
+      {latest.slice(0, MAX_EVENTS).map((event) => (
+        <FeedItem
+          key={event.metadata.uid}
+          icon={event.type === 'Warning' ? TriangleAlert : Info}
+          tone={event.type === 'Warning' ? 'warning' : 'neutral'}
+          title={event.reason}
+          note={(event.count ?? 1) > 1 && `${event.count} times`}
+          time={event.lastTimestamp ?? event.metadata.creationTimestamp}
+        >
+          {sentence(event.message ?? '')}
+        </FeedItem>
+      ))}
+    </Feed>
+  );
+}

@@ -1,0 +1,12 @@
+import { notifications } from '@mantine/notifications';
+import { ApiError } from '@/api/client';
+import { sentence } from '@/lib/format';
+
+export function notifySuccess(message: string): void {
+  notifications.show({ message, color: 'teal', role: 'status' });
+}
+
+/** Shows a failure. `title` says what failed, such as "Could not wake demo". */
+export function notifyError(title: string, error: unknown): void {
+  notifications.show({ title, message: sentence(ApiError.from(error).message), color: 'red', autoClose: 15_000 });
+}

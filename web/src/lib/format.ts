@@ -1,0 +1,38 @@
+const UNITS = [
+  ['y', 365 * 86_400],
+  ['d', 86_400],
+  ['h', 3600],
+  ['m', 60],
+] as const;
+
+/** Formats seconds in the largest unit that fits, as kubectl does: `45s`, `3h`, `12d`. */
+export function formatDuration(seconds: number): string {
+  const whole = Math.max(0, Math.floor(seconds));
+  const [suffix, size] = UNITS.find(([, length]) => whole >= length) ?? ['s', 1];
+  return `${Math.floor(whole / size)}${suffix}`;
+}
+
+/** Formats a count with its noun: `1 server`, `1,200 servers`. */
+export function plural(count: number, noun: string, pluralNoun = `${noun}s`): string {
+  return `${count.toLocaleString('en')} ${count === 1 ? noun : pluralNoun}`;
+}
+
+/** Starts a message from the server with a capital letter. */
+export function sentence(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/** Quotes an argument for a POSIX shell. Commands that users copy contain values that other users wrote. */
+export function shellQuote(value: string): string {
+  return /^[\w@%+=:,./-]+$/.test(value) ? value : `'${value.replaceAll("'", `'\\''`)}'`;
+}
+
+/** Joins the words of a shell command, quoting where needed and leaving out those that are false or undefined. */
+export function command(...words: (string | false | undefined)[]): string {
+  return words.flatMap((word) => (typeof word === 'string' ? shellQuote(word) : [])).join(' ');
+}
+
+/** Returns the URL if it is safe to link to, which means HTTP or HTTPS. */
+export function safeUrl(url: string | undefined): string | undefined {
+  return url && /^https?:\/\//i.test(url) ? url : undefined;
+}

@@ -1,0 +1,5 @@
+import { Page } from '@/components/Page';
+
+export default function AccessKeysPage() {
+  return <Page title="AccessKeysPage">PLACEHOLDER</Page>;
+}

@@ -1,0 +1,5 @@
+import { Page } from '@/components/Page';
+
+export default function TeamsPage() {
+  return <Page title="TeamsPage">PLACEHOLDER</Page>;
+}

@@ -1,0 +1,5 @@
+import { Page } from '@/components/Page';
+
+export default function UsersPage() {
+  return <Page title="UsersPage">PLACEHOLDER</Page>;
+}

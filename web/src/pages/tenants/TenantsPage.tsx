@@ -1,0 +1,5 @@
+import { Page } from '@/components/Page';
+
+export default function TenantsPage() {
+  return <Page title="TenantsPage">PLACEHOLDER</Page>;
+}

@@ -1,0 +1,33 @@
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { gzipSync } from 'node:zlib';
+import react from '@vitejs/plugin-react';
+import type { Plugin, ProxyOptions } from 'vite';
+import { defineConfig } from 'vitest/config';
+
+/** Plugin that writes NAME.gz next to each text file, so that the server never compresses at run time. */
+function precompress(): Plugin {
+  return {
+    name: 'precompress',
+    writeBundle({ dir = 'dist' }) {
+      for (const name of readdirSync(dir, { recursive: true, encoding: 'utf8' })) {
+        const path = join(dir, name);
+        if (/\.(js|css|html|svg)$/.test(name)) writeFileSync(`${path}.gz`, gzipSync(readFileSync(path), { level: 9 }));
+      }
+    },
+  };
+}
+
+// `npm run dev` forwards API requests to a running installation, which accepts only its own origin.
+const target = process.env.HANSE_SERVER ?? 'https://127.0.0.1:8443';
+const proxy: ProxyOptions = { target, secure: false, changeOrigin: true, ws: true, headers: { Origin: target } };
+
+export default defineConfig({
+  base: '/ui/',
+  plugins: [react(), precompress()],
+  resolve: { alias: { '@': join(import.meta.dirname, 'src') } },
+  // The Content Security Policy does not allow fonts in data URLs.
+  build: { assetsInlineLimit: 0, reportCompressedSize: false },
+  server: { proxy: { '/kubernetes': proxy, '/auth': proxy, '/heartbeat': proxy, '/version': proxy } },
+  test: { include: ['src/**/*.test.ts'] },
+});
