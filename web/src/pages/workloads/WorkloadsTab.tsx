@@ -1,0 +1,6 @@
+import type { Tenant } from '@/api/resources';
+import { Loading } from '@/components/states';
+
+export function WorkloadsTab(_: { tenant: Tenant }) {
+  return <Loading />;
+}
