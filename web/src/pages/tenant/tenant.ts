@@ -1,0 +1,31 @@
+import { TENANTS, type Tenant } from '@/api/resources';
+import type { Action } from '@/api/session';
+import { command } from '@/lib/format';
+import { paths } from '@/lib/paths';
+import { projectOf } from '@/lib/tenant';
+
+/** Annotation that protects a tenant cluster from deletion. */
+export const NON_DELETABLE = 'loft.sh/non-deletable';
+
+export function tenantPath(tenant: Tenant, tab?: string): string {
+  return paths.tenant(projectOf(tenant), tenant.metadata.name, tab);
+}
+
+export function tenantAction(verb: string, { metadata }: Tenant, subresource?: string): Action {
+  return { verb, resource: TENANTS, namespace: metadata.namespace, name: metadata.name, subresource };
+}
+
+/** Returns the `hanse` command that acts on a tenant cluster. */
+export function tenantCommand(verb: string, tenant: Tenant, ...flags: (string | false | undefined)[]): string {
+  return command('hanse', verb, tenant.metadata.name, '--project', projectOf(tenant), ...flags);
+}
+
+export function terminatingReason({ metadata }: Tenant): string | false {
+  return metadata.deletionTimestamp !== undefined && 'This tenant cluster is being deleted.';
+}
+
+/** Returns why the tenant cluster cannot be deleted now. The server also checks `vcluster.yaml`. */
+export function deleteBlocker(tenant: Tenant): string | false {
+  const isProtected = tenant.metadata.annotations?.[NON_DELETABLE] === 'true';
+  return terminatingReason(tenant) || (isProtected && 'Deletion protection is on. Turn it off under Configuration.');
+}
