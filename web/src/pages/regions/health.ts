@@ -1,0 +1,177 @@
+import type { Region, Server } from '@/api/resources';
+import type { Tone } from '@/components/Badge';
+import { plural } from '@/lib/format';
+
+/** The Raft groups, indexed by their IDs. */
+export const GROUPS = ['management', 'tenants'] as const;
+export type Group = (typeof GROUPS)[number];
+
+/** Lag in log entries from which a server counts as behind. Under load, a healthy one trails by a round trip. */
+const LAG_LIMIT = 1000;
+
+export interface ServerHealth {
+  name: string;
+  region: string;
+  state: 'Online' | 'Behind' | 'Offline';
+  /** Role in the Raft membership. */
+  role: 'Voter' | 'Promoting' | 'Learner' | 'None';
+  leads: Group[];
+  /** Log entries by which the server trails the leader, in the group where it trails most. Unset if unknown. */
+  lag?: number;
+  server: Server;
+}
+
+export interface RegionHealth {
+  name: string;
+  state: 'Healthy' | 'Degraded' | 'Down' | 'No servers';
+  tone: Tone;
+  servers: ServerHealth[];
+  /** Number of servers that respond. */
+  online: number;
+  leads: Group[];
+  region?: Region;
+}
+
+export interface Quorum {
+  voters: number;
+  /** Number of voters that respond. */
+  online: number;
+  /** Number of voters that a write needs. */
+  needed: number;
+  held: boolean;
+  /** How many more servers can fail, whichever they are. */
+  serverFailures: number;
+  /** How many more regions can fail, whichever they are. */
+  regionFailures: number;
+  /** The regions whose failure alone would end the quorum. */
+  criticalRegions: string[];
+}
+
+export interface RegionsSummary {
+  /** Sorted by name. */
+  regions: RegionHealth[];
+  servers: ServerHealth[];
+  quorum: Quorum;
+  leaders: Partial<Record<Group, ServerHealth>>;
+  state: 'Healthy' | 'Degraded' | 'No leader' | 'No quorum';
+  tone: Tone;
+  /** One sentence about how many more failures the quorum survives. */
+  headline: string;
+  /** What needs attention, as sentences, most serious first. */
+  problems: string[];
+}
+
+const REGION_TONES = { Healthy: 'success', Degraded: 'warning', Down: 'danger', 'No servers': 'neutral' } as const;
+const SUMMARY_TONES = {
+  Healthy: 'success',
+  Degraded: 'warning',
+  'No leader': 'danger',
+  'No quorum': 'danger',
+} as const;
+const collator = new Intl.Collator('en', { numeric: true });
+
+/** Returns the name of a group's leader. A deposed leader can still claim the role, but only for an earlier term. */
+function leaderOf(servers: readonly Server[], id: number): string | undefined {
+  const claims = servers.flatMap(({ metadata, status }) => {
+    const progress = status?.groups?.find(({ group = 0 }) => group === id);
+    return status?.online && progress?.role === 'Leader' ? [{ name: metadata.name, term: progress.term ?? 0 }] : [];
+  });
+  return claims.toSorted((a, b) => b.term - a.term)[0]?.name;
+}
+
+function serverHealth(server: Server, leaders: (string | undefined)[]): ServerHealth {
+  const { metadata, spec, status } = server;
+  const lags = status?.online ? (status.groups ?? []).flatMap(({ lag }) => lag ?? []) : [];
+  const lag = lags.length > 0 ? Math.max(...lags) : undefined;
+  return {
+    name: metadata.name,
+    region: spec?.region ?? '',
+    state: status?.online ? ((lag ?? 0) >= LAG_LIMIT ? 'Behind' : 'Online') : 'Offline',
+    role: status?.role ?? 'None',
+    leads: GROUPS.filter((_, id) => leaders[id] === metadata.name),
+    lag,
+    server,
+  };
+}
+
+function regionHealth(name: string, servers: ServerHealth[], region: Region | undefined): RegionHealth {
+  const online = servers.filter(({ state }) => state !== 'Offline').length;
+  let state: RegionHealth['state'] = servers.every((server) => server.state === 'Online') ? 'Healthy' : 'Degraded';
+  if (online === 0) state = servers.length > 0 ? 'Down' : 'No servers';
+  const leads = GROUPS.filter((group) => servers.some((server) => server.leads.includes(group)));
+  return { name, state, tone: REGION_TONES[state], servers, online, leads, region };
+}
+
+function quorumOf(regions: RegionHealth[]): Quorum {
+  const voters = regions.flatMap(({ servers }) => servers).filter(({ role }) => role === 'Voter');
+  const responding = voters.filter(({ state }) => state !== 'Offline');
+  const needed = Math.floor(voters.length / 2) + 1;
+  const spare = responding.length - needed;
+  const votes = regions.map(({ name }) => ({ name, count: responding.filter(({ region }) => region === name).length }));
+  // In the worst case, the regions with the most votes fail first.
+  let [regionFailures, lost] = [0, 0];
+  for (const { count } of votes.toSorted((a, b) => b.count - a.count)) {
+    lost += count;
+    if (lost <= spare) regionFailures++;
+  }
+  return {
+    voters: voters.length,
+    online: responding.length,
+    needed,
+    held: spare >= 0,
+    serverFailures: Math.max(spare, 0),
+    regionFailures,
+    criticalRegions: spare < 0 ? [] : votes.filter(({ count }) => count > spare).map(({ name }) => name),
+  };
+}
+
+function headlineOf({ held, online, needed, serverFailures, regionFailures, criticalRegions }: Quorum): string {
+  if (!held) return `Writes have stopped: they need ${plural(needed, 'voter')}, and ${online} can be reached.`;
+  if (serverFailures === 0) return 'The quorum survives no further failure.';
+  const survives = `The quorum survives the loss of any ${plural(serverFailures, 'server')}`;
+  return regionFailures > 0
+    ? `${survives} or any ${plural(regionFailures, 'region')}.`
+    : `${survives}, but not of region ${criticalRegions.join(' or ')}.`;
+}
+
+function problemsOf(regions: RegionHealth[], leaderless: Group[]): string[] {
+  const servers = regions.filter(({ state }) => state !== 'Down').flatMap((region) => region.servers);
+  const inState = (wanted: ServerHealth['state']) => servers.filter(({ state }) => state === wanted);
+  return [
+    ...leaderless.map((group) => `The ${group} group has no leader.`),
+    ...regions.filter(({ state }) => state === 'Down').map(({ name }) => `Region ${name} is down.`),
+    ...inState('Offline').map(({ name }) => `Server ${name} does not respond.`),
+    ...inState('Behind').map(({ name, lag = 0 }) => `Server ${name} is ${plural(lag, 'entry', 'entries')} behind.`),
+    ...servers.flatMap(({ name, server }) => {
+      const settings = server.status?.differingSettings ?? [];
+      return settings.length > 0 ? [`Server ${name} differs from the others in ${settings.join(', ')}.`] : [];
+    }),
+  ];
+}
+
+/** Returns the health of the regions and of the quorum. Without `regions`, those that have no server are left out. */
+export function summarizeRegions(servers: readonly Server[], regions: readonly Region[] = []): RegionsSummary {
+  const leaderNames = GROUPS.map((_, id) => leaderOf(servers, id));
+  const all = servers.map((server) => serverHealth(server, leaderNames));
+  all.sort((a, b) => collator.compare(a.region, b.region) || collator.compare(a.name, b.name));
+  const objects = new Map(regions.map((region) => [region.metadata.name, region]));
+  const names = [...new Set([...objects.keys(), ...all.map(({ region }) => region)])].toSorted(collator.compare);
+  const serversIn = (name: string) => all.filter(({ region }) => region === name);
+  const health = names.map((name) => regionHealth(name, serversIn(name), objects.get(name)));
+  const quorum = quorumOf(health);
+  const leaderless = quorum.held ? GROUPS.filter((_, id) => !leaderNames[id]) : [];
+  const problems = problemsOf(health, leaderless);
+  let state: RegionsSummary['state'] = problems.length > 0 ? 'Degraded' : 'Healthy';
+  if (leaderless.length > 0) state = 'No leader';
+  if (!quorum.held) state = 'No quorum';
+  return {
+    regions: health,
+    servers: all,
+    quorum,
+    leaders: Object.fromEntries(all.flatMap((server) => server.leads.map((group) => [group, server]))),
+    state,
+    tone: SUMMARY_TONES[state],
+    headline: headlineOf(quorum),
+    problems,
+  };
+}
