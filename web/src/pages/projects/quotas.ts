@@ -1,0 +1,133 @@
+import type { Project, Tenant } from '@/api/resources';
+import { command } from '@/lib/format';
+
+/** Quantities by the name of the resource. */
+export type Amounts = Record<string, string>;
+
+/** A project's `status.quotas`, which the OpenAPI document leaves untyped. */
+export interface QuotaStatus {
+  project?: { limit?: Amounts; used?: Amounts; clusters?: Record<string, { used?: Amounts }> };
+  user?: { limit?: Amounts; used?: { users?: Record<string, Amounts>; teams?: Record<string, Amounts> } };
+}
+
+/** The usage of one limit. */
+export interface QuotaUsage {
+  project: string;
+  /** Name of the limit in the API, such as `requests.cpu`. */
+  resource: string;
+  label: string;
+  used: string;
+  limit: string;
+  /** Used share of the limit. It exceeds 1 if the limit was lowered, and is 0 for an unused limit of zero. */
+  fraction: number;
+  /** Set if the limit is one that applies to each owner. */
+  owner?: { user?: string; team?: string };
+}
+
+const SUFFIXES: Record<string, number> = {
+  n: 1e-9,
+  u: 1e-6,
+  m: 1e-3,
+  k: 1e3,
+  M: 1e6,
+  G: 1e9,
+  T: 1e12,
+  P: 1e15,
+  E: 1e18,
+};
+
+/** Returns the value of a Kubernetes quantity, or NaN if it is malformed. */
+export function parseQuantity(text: string): number {
+  const [, number, binary, decimal] =
+    /^([+-]?(?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?)(?:([KMGTPE])i|([numkMGTPE]))?$/.exec(text) ?? [];
+  return Number(number) * (binary ? 1024 ** ('KMGTPE'.indexOf(binary) + 1) : (SUFFIXES[decimal ?? ''] ?? 1));
+}
+
+/** The most common limits, in the order in which they are listed. */
+export const QUOTA_LABELS = new Map([
+  ['virtualclusterinstances', 'Tenant clusters'],
+  ['virtualclusterinstances.active', 'Awake tenant clusters'],
+  ['requests.cpu', 'CPU requests'],
+  ['limits.cpu', 'CPU limits'],
+  ['requests.memory', 'Memory requests'],
+  ['limits.memory', 'Memory limits'],
+  ['requests.nvidia.com/gpu', 'NVIDIA GPUs'],
+  ['requests.storage', 'Storage'],
+  ['pods', 'Pods'],
+  ['persistentvolumeclaims', 'Volume claims'],
+  ['services', 'Services'],
+  ['services.loadbalancers', 'Load balancers'],
+]);
+
+export function quotaLabel(resource: string): string {
+  const [base = '', template] = resource.split('.template=');
+  const label = QUOTA_LABELS.get(base);
+  return label && template ? `${label} from ${template}` : (label ?? resource);
+}
+
+/** Returns the names of the limits: the common ones first, and then the others in alphabetical order. */
+export function sortedResources(limits: Amounts = {}): string[] {
+  const known = [...QUOTA_LABELS.keys()].filter((name) => Object.hasOwn(limits, name));
+  const others = Object.keys(limits).filter((name) => !QUOTA_LABELS.has(name));
+  return [...known, ...others.toSorted()];
+}
+
+export function quotaStatus(project: Project | undefined): QuotaStatus {
+  return project?.status?.quotas ?? {};
+}
+
+/** Returns the usage of a project's own limits, followed by that of each owner. */
+export function usageOf(project: Project): QuotaUsage[] {
+  const status = quotaStatus(project);
+  const rows = (limits: Amounts = {}, amounts: Amounts = {}, owner?: QuotaUsage['owner']) =>
+    sortedResources(limits).map((resource) => {
+      const [used, limit] = [amounts[resource] ?? '0', limits[resource] ?? '0'];
+      const ratio = parseQuantity(used) / parseQuantity(limit);
+      const fraction = ratio === Infinity ? 1 : ratio || 0;
+      return { project: project.metadata.name, resource, label: quotaLabel(resource), used, limit, fraction, owner };
+    });
+  const { limit, used } = status.user ?? {};
+  return [
+    ...rows(status.project?.limit, status.project?.used),
+    ...Object.entries(used?.users ?? {}).flatMap(([user, amounts]) => rows(limit, amounts, { user })),
+    ...Object.entries(used?.teams ?? {}).flatMap(([team, amounts]) => rows(limit, amounts, { team })),
+  ];
+}
+
+/** Returns a number that changes when a limit changes, or anything about a tenant cluster that quotas count. */
+export function usageFingerprint(projects: Project[], tenants: Tenant[]): number {
+  const texts = [
+    ...projects.map(({ metadata, spec }) => JSON.stringify([metadata.uid, spec?.quotas])),
+    ...tenants.map(({ metadata, spec, status }) =>
+      [
+        metadata.uid,
+        status?.phase,
+        !status?.sleep?.sleepingSince,
+        spec?.templateRef?.name,
+        spec?.owner?.user,
+        spec?.owner?.team,
+        spec?.clusterRef?.cluster,
+      ].join(),
+    ),
+  ];
+  let hash = 0;
+  for (const text of texts) for (let i = 0; i < text.length; i++) hash = (hash * 31 + text.charCodeAt(i)) | 0;
+  return hash;
+}
+
+type Quotas = { project?: Amounts; user?: Amounts } | undefined;
+
+/** Returns the commands that change a project's limits from `before` to `after`. */
+export function quotaCommands(project: string, before: Quotas, after: Quotas): string {
+  const lines = (['project', 'user'] as const).flatMap((scope) => {
+    const [from, to] = [before?.[scope] ?? {}, after?.[scope] ?? {}];
+    const set = Object.keys(to).flatMap((name) => (from[name] === to[name] ? [] : `${name}=${to[name]}`));
+    const unset = Object.keys(from).filter((name) => !Object.hasOwn(to, name));
+    const line = (verb: string, words: string[]) =>
+      words.length > 0
+        ? [command('hanse', 'quota', verb, '--project', project, scope === 'user' && '--per-user', ...words)]
+        : [];
+    return [...line('set', set), ...line('unset', unset)];
+  });
+  return lines.join('\n') || command('hanse', 'quota', '--project', project);
+}
