@@ -1,5 +1,5 @@
 import { useQuery, useSuspenseQuery } from '@tanstack/react-query';
-import { MANAGEMENT, request, send } from './client';
+import { MANAGEMENT, request, send, sessionEnded, withQuery } from './client';
 import { apiGroup, type Resource, type Target } from './resources';
 
 /** The signed-in user or team: the status of a `Self`. */
@@ -38,10 +38,34 @@ export function useSelf(): Self {
   return useSuspenseQuery({ queryKey: ['self'], queryFn: fetchSelf }).data;
 }
 
+let signingOut = false;
+
 /** Revokes the session and opens the sign-in page. Loading a new page drops everything that the user could see. */
 export async function signOut(): Promise<void> {
-  await send('/auth/session', { method: 'DELETE' });
-  location.assign('/ui/sign-in');
+  signingOut = true;
+  try {
+    await send('/auth/session', { method: 'DELETE' });
+  } catch (error) {
+    signingOut = false;
+    if (!sessionEnded.get()) throw error;
+  }
+  location.replace('/ui/sign-in?reason=signed-out');
+}
+
+/** Opens the sign-in page, which then returns to `next`, a path below /ui. */
+export function requireSignIn(next: string, hadSession: boolean): void {
+  // Other requests may notice a sign-out before its own response arrives.
+  if (signingOut) return;
+  const query = { next: next === '/' ? undefined : next, reason: hadSession ? 'ended' : undefined };
+  location.replace(withQuery('/ui/sign-in', query));
+}
+
+/** Reloads the page when another tab signs in as someone else, because all tabs share the cookie. */
+export function followOtherTabs(subject: string): () => void {
+  const channel = new BroadcastChannel('hanse-session');
+  channel.addEventListener('message', ({ data }) => data !== subject && location.reload());
+  channel.postMessage(subject);
+  return () => channel.close();
 }
 
 /** An action in the management API, or in the tenant cluster that `resource` belongs to. */

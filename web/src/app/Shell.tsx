@@ -3,7 +3,7 @@ import { useDisclosure } from '@mantine/hooks';
 import { Outlet } from '@tanstack/react-router';
 import { lazy, Suspense, useEffect } from 'react';
 import { monitorConnection } from '@/api/connection';
-import { useSelf } from '@/api/session';
+import { followOtherTabs, useSelf } from '@/api/session';
 import { DialogHost } from '@/components/dialogHost';
 import { ConnectionBanner, useConnectionStatus } from './ConnectionStatus';
 import classes from './Shell.module.css';
@@ -16,7 +16,8 @@ let monitor: Promise<void> | undefined;
 /** The frame around every page that needs a session. */
 export function Shell() {
   // Nothing is shown until the session is known to be valid.
-  useSelf();
+  const { subject } = useSelf();
+  useEffect(() => followOtherTabs(subject), [subject]);
   useEffect(() => {
     monitor ??= monitorConnection();
   }, []);

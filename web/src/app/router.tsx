@@ -2,6 +2,8 @@ import { Button } from '@mantine/core';
 import { createRootRoute, createRoute, createRouter, lazyRouteComponent } from '@tanstack/react-router';
 import { Compass, TriangleAlert } from 'lucide-react';
 import { sessionEnded } from '@/api/client';
+import { queryClient } from '@/api/live';
+import { requireSignIn } from '@/api/session';
 import { AppLink } from '@/components/AppLink';
 import { Page } from '@/components/Page';
 import { EmptyState, Loading } from '@/components/states';
@@ -61,6 +63,8 @@ export const router = createRouter({
 sessionEnded.subscribe(() => {
   const path = location.pathname.replace(/^\/ui/, '');
   if (path in PUBLIC_ROUTES) return;
-  const next = path + location.search;
-  location.replace(next === '/' ? '/ui/sign-in' : `/ui/sign-in?${new URLSearchParams({ next })}`);
+  requireSignIn(path + location.search, queryClient.getQueryData(['self']) !== undefined);
 });
+
+// The Back button must not restore a page from memory, because its session may have ended since.
+addEventListener('pageshow', ({ persisted }) => persisted && location.reload());
