@@ -113,10 +113,15 @@ export function objectKey({ metadata }: KubeObject): string {
   return `${metadata.namespace ?? ''}/${metadata.name}`;
 }
 
-/** Returns an object as a user would write it: without its status and the metadata that the server maintains. */
+/** kubectl's copy of the manifest that it last applied. It is long, and repeats the values of a secret. */
+const LAST_APPLIED = 'kubectl.kubernetes.io/last-applied-configuration';
+
+/** Returns an object as a user would write it: without its status and the metadata that tools maintain. */
 export function toManifest<T extends KubeObject>(object: T): T {
   const { apiVersion, kind, metadata, status: _status, ...rest } = object as T & { status?: unknown };
-  const { name, namespace, labels, annotations } = metadata;
+  const { name, namespace, labels } = metadata;
+  const { [LAST_APPLIED]: _applied, ...written } = metadata.annotations ?? {};
+  const annotations = Object.keys(written).length > 0 ? written : undefined;
   const kept = Object.entries({ name, namespace, labels, annotations }).filter(([, value]) => value !== undefined);
   return { apiVersion, kind, metadata: Object.fromEntries(kept), ...rest } as unknown as T;
 }

@@ -22,6 +22,10 @@ export interface ObjectFormProps<T extends KubeObject> {
   cli?: string;
   /** Hides secrets from the YAML, the diff and the command. The YAML is then read-only. */
   redact?: (object: T) => T;
+  /** Further views on the right, by label, such as an editor for one long field. They come before the YAML. */
+  views?: Record<string, ReactNode>;
+  /** Label of the view that is shown until the user chooses one. The default is the first. */
+  defaultView?: string;
   submitLabel?: string;
   /** Called after saving. The default shows a notification. */
   onSaved?: (saved: T) => void;
@@ -142,16 +146,21 @@ function useYamlText<T extends KubeObject>({ draft, setDraft }: Editor<T>): Yaml
   return { text: current?.text ?? toYaml(draft), error: current?.error, onChange, reset: () => setTyped(undefined) };
 }
 
-function Equivalents<T extends KubeObject>({ editor, cli, redact, yaml }: ObjectFormProps<T> & { yaml: YamlText }) {
-  const [tab, setTab] = useState('YAML');
+function Equivalents<T extends KubeObject>(props: ObjectFormProps<T> & { yaml: YamlText }) {
+  const { editor, cli, redact, yaml, views = {}, defaultView } = props;
+  const [chosen, setTab] = useState<string>();
   const shown = (object: T) => redact?.(object) ?? object;
   // After a conflict, the diff shows what overwriting would do to the latest object.
   const latest = editor.error instanceof EditConflict ? toManifest(editor.error.latest as T) : undefined;
   const after = () => (latest ? applyPatch(latest, mergePatch(editor.original, editor.draft)) : editor.draft);
-  const tabs = editor.isNew ? ['YAML', 'CLI'] : ['YAML', 'Changes', 'CLI'];
+  const tabs = [...Object.keys(views), ...(editor.isNew ? ['YAML', 'CLI'] : ['YAML', 'Changes', 'CLI'])];
+  const tab = chosen ?? defaultView ?? tabs[0] ?? 'YAML';
   return (
     <Stack gap={8} miw={0}>
       <SegmentedControl size="xs" w="fit-content" aria-label="View as" data={tabs} value={tab} onChange={setTab} />
+      <CatchBoundary key={tab} getResetKey={() => yaml.text} errorComponent={UnusableFields}>
+        {views[tab]}
+      </CatchBoundary>
       {tab === 'YAML' && (
         <YamlEditor
           label="YAML"
