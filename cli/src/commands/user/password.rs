@@ -127,7 +127,7 @@ pub(crate) async fn reset(app: &App, args: &ResetPasswordArgs) -> Result<()> {
         created => created?,
     };
     app.output.note(&format!(
-        "send this code to {} over a private channel; it can be used once to set a new password at {}/login/reset",
+        "send this code to {} over a private channel; it sets a new password once, at {}/ui/reset-password",
         args.name,
         management.http().base()
     ));
