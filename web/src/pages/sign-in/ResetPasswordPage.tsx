@@ -38,7 +38,7 @@ function ResetForm({ linkCode }: { linkCode?: string }) {
   };
   const description = linkCode
     ? 'Choose a password for your account.'
-    : 'Ask an administrator for a reset code, then choose a password.';
+    : 'You need a reset code from an administrator.';
   return (
     <Frame title="Set your password" description={description}>
       {linkCode && errors.code && <Notice tone="danger">{errors.code}</Notice>}
@@ -68,7 +68,7 @@ function ResetForm({ linkCode }: { linkCode?: string }) {
       </SecretForm>
       {!linkCode && (
         <p className={classes.muted}>
-          An administrator creates a code on your user’s page, or with <code>hanse user reset-password NAME</code>.
+          Administrators create codes on the Users page, or with <code>hanse user reset-password NAME</code>.
         </p>
       )}
       <div>

@@ -65,7 +65,7 @@ export function PasswordForm({ page }: { page: string }) {
       />
       <div className={classes.password}>
         <SecretInput ref={password} label="Password" name="password" autoComplete="current-password" />
-        <AppLink to="/reset-password">Forgot it?</AppLink>
+        <AppLink to="/reset-password">Reset password</AppLink>
       </div>
     </SecretForm>
   );
@@ -86,8 +86,8 @@ export function AccessKeyForm({ page }: { page: string }) {
         ref={key}
         label="Access key"
         name="key"
-        placeholder="hak1.…"
-        description="Hanse does not store the key in this browser. Revoking the key ends your session."
+        placeholder="hak1…"
+        description="The key is not stored in this browser."
         autoComplete="off"
         autoFocus
       />
