@@ -49,6 +49,16 @@ export class EditConflict<T> extends ApiError {
   }
 }
 
+/** Reports unknown fields by their paths. The server's own message quotes the whole patched object. */
+function withUnknownFields(error: unknown): ApiError {
+  const original = ApiError.from(error);
+  const parts = original.causes.find(({ field }) => field === 'patch')?.message.split('strict decoding error: ') ?? [];
+  const fields = [...(parts.slice(1).at(-1) ?? '').matchAll(/unknown field "([^"]+)"/g)].map((match) => match[1] ?? '');
+  if (fields.length === 0) return original;
+  const causes = fields.map((field) => ({ field, message: 'unknown field' }));
+  return new ApiError(original.code, `Unknown fields: ${fields.join(', ')}.`, causes);
+}
+
 /**
  * Saves the difference between `base` and `edited` on top of the latest object, as a three-way merge. Changes to other
  * fields are kept. Throws an `EditConflict` if the same field has changed, unless `overwrite` is set.
@@ -72,7 +82,7 @@ export async function saveEdit<T extends KubeObject>(
     try {
       return await write<T>(path, { method: 'PATCH', body, query: STRICT, dryRun });
     } catch (error) {
-      if (ApiError.from(error).code !== 409 || attempt === MAX_SAVE_ATTEMPTS) throw error;
+      if (ApiError.from(error).code !== 409 || attempt === MAX_SAVE_ATTEMPTS) throw withUnknownFields(error);
     }
   }
 }

@@ -46,17 +46,31 @@ interface Condition {
   lastTransitionTime?: string | null;
 }
 
+const CONDITION_ICONS = { warning: TriangleAlert, neutral: CircleDashed, success: CircleCheck };
+type ConditionTone = keyof typeof CONDITION_ICONS;
+
+interface ConditionsProps {
+  conditions?: Condition[];
+  /** Returns the tone of a condition whose status alone misleads, such as one that is expected to be false. */
+  toneOf?: (condition: Condition) => ConditionTone | undefined;
+}
+
 /** The conditions of an object, with those that are not met first. */
-export function Conditions({ conditions = [] }: { conditions?: Condition[] }) {
+export function Conditions({ conditions = [], toneOf }: ConditionsProps) {
   if (conditions.length === 0) return <EmptyState title="No conditions yet" />;
-  const sorted = conditions.toSorted((a, b) => Number(a.status === 'True') - Number(b.status === 'True'));
+  const toned = conditions.map((condition) => {
+    const byStatus = condition.status === 'True' ? 'success' : condition.status === 'False' ? 'warning' : 'neutral';
+    return { ...condition, tone: toneOf?.(condition) ?? byStatus };
+  });
+  const order = Object.keys(CONDITION_ICONS);
+  const sorted = toned.toSorted((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone));
   return (
     <Feed>
-      {sorted.map(({ type, status, reason, message, lastTransitionTime }) => (
+      {sorted.map(({ type, status, reason, message, lastTransitionTime, tone }) => (
         <FeedItem
           key={type}
-          icon={status === 'True' ? CircleCheck : status === 'False' ? TriangleAlert : CircleDashed}
-          tone={status === 'True' ? 'success' : status === 'False' ? 'warning' : 'neutral'}
+          icon={CONDITION_ICONS[tone]}
+          tone={tone}
           title={type}
           note={[status, reason].filter(Boolean).join(' · ')}
           time={lastTransitionTime}

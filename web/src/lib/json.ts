@@ -48,6 +48,10 @@ function keysOf(a: JsonObject, b: JsonObject): string[] {
   return [...new Set([...Object.keys(a), ...Object.keys(b)])];
 }
 
+function isKeyedMap(key: string | undefined): boolean {
+  return key === 'labels' || key === 'annotations';
+}
+
 /** Compares JSON values, ignoring the order of keys. */
 export function isEqual(a: unknown, b: unknown): boolean {
   if (Array.isArray(a) && Array.isArray(b)) return a.length === b.length && a.every((item, i) => isEqual(item, b[i]));
@@ -60,7 +64,7 @@ export function isEqual(a: unknown, b: unknown): boolean {
  * which someone else has added meanwhile remain.
  */
 export function mergePatch(from: unknown, to: unknown, key = ''): unknown {
-  const target = to === undefined && ['labels', 'annotations'].includes(key) ? {} : to;
+  const target = to === undefined && isKeyedMap(key) ? {} : to;
   if (!isObject(from) || !isObject(target)) return target ?? null;
   const changed = keysOf(from, target).filter((name) => !isEqual(child(from, name), child(target, name)));
   return Object.fromEntries(changed.map((name) => [name, mergePatch(child(from, name), child(target, name), name)]));
@@ -80,8 +84,10 @@ export function applyPatch<T>(target: T, patch: unknown): T {
 /** Returns the fields that both `mine` and `theirs` changed from `base`, to different values. */
 export function conflictingFields(base: unknown, mine: unknown, theirs: unknown, path: string[] = []): string[] {
   if (isEqual(base, mine) || isEqual(base, theirs) || isEqual(mine, theirs)) return [];
-  if (!isObject(mine) || !isObject(theirs)) return [formatPath(path)];
-  return keysOf(mine, theirs).flatMap((key) =>
+  // Removing the last label or annotation removes the map, which does not conflict with changes to other keys.
+  const [a, b] = [mine, theirs].map((value) => (value === undefined && isKeyedMap(path.at(-1)) ? {} : value));
+  if (!isObject(a) || !isObject(b)) return [formatPath(path)];
+  return keysOf(a, b).flatMap((key) =>
     conflictingFields(child(base, key), child(mine, key), child(theirs, key), [...path, key]),
   );
 }

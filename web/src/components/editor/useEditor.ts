@@ -4,7 +4,7 @@ import { toManifest, type KubeObject, type Resource } from '@/api/resources';
 import type { Action } from '@/api/session';
 import { create, saveEdit } from '@/api/write';
 import { sentence } from '@/lib/format';
-import { formatPath, getIn, isEqual, setIn, type FieldPath } from '@/lib/json';
+import { applyPatch, formatPath, getIn, isEqual, mergePatch, setIn, type FieldPath } from '@/lib/json';
 
 /** The state of a form that creates or edits one object. */
 export interface Editor<T extends KubeObject> {
@@ -48,12 +48,21 @@ function isWithin(field: string, path: string): boolean {
   return field === path || field.startsWith(`${path}.`) || field.startsWith(`${path}[`);
 }
 
+/** Returns an error's text for the field at `path`. The field shows the value, but not which of its parts is meant. */
+function messageAt(path: string, { field, message }: FieldError): string {
+  const text = message.replace(/^Invalid value: ("(?:[^"\\]|\\.)*": )?(?=.)/, '');
+  const key = /^\[(\D[^\]]*)\]$/.exec(field.slice(path.length))?.[1];
+  if (key) return `at ${key}: ${text}`;
+  return field === path ? text : message;
+}
+
 function bindings<T extends KubeObject>(draft: T, set: Editor<T>['set'], error: ApiError | undefined) {
   const shown = new Set<FieldError>();
   const errorAt = (path: FieldPath) => {
     const causes = error?.causes.filter(({ field }) => isWithin(field, formatPath(path))) ?? [];
     for (const cause of causes) shown.add(cause);
-    return causes.length > 0 ? sentence(causes.map(({ message }) => message).join('; ')) : undefined;
+    const messages = causes.map((cause) => messageAt(formatPath(path), cause));
+    return causes.length > 0 ? sentence(messages.join('; ')) : undefined;
   };
   const result: Pick<Editor<T>, 'errorAt' | 'otherErrors' | 'text' | 'list' | 'flag'> = {
     errorAt,
@@ -117,7 +126,12 @@ export function useEditor<T extends KubeObject>(resource: Resource<T>, object: T
     try {
       const result = await (isNew ? create(resource, draft) : saveEdit(resource, base, draft, options));
       setSaved({ replaces: object, result });
-      reset();
+      setError(undefined);
+      // Whatever the user typed while the request was under way remains as a new edit.
+      setEdit((latest) => {
+        if (isNew || !latest || latest.draft === draft) return undefined;
+        return { base: result, draft: applyPatch(toManifest(result), mergePatch(draft, latest.draft)) };
+      });
       return result;
     } catch (thrown) {
       setError(withNameError(ApiError.from(thrown), isNew));

@@ -1,0 +1,43 @@
+import { afterEach, expect, test, vi } from 'vitest';
+import { TENANTS, toManifest, type Tenant } from './resources';
+import { saveEdit } from './write';
+
+const tenant = (annotations?: Record<string, string>): Tenant => ({
+  metadata: { name: 'dev', namespace: 'p-shop', uid: '1', resourceVersion: '7', annotations },
+});
+
+/** Serves `latest`, answers a patch with `reply`, and returns the patches that arrive. */
+function serve(latest: Tenant, reply = Response.json(latest)): unknown[] {
+  const patches: unknown[] = [];
+  vi.stubGlobal('fetch', async (_: string, { method, body }: { method: string; body: string }) => {
+    if (method === 'GET') return Response.json(latest);
+    patches.push(JSON.parse(body));
+    return reply;
+  });
+  return patches;
+}
+
+afterEach(() => vi.unstubAllGlobals());
+
+test('removing the last annotation does not conflict with one that someone else added', async () => {
+  const patches = serve(tenant({ mine: '1', theirs: '2' }));
+  await saveEdit(TENANTS, tenant({ mine: '1' }), tenant());
+  expect(patches).toEqual([{ metadata: { annotations: { mine: null }, resourceVersion: '7' } }]);
+});
+
+test("kubectl's copy of the manifest is neither shown nor removed", async () => {
+  const base = tenant({ 'kubectl.kubernetes.io/last-applied-configuration': '{}' });
+  expect(toManifest(base).metadata).toEqual({ name: 'dev', namespace: 'p-shop' });
+  const patches = serve(base);
+  await saveEdit(TENANTS, base, { ...toManifest(base), spec: { description: 'new' } });
+  expect(patches).toEqual([{ metadata: { resourceVersion: '7' }, spec: { description: 'new' } }]);
+});
+
+test('unknown fields are reported by path, without the object that the server quotes', async () => {
+  const message = 'Invalid value: "{...}": strict decoding error: unknown field "spec.a", unknown field "spec.b"';
+  serve(tenant(), Response.json({ message, details: { causes: [{ field: 'patch', message }] } }, { status: 422 }));
+  await expect(saveEdit(TENANTS, tenant(), tenant({ a: 'b' }))).rejects.toMatchObject({
+    message: 'Unknown fields: spec.a, spec.b.',
+    causes: [{ field: 'spec.a' }, { field: 'spec.b' }],
+  });
+});
