@@ -4,6 +4,10 @@ import { Store } from '@/lib/store';
 export const MANAGEMENT = '/kubernetes/management';
 /** Longest line of a stream, in UTF-16 code units. A tenant cluster could otherwise exhaust the tab's memory. */
 const MAX_LINE_LENGTH = 8 * 1024 * 1024;
+/** Longest response, in UTF-16 code units. */
+const MAX_BODY_LENGTH = 64 * 1024 * 1024;
+/** Longest error message that is shown. */
+const MAX_MESSAGE_LENGTH = 10_000;
 
 /** One invalid field of a rejected request. */
 export interface FieldError {
@@ -27,7 +31,9 @@ export class ApiError extends Error {
     const causes: Partial<FieldError>[] = Array.isArray(details?.causes) ? details.causes : [];
     return new ApiError(
       code,
-      typeof message === 'string' && message ? message : `The server responded with status ${code}.`,
+      typeof message === 'string' && message
+        ? message.slice(0, MAX_MESSAGE_LENGTH)
+        : `The server responded with status ${code}.`,
       causes.filter(
         (cause): cause is FieldError => typeof cause?.field === 'string' && typeof cause.message === 'string',
       ),
@@ -82,30 +88,50 @@ export async function send(path: string, options: RequestOptions = {}): Promise<
   }
   if (response.ok) return response;
   if (response.status === 401 && isGatewayPath(path)) sessionEnded.set(true);
-  throw ApiError.fromStatus(response.status, await response.json().catch(() => undefined));
+  throw ApiError.fromStatus(
+    response.status,
+    await readText(response)
+      .then(JSON.parse)
+      .catch(() => undefined),
+  );
 }
 
 /** Sends a request and returns its JSON response. */
 export async function request<T>(path: string, options?: RequestOptions): Promise<T> {
-  return (await send(path, options)).json() as Promise<T>;
+  return JSON.parse(await readText(await send(path, options))) as T;
 }
 
-/** Yields the lines of a streaming response as they arrive. Throws if a line is too long. */
-export async function* readLines(response: Response): AsyncGenerator<string> {
+/** Yields the text of a response as it arrives. */
+export async function* readChunks(response: Response): AsyncGenerator<string> {
   const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
   if (!reader) return;
   try {
-    let rest = '';
-    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
-      const lines = chunk.value.split('\n');
-      lines[0] = rest + lines[0];
-      rest = lines.pop() ?? '';
-      if (rest.length > MAX_LINE_LENGTH) throw new ApiError(0, 'The response contains a line that is too long.');
-      yield* lines;
-    }
-    if (rest) yield rest;
+    for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) yield chunk.value;
   } finally {
     // Cancelling fails only if the stream has failed, which the caller already sees.
     reader.cancel().catch(() => undefined);
   }
+}
+
+/** Returns the text of a response. Throws if it is longer than `limit`. */
+export async function readText(response: Response, limit = MAX_BODY_LENGTH): Promise<string> {
+  let text = '';
+  for await (const chunk of readChunks(response)) {
+    text += chunk;
+    if (text.length > limit) throw new ApiError(413, 'The response is too large to show. Use kubectl to read it.');
+  }
+  return text;
+}
+
+/** Yields the lines of a streaming response as they arrive. Throws if a line is too long. */
+export async function* readLines(response: Response): AsyncGenerator<string> {
+  let rest = '';
+  for await (const chunk of readChunks(response)) {
+    const lines = chunk.split('\n');
+    lines[0] = rest + lines[0];
+    rest = lines.pop() ?? '';
+    if (rest.length > MAX_LINE_LENGTH) throw new ApiError(0, 'The response contains a line that is too long.');
+    yield* lines;
+  }
+  if (rest) yield rest;
 }

@@ -1,4 +1,5 @@
 import { afterEach, expect, test, vi } from 'vitest';
+import { readText } from './client';
 import { Collection } from './collection';
 
 const object = (name: string, resourceVersion: string) => ({ metadata: { name, resourceVersion } });
@@ -13,13 +14,13 @@ let collection: Collection<ReturnType<typeof object>>;
 afterEach(() => collection.stop());
 
 /** Starts a collection whose requests get these responses in order, and then none. Returns the requested URLs. */
-function start(responses: Response[], objectPath?: string): string[] {
+function start(responses: Response[], objectPath?: string, table?: boolean): string[] {
   const urls: string[] = [];
   vi.stubGlobal('fetch', (url: string) => {
     urls.push(url);
     return responses.shift() ?? new Promise(() => undefined);
   });
-  collection = new Collection({ path: '/things', query: {}, objectPath });
+  collection = new Collection({ path: '/things', query: {}, objectPath, table });
   collection.restart();
   return urls;
 }
@@ -70,4 +71,24 @@ test('an object that may not be listed is read directly', async () => {
 test('items without a name are ignored', async () => {
   start([list('5', [null, 7, { metadata: { name: {} } }, object('a', '1')])]);
   await expect.poll(names, options).toEqual(['a']);
+});
+
+test('the rows of a table keep their columns, which later watch events leave out', async () => {
+  const table = (name: string, resourceVersion: string, columnDefinitions?: unknown[]) => ({
+    kind: 'Table',
+    metadata: { resourceVersion },
+    columnDefinitions,
+    rows: [{ cells: [name], object: object(name, resourceVersion) }, null, { object: 7 }],
+  });
+  const columns = [{ name: 'Name' }];
+  const changes = events(['ADDED', table('b', '6')], ['DELETED', table('a', '7')]);
+  const urls = start([Response.json(table('a', '5', columns)), changes], undefined, true);
+  await expect.poll(() => collection.state.get().items, options).toMatchObject([{ cells: ['b'], columns }]);
+  await expect.poll(() => urls[2], options).toContain('resourceVersion=7');
+});
+
+test('a response without an end is an error', async () => {
+  const chunk = new Uint8Array(1024).fill(32);
+  const endless = new ReadableStream({ pull: (controller) => controller.enqueue(chunk) });
+  await expect(readText(new Response(endless), 10_000)).rejects.toThrow('too large');
 });

@@ -1,8 +1,9 @@
 import { isObject } from '@/lib/json';
 import { Store } from '@/lib/store';
-import { ApiError, readLines, request, send, type Query } from './client';
+import { ApiError, readLines, readText, request, send, type Query } from './client';
 import { retryDelay } from './connection';
 import { objectKey, type KubeObject } from './resources';
+import { TABLE_TYPE, TableReader } from './serverTable';
 
 /** Watch events are collected for this long, so that a burst causes one render. */
 const BATCH_MS = 100;
@@ -11,6 +12,8 @@ const PAGE_SIZE = 2000;
 const MAX_OBJECTS = 50_000;
 /** Most pages in one list. A tenant cluster could otherwise send empty pages forever. */
 const MAX_PAGES = 500;
+/** Most text in one list, in UTF-16 code units. A watch that has delivered as much is replaced by a new list. */
+const MAX_LENGTH = 200 * 1024 * 1024;
 
 /** The objects of a collection, and how current they are. */
 export interface ListState<T> {
@@ -29,6 +32,8 @@ export interface Source {
   query: Query;
   /** Path of the only object that the query selects, for callers who may get it but not list it. */
   objectPath?: string;
+  /** If true, the objects are `TableRow`s. */
+  table?: boolean;
 }
 
 interface ListResponse {
@@ -56,8 +61,15 @@ export class Collection<T extends KubeObject> {
   private resourceVersion: string | undefined;
   private abort = new AbortController();
   private batch: ReturnType<typeof setTimeout> | undefined;
+  private readonly tables = new TableReader();
+  /** Length of the watch events since the last list. */
+  private watchedLength = 0;
 
   constructor(private readonly source: Source) {}
+
+  private get headers(): Record<string, string> {
+    return this.source.table ? { Accept: TABLE_TYPE } : {};
+  }
 
   /** Starts to follow the collection, or replaces the current request. A watch resumes where it stopped. */
   restart(): void {
@@ -106,13 +118,18 @@ export class Collection<T extends KubeObject> {
     const { path, query, objectPath } = this.source;
     const objects = new Map<string, T>();
     let page: ListResponse = {};
+    let length = 0;
     try {
       for (let pages = 0; pages === 0 || page.metadata?.continue; pages++) {
         if (pages === MAX_PAGES) throw new ApiError(413, 'The list has too many pages.');
         const next = { ...query, limit: PAGE_SIZE, continue: page.metadata?.continue };
-        page = await request<ListResponse>(path, { query: next, signal });
+        const response = await send(path, { query: next, headers: this.headers, signal });
+        const text = await readText(response, MAX_LENGTH - length);
+        length += text.length;
+        page = JSON.parse(text) as ListResponse;
         const type = { apiVersion: page.apiVersion, kind: page.kind?.replace(/List$/, '') };
-        for (const item of page.items ?? []) if (isKubeObject(item)) add(objects, { ...type, ...item } as T);
+        const items = this.tables.read(page) ?? page.items ?? [];
+        for (const item of items) if (isKubeObject(item)) add(objects, { ...type, ...item } as T);
       }
       // Computed kinds have no resource version and cannot be watched.
       this.watched = Boolean(page.metadata?.resourceVersion);
@@ -123,6 +140,7 @@ export class Collection<T extends KubeObject> {
     }
     signal.throwIfAborted();
     this.objects = objects;
+    this.watchedLength = 0;
     this.resourceVersion = page.metadata?.resourceVersion;
     this.publish();
   }
@@ -136,7 +154,7 @@ export class Collection<T extends KubeObject> {
     };
     let response: Response;
     try {
-      response = await send(this.source.path, { query, signal });
+      response = await send(this.source.path, { query, headers: this.headers, signal });
     } catch (error) {
       if (![403, 405].includes(ApiError.from(error).code)) throw error;
       // Either the kind has no watch or the user has lost access to it. Only a list can tell.
@@ -147,6 +165,8 @@ export class Collection<T extends KubeObject> {
     if (this.state.get().stale) this.publish();
     for await (const line of readLines(response)) {
       signal.throwIfAborted();
+      this.watchedLength += line.length;
+      if (this.watchedLength > MAX_LENGTH) throw new ApiError(410, 'The watch has delivered too much.');
       if (line) this.apply(JSON.parse(line) as { type: string; object: T });
     }
   }
@@ -158,9 +178,10 @@ export class Collection<T extends KubeObject> {
       throw error.code === 403 ? new ApiError(410, error.message) : error;
     }
     this.resourceVersion = object.metadata.resourceVersion;
-    if (type === 'BOOKMARK' || !isKubeObject(object)) return;
-    if (type === 'DELETED') this.objects.delete(objectKey(object));
-    else add(this.objects, object);
+    const [changed] = (this.source.table && this.tables.read(object)) || [object];
+    if (type === 'BOOKMARK' || !isKubeObject(changed)) return;
+    if (type === 'DELETED') this.objects.delete(objectKey(changed));
+    else add(this.objects, changed as T);
     this.batch ??= setTimeout(() => this.publish(this.state.get()), BATCH_MS);
   }
 

@@ -5,6 +5,7 @@ import { ApiError, MANAGEMENT, withQuery, type Query } from './client';
 import { Collection, type ListState, type Source } from './collection';
 import { connection } from './connection';
 import { apiPath, type KubeObject, type Resource } from './resources';
+import type { TableRow } from './serverTable';
 
 /** An unused collection keeps its watch for this long, so that going back to a page needs no new list. */
 const LINGER_MS = 30_000;
@@ -88,7 +89,7 @@ function useCollection<T extends KubeObject>(source: Source | undefined): ListSt
   const store = useMemo(() => {
     if (serialized === undefined) return { subscribe: () => () => undefined, get: () => DISABLED };
     const stable = JSON.parse(serialized) as Source;
-    const key = withQuery(stable.path, stable.query);
+    const key = withQuery(stable.path, { ...stable.query, table: stable.table });
     return {
       subscribe: (listener: () => void) => subscribe(key, stable, listener),
       get: () => entries.get(key)?.collection.state.get() ?? LOADING,
@@ -109,6 +110,11 @@ export interface ListOptions {
 export function useList<T extends KubeObject>(kind: Resource<T>, options: ListOptions = {}): ListState<T> {
   const { namespace, query = {}, enabled = true } = options;
   return useCollection<T>(enabled ? { path: apiPath(kind, { namespace }), query } : undefined);
+}
+
+/** Returns the objects of a kind as the rows that kubectl shows, and keeps them up to date. */
+export function useTableRows(kind: Resource, { namespace, query = {} }: ListOptions = {}): ListState<TableRow> {
+  return useCollection<TableRow>({ path: apiPath(kind, { namespace }), query, table: true });
 }
 
 /** One object. Once `loading` is false, either `data` or `error` is set. */

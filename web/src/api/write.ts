@@ -1,5 +1,5 @@
 import { conflictingFields, mergePatch } from '@/lib/json';
-import { ApiError, request, send, type RequestOptions } from './client';
+import { ApiError, readText, request, send, type RequestOptions } from './client';
 import { refresh } from './live';
 import { apiPath, objectPath, toManifest, type KubeObject, type Resource } from './resources';
 
@@ -14,7 +14,7 @@ export interface WriteOptions {
 /** Sends a change, and then refreshes whatever has no watch. */
 export async function write<T>(path: string, options: RequestOptions & WriteOptions): Promise<T> {
   const query = { ...options.query, dryRun: options.dryRun ? 'All' : undefined };
-  const text = await (await send(path, { ...options, query })).text();
+  const text = await readText(await send(path, { ...options, query }));
   if (!options.dryRun) refresh();
   return (text ? JSON.parse(text) : undefined) as T;
 }
