@@ -1,5 +1,199 @@
-import { Page } from '@/components/Page';
+import { Button, Menu, Text } from '@mantine/core';
+import { useDebouncedValue } from '@mantine/hooks';
+import { ChevronDown, Download, ScrollText, SearchX } from 'lucide-react';
+import { useMemo, useState } from 'react';
+import { AUDIT_EVENTS } from '@/api/resources';
+import { useCan } from '@/api/session';
+import { ApiError } from '@/api/client';
+import { Badge } from '@/components/Badge';
+import { CodeBlock } from '@/components/CodeBlock';
+import { Card, Page } from '@/components/Page';
+import { EmptyState, ErrorState, Loading } from '@/components/states';
+import { DataTable, type Column } from '@/components/table/DataTable';
+import { download } from '@/lib/download';
+import { plural, sentence as capitalize } from '@/lib/format';
+import { useSearchParams } from '@/lib/navigation';
+import classes from './audit.module.css';
+import { AuditFilters } from './AuditFilters';
+import { formatTime, resourceOf, sentence, type AuditEvent } from './event';
+import { EventDrawer, ResultBadge } from './EventDrawer';
+import { csv, jsonLine } from './export';
+import { command, matcher, parseFilter, rangeEnd, rangeStart, type Filter } from './filter';
+import type { Criteria, SearchState } from './search';
+import { useAuditSearch } from './useAuditSearch';
+
+const PAGE_SIZE = 200;
+/** Pause in typing after which a search starts. */
+const TYPING_MS = 250;
+const TITLE = { title: 'Audit log', description: 'Changes, denied requests, and access to secrets and credentials.' };
+
+function Summary({ event }: { event: AuditEvent }) {
+  const { action, object, place } = sentence(event);
+  return (
+    <span title={`${capitalize(action)} ${object} ${place}`}>
+      {capitalize(action)}{' '}
+      <Text span inherit fw={550}>
+        {object}
+      </Text>{' '}
+      <Text span inherit c="dimmed">
+        {place}
+      </Text>
+    </span>
+  );
+}
+
+// The columns have no `value`, because sorting a part of the log would mislead.
+const COLUMNS: Column<AuditEvent>[] = [
+  {
+    id: 'time',
+    header: 'Time',
+    width: 168,
+    cell: ({ spec }) => <span className={classes.time}>{formatTime(spec.at)}</span>,
+  },
+  { id: 'user', header: 'User', width: 160, cell: (event) => sentence(event).actor },
+  { id: 'event', header: 'Event', cell: (event) => <Summary event={event} /> },
+  { id: 'resource', header: 'Resource', width: 190, wideOnly: true, cell: resourceOf },
+  { id: 'source', header: 'Source', width: 110, wideOnly: true, cell: ({ status }) => status.sourceIPs?.[0] },
+  { id: 'result', header: 'Result', width: 112, cell: (event) => <ResultBadge event={event} /> },
+];
+
+function criteriaOf(filter: Filter): Criteria {
+  const now = Date.now();
+  return { matches: matcher(filter, now), pageSize: PAGE_SIZE, start: rangeStart(filter, now), end: rangeEnd(filter) };
+}
 
 export default function AuditPage() {
-  return <Page title="AuditPage">PLACEHOLDER</Page>;
+  const { allowed, loading, reason = '' } = useCan({ verb: 'list', resource: AUDIT_EVENTS });
+  if (allowed) return <AuditLog />;
+  return (
+    <Page {...TITLE}>
+      <Card>{loading ? <Loading /> : <ErrorState error={new ApiError(403, reason)} />}</Card>
+    </Page>
+  );
+}
+
+function AuditLog() {
+  const [params, update] = useSearchParams();
+  const filter = parseFilter(params);
+  const [settled] = useDebouncedValue(JSON.stringify(filter), TYPING_MS);
+  const criteria = useMemo(() => criteriaOf(JSON.parse(settled) as Filter), [settled]);
+  const [search, loadOlder] = useAuditSearch(criteria);
+  // While paused, newer events are left out, so that the rows do not move.
+  const [pausedAt, setPausedAt] = useState<number>();
+  const events = useMemo(
+    () => search.events.filter(({ spec }) => spec.sequence <= (pausedAt ?? Infinity)),
+    [search.events, pausedAt],
+  );
+  const [pausedFor, setPausedFor] = useState(criteria);
+  if (pausedFor !== criteria) {
+    setPausedFor(criteria);
+    setPausedAt(undefined);
+  }
+  const cli = command(filter);
+  const isEmpty = events.length === 0;
+  return (
+    <Page {...TITLE} actions={<ExportMenu events={events} />}>
+      <div className={classes.frame}>
+        <AuditFilters filter={filter} events={search.events} />
+        <div className={classes.status}>
+          {criteria.end === undefined && (
+            <Liveness
+              search={search}
+              held={pausedAt === undefined ? undefined : search.events.length - events.length}
+              toggle={() => setPausedAt(pausedAt === undefined ? (events[0]?.spec.sequence ?? 0) : undefined)}
+            />
+          )}
+          <Progress search={search} shown={events.length} loadOlder={loadOlder} />
+        </div>
+        <DataTable
+          bare
+          label="Audit events"
+          urlPrefix="table-"
+          list={{ items: events, loading: isEmpty && search.searching, error: isEmpty ? search.error : undefined }}
+          columns={COLUMNS}
+          rowKey={({ metadata }) => metadata.name}
+          onRowClick={({ spec }) => update({ event: String(spec.sequence) }, { push: true })}
+          empty={<NoEvents filtered={Object.values(filter).some(Boolean)} more={search.older === 'more'} />}
+        />
+      </div>
+      <CodeBlock
+        label="CLI equivalent"
+        code={
+          cli.omitted.length > 0 ? `# The CLI cannot filter by ${cli.omitted.join(' or ')}.\n${cli.text}` : cli.text
+        }
+      />
+      {params.event && <EventDrawer sequence={Number(params.event)} onClose={() => update({ event: '' })} />}
+    </Page>
+  );
+}
+
+function NoEvents({ filtered, more }: { filtered: boolean; more: boolean }) {
+  if (!filtered)
+    return (
+      <EmptyState icon={ScrollText} title="No events yet">
+        The next change appears here.
+      </EmptyState>
+    );
+  return (
+    <EmptyState icon={SearchX} title="No event matches">
+      {more
+        ? 'Load older events to search further back, or remove a filter.'
+        : 'Remove a filter, or choose a longer time range.'}
+    </EmptyState>
+  );
+}
+
+/** Whether new events arrive. `held` is the number of those that are not shown, if the user has paused. */
+function Liveness({ search, held, toggle }: { search: SearchState; held?: number; toggle: () => void }) {
+  let badge = <Badge tone="success">Live</Badge>;
+  if (held !== undefined) badge = <Badge>Paused{held > 0 && `, ${held.toLocaleString('en')} new`}</Badge>;
+  else if (!search.live) badge = search.searching ? <Badge>Connecting</Badge> : <Badge tone="warning">Not live</Badge>;
+  return (
+    <>
+      {badge}
+      <Button size="compact-xs" variant="subtle" color="gray" onClick={toggle}>
+        {held === undefined ? 'Pause' : 'Resume'}
+      </Button>
+    </>
+  );
+}
+
+function Progress({ search, shown, loadOlder }: { search: SearchState; shown: number; loadOlder: () => void }) {
+  const { older, reached, searching, error } = search;
+  const extent = {
+    more: reached === undefined ? '' : ` since ${formatTime(reached)}`,
+    none: ' in total',
+    full: '. Set Until to see older ones',
+  }[older];
+  return (
+    <>
+      <Text size="xs" c={error ? 'var(--danger)' : 'dimmed'} ml="auto" truncate>
+        {error && shown > 0 ? capitalize(error.message) : !error && plural(shown, 'event') + extent}
+      </Text>
+      {older === 'more' && (
+        <Button size="compact-xs" variant="default" flex="none" loading={searching} onClick={loadOlder}>
+          {error ? 'Try again' : 'Load older events'}
+        </Button>
+      )}
+    </>
+  );
+}
+
+function ExportMenu({ events }: { events: AuditEvent[] }) {
+  return (
+    <Menu>
+      <Menu.Target>
+        <Button variant="default" leftSection={<Download size={14} />} rightSection={<ChevronDown size={13} />}>
+          Export
+        </Button>
+      </Menu.Target>
+      <Menu.Dropdown>
+        <Menu.Label>{plural(events.length, 'loaded event')}</Menu.Label>
+        <Menu.Item onClick={() => download('audit.csv', csv(events.toReversed()))}>CSV</Menu.Item>
+        <Menu.Item onClick={() => download('audit.jsonl', events.toReversed().map(jsonLine).join(''))}>
+          JSON lines
+        </Menu.Item>
+      </Menu.Dropdown>
+    </Menu>
+  );
 }

@@ -1,6 +1,48 @@
-import type { Tenant } from '@/api/resources';
-import { Loading } from '@/components/states';
+import { Select, Stack } from '@mantine/core';
+import { objectPath, TENANTS, type Tenant } from '@/api/resources';
+import { CodeBlock } from '@/components/CodeBlock';
+import { command } from '@/lib/format';
+import { useSearchParams } from '@/lib/navigation';
+import { projectOf } from '@/lib/tenant';
+import { tenantAction } from '../tenant/tenant';
+import { AwakeTenant } from './AwakeTenant';
+import { LogViewer, useLogOptions } from './logs/LogViewer';
 
-export function ControlPlaneLogsTab(_: { tenant: Tenant }) {
-  return <Loading />;
+const COMPONENTS = [
+  { value: 'kube-apiserver', label: 'API server' },
+  { value: 'kube-controller-manager', label: 'Controller manager' },
+  { value: 'kube-scheduler', label: 'Scheduler' },
+  { value: 'kwok', label: 'Simulated nodes' },
+];
+
+/** The logs of a tenant cluster's control plane. */
+export function ControlPlaneLogsTab({ tenant }: { tenant: Tenant }) {
+  const [params, update] = useSearchParams();
+  const { tail, follow } = useLogOptions();
+  const component = COMPONENTS.find(({ value }) => value === params.component)?.value ?? 'kube-apiserver';
+  const { name } = tenant.metadata;
+  const flags = ['--project', projectOf(tenant), '--component', component, '--tail', tail, follow && '--follow'];
+  const requires = { ...tenantAction('get', tenant), subresource: 'log' };
+  return (
+    <AwakeTenant tenant={tenant} subject="logs" requires={requires} beforeReady>
+      <Stack gap="xs">
+        <LogViewer
+          label="Control plane log"
+          path={objectPath(TENANTS, tenant, 'log')}
+          query={{ container: component }}
+          fileName={`${name}-${component}.log`}
+          height="max(380px, 100dvh - 290px)"
+        >
+          <Select
+            aria-label="Component"
+            w={175}
+            data={COMPONENTS}
+            value={component}
+            onChange={(value) => update({ component: value ?? undefined })}
+          />
+        </LogViewer>
+        <CodeBlock label="CLI equivalent" code={command('hanse', 'logs', name, ...flags)} />
+      </Stack>
+    </AwakeTenant>
+  );
 }

@@ -1,0 +1,244 @@
+/** Audit events, and how they read. */
+
+import { paths } from '@/lib/paths';
+
+interface UserInfo {
+  username?: string;
+  groups?: string[];
+  extra?: Record<string, string[]>;
+}
+
+/** An object of `events.management.loft.sh`: a link of the hash chain, and an `audit.k8s.io/v1` Event. */
+export interface AuditEvent {
+  metadata: { name: string; resourceVersion?: string };
+  spec: { sequence: number; at: number; hash?: string };
+  status: {
+    auditID?: string;
+    verb?: string;
+    stage?: string;
+    requestURI?: string;
+    user?: UserInfo;
+    impersonatedUser?: UserInfo;
+    sourceIPs?: string[];
+    userAgent?: string;
+    objectRef?: { apiGroup?: string; resource?: string; subresource?: string; namespace?: string; name?: string };
+    responseStatus?: { code?: number; message?: string };
+    annotations?: Record<string, string>;
+    requestObject?: unknown;
+    responseObject?: unknown;
+  };
+}
+
+export const RESULTS = ['Succeeded', 'Denied', 'Failed', 'Recorded'] as const;
+export type Result = (typeof RESULTS)[number];
+
+export const RESULT_TONES = { Succeeded: 'success', Denied: 'danger', Failed: 'warning', Recorded: 'neutral' } as const;
+
+export const annotation = (event: AuditEvent, name: string) => event.status.annotations?.[name] ?? '';
+export const userOf = (event: AuditEvent) => event.status.user?.username ?? '';
+const slashed = (...parts: (string | undefined)[]) => parts.filter(Boolean).join('/');
+
+/** Returns the resource with its subresource, such as `pods/exec`. */
+export function resourceOf({ status: { objectRef } }: AuditEvent): string {
+  return slashed(objectRef?.resource, objectRef?.subresource);
+}
+
+/** Returns the result. `Recorded` is a request that was recorded before it ran, or whose client went away. */
+export function resultOf(event: AuditEvent): Result {
+  if (annotation(event, 'authorization.k8s.io/decision') === 'forbid') return 'Denied';
+  const code = event.status.responseStatus?.code;
+  if (code === undefined) return 'Recorded';
+  return code < 400 ? 'Succeeded' : 'Failed';
+}
+
+/** Returns the tenant cluster or connected cluster that the request went to, if it was not for the management API. */
+export function targetOf(event: AuditEvent): { project?: string; tenant?: string; cluster?: string } {
+  const [type, first, second] = annotation(event, 'hanse.dev/target').split('/');
+  if (type === 'tenant') return { project: first, tenant: second };
+  return type === 'cluster' ? { cluster: first } : {};
+}
+
+/** Returns the project that the event concerns, or the empty string. */
+export function projectOf(event: AuditEvent): string {
+  const { project, cluster } = targetOf(event);
+  // Namespaces inside a cluster have nothing to do with projects, whatever they are called.
+  if (project || cluster) return project ?? '';
+  const reference = event.status.objectRef;
+  if (reference?.resource === 'projects') return reference.name ?? '';
+  return reference?.namespace?.startsWith('p-') ? reference.namespace.slice(2) : '';
+}
+
+/** Returns the object's name, with its namespace unless that only stands for the project. */
+export function objectOf(event: AuditEvent): string {
+  const reference = event.status.objectRef;
+  if (!reference) return event.status.requestURI?.split('?')[0] ?? '';
+  const implied = !targetOf(event).tenant && projectOf(event);
+  return slashed(implied ? '' : reference.namespace, reference.name);
+}
+
+const NOUNS = new Map([
+  ['virtualclusterinstances', 'tenant cluster'],
+  ['virtualclustertemplates', 'template'],
+  ['clusters', 'connected cluster'],
+  ['clusterroletemplates', 'role'],
+  ['accesskeys', 'access key'],
+  ['ownedaccesskeys', 'access key'],
+  ['enrolmenttokens', 'enrolment token'],
+  ['identityproviders', 'identity provider'],
+  ['deletedvirtualclusters', 'deleted tenant cluster'],
+  ['scopedtokens', 'scoped token'],
+  ['jointokens', 'join token'],
+  ['projectsecrets', 'project secret'],
+  ['sharedsecrets', 'shared secret'],
+  ['configmaps', 'config map'],
+  ['statefulsets', 'stateful set'],
+  ['daemonsets', 'daemon set'],
+  ['cronjobs', 'cron job'],
+  ['serviceaccounts', 'service account'],
+  ['persistentvolumeclaims', 'volume claim'],
+  ['rolebindings', 'role binding'],
+  ['clusterroles', 'cluster role'],
+  ['clusterrolebindings', 'cluster role binding'],
+]);
+
+/** A phrase in the past tense and in the infinitive. */
+type Phrase = [done: string, attempted: string];
+
+const VERBS = new Map<string, Phrase>([
+  ['create', ['created', 'create']],
+  ['update', ['changed', 'change']],
+  ['patch', ['changed', 'change']],
+  ['delete', ['deleted', 'delete']],
+  ['deletecollection', ['deleted', 'delete']],
+  ['get', ['read', 'read']],
+  ['list', ['listed', 'list']],
+  ['watch', ['watched', 'watch']],
+  ['sleep', ['put to sleep', 'put to sleep']],
+  ['wake', ['woke', 'wake']],
+  ['deliver', ['received', 'receive']],
+]);
+
+const SUBRESOURCES = new Map<string, Phrase>([
+  ['exec', ['ran a command in', 'run a command in']],
+  ['attach', ['attached to', 'attach to']],
+  ['portforward', ['forwarded a port to', 'forward a port to']],
+  ['kubeconfig', ['created a kubeconfig for', 'create a kubeconfig for']],
+  ['log', ['read the log of', 'read the log of']],
+  ['eviction', ['evicted', 'evict']],
+  ['forcedeletion', ['forced the deletion of', 'force the deletion of']],
+  ['tenantkeys', ['received the tenant keys of', 'receive the tenant keys of']],
+]);
+
+function noun(resource: string, named: boolean): string {
+  const singular = NOUNS.get(resource);
+  if (!named) return singular ? `${singular}s` : resource;
+  return singular ?? resource.replace(/ies$/, 'y').replace(/(?<=ss)es$|s$/, '');
+}
+
+/** An event as a sentence: "ann" "deleted pod" "web-1" "in default/demo". */
+export interface Sentence {
+  actor: string;
+  action: string;
+  object: string;
+  place: string;
+}
+
+/** Returns the phrase for a request to the sign-in endpoints, which the log has as a change to an access key. */
+function signInPhrase({ status: { verb, requestURI = '' } }: AuditEvent): Phrase | undefined {
+  if (!requestURI.startsWith('/auth/')) return undefined;
+  if (requestURI.startsWith('/auth/session/link')) return ['created a sign-in link', 'create a sign-in link'];
+  if (verb === 'logout' || (verb === 'delete' && requestURI.startsWith('/auth/session')))
+    return ['signed out', 'sign out'];
+  const isSignIn = /^\/auth\/(session|.+\/(login|callback))(\?|$)/.test(requestURI);
+  return isSignIn ? ['signed in', 'sign in'] : undefined;
+}
+
+function inflect(event: AuditEvent, [done, attempted]: Phrase): string {
+  const result = resultOf(event);
+  if (result === 'Denied') return `was not allowed to ${attempted}`;
+  return result === 'Failed' ? `failed to ${attempted}` : done;
+}
+
+function action(event: AuditEvent): string {
+  const { verb = '', objectRef: reference } = event.status;
+  const { resource = '', subresource = '', name } = reference ?? {};
+  const special: Phrase | undefined =
+    subresource === 'scale' && verb !== 'get' ? ['scaled', 'scale'] : SUBRESOURCES.get(subresource);
+  const fallback: Phrase = reference ? [`used "${verb}" on`, `use "${verb}" on`] : ['requested', 'request'];
+  const phrase = inflect(event, special ?? ((reference && VERBS.get(verb)) || fallback));
+  const part = subresource && !special ? `the ${subresource} of` : '';
+  return [phrase, part, noun(resource, Boolean(name))].filter(Boolean).join(' ');
+}
+
+export function sentence(event: AuditEvent): Sentence {
+  const { impersonatedUser, objectRef } = event.status;
+  const { project, tenant, cluster } = targetOf(event);
+  const where = cluster ?? (tenant ? slashed(project, tenant) : objectRef?.resource !== 'projects' && projectOf(event));
+  const actor = impersonatedUser?.username ? `${userOf(event)} (as ${impersonatedUser.username})` : userOf(event);
+  const signIn = signInPhrase(event);
+  if (signIn) return { actor, action: inflect(event, signIn), object: '', place: '' };
+  return {
+    actor,
+    action: action(event),
+    object: objectRef ? (objectRef.name ?? '') : objectOf(event),
+    place: where ? `in ${where}` : '',
+  };
+}
+
+export function sentenceText(event: AuditEvent): string {
+  return Object.values(sentence(event)).filter(Boolean).join(' ');
+}
+
+/** Resources and subresources to which a POST asks a question, opens a session or fetches credentials. */
+const NOT_CHANGES = /^(selves|scopedtokens|\w+reviews)$|\/(exec|attach|portforward|proxy|kubeconfig|token|status)$/;
+
+/** Returns true for a change that a person made. Sign-ins, which create and delete access keys, are not changes. */
+export function isChangeByPerson(event: AuditEvent): boolean {
+  const { verb = '', requestURI = '', objectRef } = event.status;
+  return (
+    ['create', 'update', 'patch', 'delete', 'deletecollection', 'sleep', 'wake'].includes(verb) &&
+    objectRef !== undefined &&
+    !NOT_CHANGES.test(resourceOf(event)) &&
+    resultOf(event) === 'Succeeded' &&
+    !userOf(event).startsWith('system:') &&
+    !requestURI.startsWith('/auth/') &&
+    !/[?&]dryRun=/.test(requestURI)
+  );
+}
+
+const PAGES = new Map([
+  ['projects', paths.project],
+  ['virtualclustertemplates', paths.template],
+  ['clusters', paths.cluster],
+  ['users', paths.user],
+  ['teams', paths.team],
+  ['clusterroletemplates', paths.role],
+]);
+
+/** Returns the page of the event's object, or of the cluster that contains it, unless the event deleted it. */
+export function objectPage(event: AuditEvent): string | undefined {
+  const { resource = '', name = '' } = event.status.objectRef ?? {};
+  const { project, tenant, cluster } = targetOf(event);
+  if (project && tenant) return paths.tenant(project, tenant, 'workloads');
+  if (cluster) return paths.cluster(cluster);
+  if (!/^\w/.test(name) || event.status.verb === 'delete' || resultOf(event) !== 'Succeeded') return undefined;
+  if (resource === 'virtualclusterinstances') return paths.tenant(projectOf(event), name);
+  return PAGES.get(resource)?.(name);
+}
+
+/** Merges neighbors that read the same, and returns the first of each run with the run's length. */
+export function collapse(events: AuditEvent[]): { event: AuditEvent; count: number }[] {
+  const runs: { event: AuditEvent; count: number }[] = [];
+  for (const event of events) {
+    const last = runs.at(-1);
+    if (last && sentenceText(last.event) === sentenceText(event)) last.count++;
+    else runs.push({ event, count: 1 });
+  }
+  return runs;
+}
+
+/** Formats milliseconds as a local time, such as `2026-03-01 14:05:09`. */
+export function formatTime(milliseconds: number): string {
+  const offset = new Date(milliseconds).getTimezoneOffset() * 60_000;
+  return new Date(milliseconds - offset).toISOString().replace('T', ' ').slice(0, 19);
+}

@@ -1,0 +1,37 @@
+/** The file formats of exported audit events. */
+
+import { annotation, type AuditEvent, objectOf, projectOf, resourceOf, resultOf, userOf } from './event';
+
+/** Returns the line that `hanse audit export` writes: the event, with its link of the hash chain in annotations. */
+export function jsonLine({ spec, status }: AuditEvent): string {
+  const link = Object.entries(spec).map(([field, value]) => [`audit.hanse.dev/${field}`, String(value)]);
+  return `${JSON.stringify({ ...status, annotations: { ...status.annotations, ...Object.fromEntries(link) } })}\n`;
+}
+
+const COLUMNS: Record<string, (event: AuditEvent) => string | number | undefined> = {
+  sequence: (event) => event.spec.sequence,
+  time: (event) => new Date(event.spec.at).toISOString(),
+  user: userOf,
+  impersonated: (event) => event.status.impersonatedUser?.username,
+  verb: (event) => event.status.verb,
+  resource: resourceOf,
+  object: objectOf,
+  project: projectOf,
+  target: (event) => annotation(event, 'hanse.dev/target'),
+  result: resultOf,
+  code: (event) => event.status.responseStatus?.code,
+  source: (event) => event.status.sourceIPs?.[0],
+  request: (event) => event.status.auditID,
+};
+
+/** Quotes a field. Anybody can put a user name in the log, and a spreadsheet would run one that looks like a formula. */
+function field(value: string | number | undefined): string {
+  const text = String(value ?? '').replace(/^(?=\s*[=+@-])/, "'");
+  return `"${text.replaceAll('"', '""')}"`;
+}
+
+/** Returns the events as CSV (RFC 4180). */
+export function csv(events: AuditEvent[]): string {
+  const rows = events.map((event) => Object.values(COLUMNS).map((read) => field(read(event))));
+  return [Object.keys(COLUMNS), ...rows].map((row) => `${row.join(',')}\r\n`).join('');
+}
