@@ -12,19 +12,33 @@ import { ADMIN_GROUP, ADMIN_ROLE } from './roles/model';
 import type { Subject } from './subjects';
 
 const COLUMNS: Column<Grant>[] = [
-  { id: 'target', header: 'Applies to', value: ({ target }) => target, cell: ({ target, link }) => (link ? <AppLink to={link}>{target}</AppLink> : target) },
+  {
+    id: 'target',
+    header: 'Applies to',
+    value: ({ target }) => target,
+    cell: ({ target, link }) => (link ? <AppLink to={link}>{target}</AppLink> : target),
+  },
   { id: 'type', header: 'Type', width: 140, facet: true, value: ({ type }) => type },
   { id: 'role', header: 'Role', value: ({ role }) => role },
   { id: 'via', header: 'Source', width: 180, facet: true, value: ({ via }) => via },
 ];
 
 /** The report leaves out what a group grants. */
-const ADMIN_GRANT = { type: 'Installation', target: 'Whole installation', role: ADMIN_ROLE, via: `Group ${ADMIN_GROUP}` };
+const ADMIN_GRANT = {
+  type: 'Installation',
+  target: 'Whole installation',
+  role: ADMIN_ROLE,
+  via: `Group ${ADMIN_GROUP}`,
+};
 
 /** Every role of a user or team, with its source. `groups` are the user's own groups. */
 export function Permissions({ subject: { kind, name }, groups }: { subject: Subject; groups?: string[] }) {
   const path = apiPath(kind === 'User' ? USERS : TEAMS, { name, subresource: 'permissions' });
-  const { data, isPending, error } = useQuery({ queryKey: [path], queryFn: () => request<PermissionReport>(path), staleTime: 0 });
+  const { data, isPending, error } = useQuery({
+    queryKey: [path],
+    queryFn: () => request<PermissionReport>(path),
+    staleTime: 0,
+  });
   const isAdmin = groups?.includes(ADMIN_GROUP);
   const items = useMemo(
     () => [...(isAdmin ? [ADMIN_GRANT] : []), ...grants(data ?? {}, kind === 'Team' ? name : undefined)],

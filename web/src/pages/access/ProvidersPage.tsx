@@ -19,15 +19,25 @@ import { ProviderDrawer } from './providers/ProviderDrawer';
 import { testProvider } from './providers/TestDialog';
 
 const COLUMNS: Column<IdentityProvider>[] = [
-  { id: 'name', header: 'Name', value: ({ metadata }) => metadata.name, cell: ({ metadata, spec }) => <Noted name={metadata.name} note={spec?.displayName} /> },
+  {
+    id: 'name',
+    header: 'Name',
+    value: ({ metadata }) => metadata.name,
+    cell: ({ metadata, spec }) => <Noted name={metadata.name} note={spec?.displayName} />,
+  },
   {
     id: 'state',
     header: 'State',
     width: 105,
     value: ({ spec }) => (spec?.disabled ? 'Disabled' : 'Enabled'),
-    cell: ({ spec }) => (spec?.disabled ? <Badge hint="Only test logins work.">Disabled</Badge> : <Badge tone="success">Enabled</Badge>),
+    cell: ({ spec }) =>
+      spec?.disabled ? <Badge hint="Only test logins work.">Disabled</Badge> : <Badge tone="success">Enabled</Badge>,
   },
-  { id: 'issuer', header: 'Issuer', value: ({ metadata, spec }) => (metadata.uid ? spec?.issuerUrl : "Defined in the servers' configuration") },
+  {
+    id: 'issuer',
+    header: 'Issuer',
+    value: ({ metadata, spec }) => (metadata.uid ? spec?.issuerUrl : "Defined in the servers' configuration"),
+  },
   { id: 'client', header: 'Client ID', width: 180, wideOnly: true, value: ({ spec }) => spec?.clientId },
   ageColumn(),
 ];
@@ -41,7 +51,10 @@ function useProviders() {
   const added = list.items.map(({ metadata }) => metadata.name).filter((name) => !objects.includes(name));
   if (added.length > 0) setObjects([...objects, ...added]);
   const configured = sso.filter(({ id }) => !objects.includes(id));
-  const rows = configured.map(({ id, displayName }): IdentityProvider => ({ metadata: { name: id }, spec: { displayName } }));
+  const rows = configured.map(({ id, displayName }): IdentityProvider => ({
+    metadata: { name: id },
+    spec: { displayName },
+  }));
   return { ...list, items: [...list.items, ...rows] };
 }
 
@@ -63,7 +76,9 @@ export default function ProvidersPage() {
         columns={COLUMNS}
         defaultSort="name"
         rowKey={objectKey}
-        onRowClick={({ metadata: { name, uid } }) => (uid ? update({ provider: name }, { push: true }) : testProvider(name))}
+        onRowClick={({ metadata: { name, uid } }) =>
+          uid ? update({ provider: name }, { push: true }) : testProvider(name)
+        }
         rowMenu={(provider) => <ProviderMenuItems provider={provider} />}
         empty={
           <EmptyState icon={LogIn} title="No identity providers yet">
@@ -72,7 +87,9 @@ export default function ProvidersPage() {
         }
       />
       {creating && <ProviderDrawer onClose={closeDrawer} />}
-      {edited && <ProviderDrawer key={edited.metadata.uid} provider={edited} onClose={() => update({ provider: undefined })} />}
+      {edited && (
+        <ProviderDrawer key={edited.metadata.uid} provider={edited} onClose={() => update({ provider: undefined })} />
+      )}
     </Page>
   );
 }
@@ -82,12 +99,15 @@ function ProviderMenuItems({ provider }: { provider: IdentityProvider }) {
   const disabled = provider.spec?.disabled ?? false;
   const on = (verb: string, subresource?: string) => ({ verb, resource: IDENTITY_PROVIDERS, name, subresource });
   const readOnly = !uid && "Change this provider in the servers' configuration files.";
-  const kubectl = (verb: string, ...rest: string[]) => command('kubectl', '--context', 'hanse_management', verb, 'identityprovider', name, ...rest);
+  const kubectl = (verb: string, ...rest: string[]) =>
+    command('kubectl', '--context', 'hanse_management', verb, 'identityprovider', name, ...rest);
   const change = { spec: { disabled: !disabled } };
   const toggle = () =>
     confirm({
       title: `${disabled ? 'Enable' : 'Disable'} ${name}?`,
-      body: disabled ? 'The users that it allows can then sign in.' : 'Nobody can sign in through it until you enable it again.',
+      body: disabled
+        ? 'The users that it allows can then sign in.'
+        : 'Nobody can sign in through it until you enable it again.',
       action: disabled ? 'Enable' : 'Disable',
       danger: !disabled,
       cli: kubectl('patch', '--type', 'merge', '-p', JSON.stringify(change)),
@@ -108,7 +128,12 @@ function ProviderMenuItems({ provider }: { provider: IdentityProvider }) {
       <ActionMenuItem icon={FlaskConical} requires={on('create', 'test')} onClick={() => testProvider(name)}>
         Test
       </ActionMenuItem>
-      <ActionMenuItem icon={disabled ? CircleCheck : Ban} requires={on('patch')} disabledReason={readOnly} onClick={toggle}>
+      <ActionMenuItem
+        icon={disabled ? CircleCheck : Ban}
+        requires={on('patch')}
+        disabledReason={readOnly}
+        onClick={toggle}
+      >
         {disabled ? 'Enable' : 'Disable'}
       </ActionMenuItem>
       <Menu.Divider />

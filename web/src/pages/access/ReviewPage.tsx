@@ -56,7 +56,10 @@ export default function ReviewPage() {
             <Stack>
               <CheckFields check={check} projects={projects} user={user ?? self} />
               <Verdict check={check} user={user} />
-              <CodeBlock label="CLI equivalent" code={`${checkCommand('why', check, user)}\n${checkCommand('who-can', check)}`} />
+              <CodeBlock
+                label="CLI equivalent"
+                code={`${checkCommand('why', check, user)}\n${checkCommand('who-can', check)}`}
+              />
             </Stack>
           </Card>
           <WhoCan check={check} />
@@ -80,7 +83,12 @@ function CheckFields({ check, projects, user }: { check: Check; projects: string
         value={user ? { kind: 'User', name: user } : undefined}
         onChange={({ name }) => update({ user: name })}
       />
-      <Select label="Verb" data={[...new Set([...VERBS, check.verb])]} value={check.verb} onChange={(verb) => update({ verb: verb ?? undefined })} />
+      <Select
+        label="Verb"
+        data={[...new Set([...VERBS, check.verb])]}
+        value={check.verb}
+        onChange={(verb) => update({ verb: verb ?? undefined })}
+      />
       <Select
         label="Kind"
         data={KINDS.map(({ id, noun }) => ({ value: id, label: sentence(noun) }))}
@@ -120,7 +128,11 @@ function ParameterInput({ parameter, ...input }: { parameter: string; label: str
 }
 
 function Verdict({ check, user }: { check: Check; user?: string }) {
-  const { data, error } = useReview<{ allowed: boolean; reason?: string }>(user ? SUBJECT_REVIEWS : SELF_REVIEWS, check, user);
+  const { data, error } = useReview<{ allowed: boolean; reason?: string }>(
+    user ? SUBJECT_REVIEWS : SELF_REVIEWS,
+    check,
+    user,
+  );
   if (error) return <ErrorNotice error={error} />;
   return (
     <div role="status" aria-label="Result">
@@ -144,7 +156,13 @@ function Verdict({ check, user }: { check: Check; user?: string }) {
 type Allowed = Subject & { reason: string };
 
 const COLUMNS: Column<Allowed>[] = [
-  { id: 'subject', header: 'Name', width: 220, value: ({ name }) => name, cell: (row) => <SubjectName subject={row} /> },
+  {
+    id: 'subject',
+    header: 'Name',
+    width: 220,
+    value: ({ name }) => name,
+    cell: (row) => <SubjectName subject={row} />,
+  },
   { id: 'type', header: 'Kind', width: 90, value: ({ kind }) => kind },
   { id: 'reason', header: 'Why', value: ({ reason }) => sentence(reason) },
 ];

@@ -18,7 +18,11 @@ import { RoleFields } from './roles/RoleFields';
 import { subjectKey } from './subjects';
 
 /** The read-only view in which the server shows the rules of its built-in roles. */
-const CLUSTER_ROLES = resource<KubeObject & { rules?: Rule[] }>('rbac.authorization.k8s.io/v1', 'ClusterRole', 'clusterroles');
+const CLUSTER_ROLES = resource<KubeObject & { rules?: Rule[] }>(
+  'rbac.authorization.k8s.io/v1',
+  'ClusterRole',
+  'clusterroles',
+);
 
 export default function RolePage() {
   const { name = '' } = useRouteParams();
@@ -44,9 +48,15 @@ export default function RolePage() {
           <PageTabs
             base={paths.role(name)}
             tabs={[
-              { id: 'rules', label: 'Rules', content: builtIn ? <BuiltInRules name={name} /> : <Settings role={role} /> },
+              {
+                id: 'rules',
+                label: 'Rules',
+                content: builtIn ? <BuiltInRules name={name} /> : <Settings role={role} />,
+              },
               // Cluster roles are assigned in each cluster's access rules.
-              ...(role.spec?.management ? [{ id: 'assignments', label: 'Assigned to', content: <Assignments role={role} /> }] : []),
+              ...(role.spec?.management
+                ? [{ id: 'assignments', label: 'Assigned to', content: <Assignments role={role} /> }]
+                : []),
             ]}
           />
         </Page>
@@ -68,7 +78,11 @@ function Settings({ role }: { role: Role }) {
 
 const RULE_COLUMNS: Column<Rule>[] = [
   { id: 'resources', header: 'Resources', value: (rule) => (rule.resources ?? rule.nonResourceURLs)?.join(', ') },
-  { id: 'groups', header: 'API groups', value: (rule) => rule.apiGroups?.map((group) => group || 'core').join(', ') ?? 'Other URLs' },
+  {
+    id: 'groups',
+    header: 'API groups',
+    value: (rule) => rule.apiGroups?.map((group) => group || 'core').join(', ') ?? 'Other URLs',
+  },
   { id: 'verbs', header: 'Verbs', value: (rule) => rule.verbs?.join(', ') },
 ];
 
@@ -89,7 +103,12 @@ function BuiltInRules({ name }: { name: string }) {
 }
 
 const ASSIGNMENT_COLUMNS: Column<Assignment>[] = [
-  { id: 'name', header: 'Name', value: ({ name }) => name, cell: (row) => (row.name === '*' ? 'Everyone' : <SubjectName subject={row} />) },
+  {
+    id: 'name',
+    header: 'Name',
+    value: ({ name }) => name,
+    cell: (row) => (row.name === '*' ? 'Everyone' : <SubjectName subject={row} />),
+  },
   { id: 'kind', header: 'Kind', width: 120, facet: true, value: ({ kind }) => kind },
   {
     id: 'project',
@@ -109,14 +128,20 @@ function Assignments({ role }: { role: Role }) {
   return (
     <DataTable
       label="Assignments"
-      list={{ items, loading: users.loading || teams.loading || projects.loading, error: users.error ?? teams.error ?? projects.error }}
+      list={{
+        items,
+        loading: users.loading || teams.loading || projects.loading,
+        error: users.error ?? teams.error ?? projects.error,
+      }}
       columns={ASSIGNMENT_COLUMNS}
       defaultSort="name"
       rowKey={(row) => `${subjectKey(row)}/${row.project}`}
       rowLink={(row) => (row.name === '*' && row.project ? paths.project(row.project) : subjectPath(row))}
       empty={
         <EmptyState icon={Users} title="Nobody has this role">
-          {roleType(role) === 'Project' ? 'Choose it when you add a member to a project.' : 'Add it in the settings of a user or team.'}
+          {roleType(role) === 'Project'
+            ? 'Choose it when you add a member to a project.'
+            : 'Add it in the settings of a user or team.'}
         </EmptyState>
       }
     />

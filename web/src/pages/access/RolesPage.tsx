@@ -24,7 +24,13 @@ const COLUMNS: Column<Role>[] = [
     value: roleType,
     cell: (role) => <Badge hint={ROLE_TYPES[roleType(role)]}>{roleType(role)}</Badge>,
   },
-  { id: 'source', header: 'Source', width: 90, facet: true, value: (role) => (role.metadata.uid ? 'Custom' : 'Built-in') },
+  {
+    id: 'source',
+    header: 'Source',
+    width: 90,
+    facet: true,
+    value: (role) => (role.metadata.uid ? 'Custom' : 'Built-in'),
+  },
   ageColumn(),
 ];
 
@@ -60,7 +66,12 @@ function CreateRoleDrawer({ onClose }: { onClose: () => void }) {
     spec: { management: true, clusterRoleTemplate: { rules: [newRule('Management')] } },
   });
   return (
-    <FormDrawer title="Create a role" editor={editor} onClose={onClose} onSaved={(role) => go(paths.role(role.metadata.name), { replace: true })}>
+    <FormDrawer
+      title="Create a role"
+      editor={editor}
+      onClose={onClose}
+      onSaved={(role) => go(paths.role(role.metadata.name), { replace: true })}
+    >
       <RoleFields editor={editor} />
     </FormDrawer>
   );

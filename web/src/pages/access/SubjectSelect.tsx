@@ -47,7 +47,10 @@ function useKnownSubjects(project: string | undefined) {
   const known = (['User', 'Team'] as const).flatMap((kind): SubjectOption[] => {
     const own = kind === 'User' ? [user] : [team, ...(user?.teams ?? [])];
     const inProject = members?.[kind === 'User' ? 'users' : 'teams']?.map(({ info }) => info) ?? [];
-    const listed = (kind === 'User' ? users : teams).map(({ metadata, spec }) => ({ ...spec, name: metadata.name }));
+    const listed = (kind === 'User' ? users : teams).map(({ metadata, spec }) => ({
+      name: metadata.name,
+      displayName: spec?.displayName,
+    }));
     return [...own, ...inProject, ...listed].flatMap((entry) =>
       entry && entry.name !== '*' ? { kind, name: entry.name, displayName: entry.displayName } : [],
     );

@@ -82,7 +82,8 @@ function Members({ team }: { team: Team }) {
       return { ...member, displayName, email };
     });
   }, [team, users.items]);
-  const add = () => openDialog((close) => <AddMemberDialog to={{ kind: 'Team', name }} existing={items} close={close} />);
+  const add = () =>
+    openDialog((close) => <AddMemberDialog to={{ kind: 'Team', name }} existing={items} close={close} />);
   return (
     <DataTable
       label="Members"
@@ -93,7 +94,12 @@ function Members({ team }: { team: Team }) {
       rowLink={mayList ? ({ user }) => paths.user(user) : undefined}
       rowMenu={(member) => <RemoveMemberItem membership={member} />}
       toolbar={
-        <ActionButton variant="default" icon={UserPlus} requires={{ verb: 'patch', resource: TEAMS, name }} onClick={add}>
+        <ActionButton
+          variant="default"
+          icon={UserPlus}
+          requires={{ verb: 'patch', resource: TEAMS, name }}
+          onClick={add}
+        >
           Add member
         </ActionButton>
       }

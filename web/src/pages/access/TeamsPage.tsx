@@ -16,12 +16,28 @@ import { TeamMenuItems } from './teams/actions';
 import { TeamFields } from './teams/TeamFields';
 
 const COLUMNS: Column<Team>[] = [
-  { id: 'name', header: 'Name', value: (team) => team.metadata.name, cell: (team) => <Noted name={team.metadata.name} note={team.spec?.displayName} /> },
+  {
+    id: 'name',
+    header: 'Name',
+    value: (team) => team.metadata.name,
+    cell: (team) => <Noted name={team.metadata.name} note={team.spec?.displayName} />,
+  },
   { id: 'title', header: 'Display name', hidden: true, value: ({ spec }) => spec?.displayName },
   { id: 'description', header: 'Description', wideOnly: true, value: ({ spec }) => spec?.description },
-  { id: 'users', header: 'Users', value: ({ spec }) => spec?.users?.join(' '), cell: ({ spec }) => <Names names={spec?.users} link={paths.user} /> },
+  {
+    id: 'users',
+    header: 'Users',
+    value: ({ spec }) => spec?.users?.join(' '),
+    cell: ({ spec }) => <Names names={spec?.users} link={paths.user} />,
+  },
   { id: 'groups', header: 'Groups', width: 140, value: ({ spec }) => spec?.groups?.join(', ') },
-  { id: 'roles', header: 'Roles', width: 180, value: (team) => roleNames(team).join(' '), cell: (team) => <Names names={roleNames(team)} link={paths.role} /> },
+  {
+    id: 'roles',
+    header: 'Roles',
+    width: 180,
+    value: (team) => roleNames(team).join(' '),
+    cell: (team) => <Names names={roleNames(team)} link={paths.role} />,
+  },
   ageColumn(),
 ];
 

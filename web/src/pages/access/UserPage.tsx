@@ -48,7 +48,11 @@ export default function UserPage() {
           <PageTabs
             base={paths.user(name)}
             tabs={[
-              { id: 'permissions', label: 'Permissions', content: <Permissions subject={subject} groups={user.spec?.groups} /> },
+              {
+                id: 'permissions',
+                label: 'Permissions',
+                content: <Permissions subject={subject} groups={user.spec?.groups} />,
+              },
               { id: 'teams', label: 'Teams', content: <UserTeams user={user} /> },
               { id: 'keys', label: 'Access keys', content: <KeyTable owner={subject} /> },
               { id: 'sessions', label: 'Sessions', content: <KeyTable owner={subject} sessions /> },
@@ -75,7 +79,8 @@ function UserTeams({ user }: { user: User }) {
     return (user.status?.teams ?? []).map((team) => ({ team, user: user.metadata.name, direct: true, groups: [] }));
   }, [mayList.allowed, teams.items, user]);
   const columns = useMemo(() => (mayList.allowed ? COLUMNS : COLUMNS.slice(0, 1)), [mayList.allowed]);
-  const add = () => openDialog((close) => <AddMemberDialog to={{ kind: 'User', name }} existing={items} close={close} />);
+  const add = () =>
+    openDialog((close) => <AddMemberDialog to={{ kind: 'User', name }} existing={items} close={close} />);
   return (
     <DataTable
       label="Teams"
@@ -108,7 +113,11 @@ function Settings({ user }: { user: User }) {
         <TextInput label="Email" type="email" {...editor.text('spec.email')} />
         <TextInput label="Description" {...editor.text('spec.description')} />
         <RolesField editor={editor} />
-        <TagsInput label="Groups" description="In addition to the groups from identity providers." {...editor.list('spec.groups')} />
+        <TagsInput
+          label="Groups"
+          description="In addition to the groups from identity providers."
+          {...editor.list('spec.groups')}
+        />
       </ObjectForm>
     </Card>
   );

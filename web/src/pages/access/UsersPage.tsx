@@ -18,12 +18,34 @@ function roles(user: User): string[] {
 }
 
 const COLUMNS: Column<User>[] = [
-  { id: 'name', header: 'Name', value: (user) => user.metadata.name, cell: (user) => <Noted name={user.metadata.name} note={user.spec?.displayName} /> },
+  {
+    id: 'name',
+    header: 'Name',
+    value: (user) => user.metadata.name,
+    cell: (user) => <Noted name={user.metadata.name} note={user.spec?.displayName} />,
+  },
   { id: 'title', header: 'Display name', hidden: true, value: ({ spec }) => spec?.displayName },
-  { id: 'state', header: 'State', width: 105, facet: true, value: ({ spec }) => (spec?.disabled ? 'Disabled' : 'Active'), cell: (user) => <UserStatus user={user} /> },
+  {
+    id: 'state',
+    header: 'State',
+    width: 105,
+    facet: true,
+    value: ({ spec }) => (spec?.disabled ? 'Disabled' : 'Active'),
+    cell: (user) => <UserStatus user={user} />,
+  },
   { id: 'email', header: 'Email', wideOnly: true, value: ({ spec }) => spec?.email },
-  { id: 'teams', header: 'Teams', value: ({ status }) => status?.teams?.join(' '), cell: ({ status }) => <Names names={status?.teams} link={paths.team} /> },
-  { id: 'roles', header: 'Management roles', value: (user) => roles(user).join(' '), cell: (user) => <Names names={roles(user)} link={paths.role} /> },
+  {
+    id: 'teams',
+    header: 'Teams',
+    value: ({ status }) => status?.teams?.join(' '),
+    cell: ({ status }) => <Names names={status?.teams} link={paths.team} />,
+  },
+  {
+    id: 'roles',
+    header: 'Management roles',
+    value: (user) => roles(user).join(' '),
+    cell: (user) => <Names names={roles(user)} link={paths.role} />,
+  },
   ageColumn(),
 ];
 
@@ -34,10 +56,17 @@ export default function UsersPage() {
   // A change to a team causes no event for its users, so their `status.teams` would go out of date.
   const items = useMemo(() => {
     if (teams.length === 0) return users.items;
-    return users.items.map((user) => ({ ...user, status: { teams: teams.flatMap((team) => membership(team, user)?.team ?? []) } }));
+    return users.items.map((user) => ({
+      ...user,
+      status: { teams: teams.flatMap((team) => membership(team, user)?.team ?? []) },
+    }));
   }, [users.items, teams]);
   return (
-    <Page title="Users" description="People and automation that can sign in." actions={<CreateButton resource={USERS}>Create user</CreateButton>}>
+    <Page
+      title="Users"
+      description="People and automation that can sign in."
+      actions={<CreateButton resource={USERS}>Create user</CreateButton>}
+    >
       <DataTable
         label="Users"
         list={{ ...users, items }}

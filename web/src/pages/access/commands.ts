@@ -20,7 +20,11 @@ export function listOf<T>(value: T[] | undefined): T[] {
 
 /** Formats seconds exactly, as the CLI accepts them: `30d`, `90m`. */
 export function cliDuration(seconds: number): string {
-  const units = [['d', 86_400], ['h', 3600], ['m', 60]] as const;
+  const units = [
+    ['d', 86_400],
+    ['h', 3600],
+    ['m', 60],
+  ] as const;
   const [suffix, size] = units.find(([, length]) => seconds % length === 0) ?? ['s', 1];
   return `${seconds / size}${suffix}`;
 }

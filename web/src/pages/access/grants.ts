@@ -32,7 +32,12 @@ export function grants(report: PermissionReport, team?: string): Grant[] {
     return `${source.kind} ${source.name}${source.owner ? ' (owner)' : ''}`;
   };
   const all: Grant[] = [
-    ...(report.managementRoles ?? []).map((entry) => ({ type: 'Installation', target: 'Whole installation', role: entry.name, via: via(entry) })),
+    ...(report.managementRoles ?? []).map((entry) => ({
+      type: 'Installation',
+      target: 'Whole installation',
+      role: entry.name,
+      via: via(entry),
+    })),
     ...(report.projectMemberships ?? []).map((entry) => ({
       type: 'Project',
       target: entry.name,

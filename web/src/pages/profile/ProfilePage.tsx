@@ -1,4 +1,13 @@
-import { Group, SegmentedControl, SimpleGrid, Stack, Text, TextInput, useMantineColorScheme, type MantineColorScheme } from '@mantine/core';
+import {
+  Group,
+  SegmentedControl,
+  SimpleGrid,
+  Stack,
+  Text,
+  TextInput,
+  useMantineColorScheme,
+  type MantineColorScheme,
+} from '@mantine/core';
 import { useMutation } from '@tanstack/react-query';
 import { LogOut, RectangleEllipsis } from 'lucide-react';
 import { useState, type FormEvent } from 'react';
@@ -25,7 +34,9 @@ import { PasswordDialog } from '../access/users/password';
 export default function ProfilePage() {
   const self = useSelf();
   const { user, team } = self;
-  const subject: Subject = user ? { kind: 'User', name: user.name } : { kind: 'Team', name: team?.name ?? self.subject };
+  const subject: Subject = user
+    ? { kind: 'User', name: user.name }
+    : { kind: 'Team', name: team?.name ?? self.subject };
   const signOutOthers = user && (
     <ActionButton variant="default" icon={LogOut} onClick={() => endSessions(user.name, true)}>
       Sign out everywhere else
@@ -102,7 +113,12 @@ function DisplayName({ name, current }: { name: string; current: string }) {
         inputContainer={(input) => (
           <Group gap="xs" wrap="nowrap" align="start">
             <div style={{ flex: 1 }}>{input}</div>
-            <ActionButton type="submit" variant="default" disabledReason={unchanged && 'Nothing has changed.'} loading={save.isPending}>
+            <ActionButton
+              type="submit"
+              variant="default"
+              disabledReason={unchanged && 'Nothing has changed.'}
+              loading={save.isPending}
+            >
               Save
             </ActionButton>
           </Group>
@@ -141,12 +157,21 @@ function CliLogin({ user }: { user?: string }) {
   const [chosen, setChosen] = useState<string>();
   const method = methods.find(({ label }) => label === chosen) ?? methods[0];
   const choice = methods.length > 1 && (
-    <SegmentedControl size="xs" aria-label="Login method" data={methods.map(({ label }) => label)} value={method?.label} onChange={setChosen} />
+    <SegmentedControl
+      size="xs"
+      aria-label="Login method"
+      data={methods.map(({ label }) => label)}
+      value={method?.label}
+      onChange={setChosen}
+    />
   );
   return (
     <Card title="Log in with the CLI" actions={choice}>
       <Stack gap="xs">
-        <CodeBlock label="login command" code={command('hanse', 'login', location.origin, ...(method?.options ?? []))} />
+        <CodeBlock
+          label="login command"
+          code={command('hanse', 'login', location.origin, ...(method?.options ?? []))}
+        />
         <Text c="dimmed">Add --ca-file ca.pem unless your system trusts the installation's CA.</Text>
       </Stack>
     </Card>
@@ -165,7 +190,13 @@ function Theme() {
     <Card title="Theme">
       <Group justify="space-between">
         <Text c="dimmed">It applies to this browser.</Text>
-        <SegmentedControl size="xs" aria-label="Theme" data={THEMES} value={colorScheme} onChange={(value) => setColorScheme(value as MantineColorScheme)} />
+        <SegmentedControl
+          size="xs"
+          aria-label="Theme"
+          data={THEMES}
+          value={colorScheme}
+          onChange={(value) => setColorScheme(value as MantineColorScheme)}
+        />
       </Group>
     </Card>
   );

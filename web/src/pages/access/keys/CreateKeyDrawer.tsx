@@ -19,7 +19,9 @@ const MAX_OPTIONS = 50;
 /** Returns the signed-in user or team, followed by the user's teams. */
 export function useOwnSubjects(): Subject[] {
   const { user, team } = useSelf();
-  const teams = [team, ...(user?.teams ?? [])].flatMap((entry): Subject[] => (entry ? [{ kind: 'Team', name: entry.name }] : []));
+  const teams = [team, ...(user?.teams ?? [])].flatMap((entry): Subject[] =>
+    entry ? [{ kind: 'Team', name: entry.name }] : [],
+  );
   return user ? [{ kind: 'User', name: user.name }, ...teams] : teams;
 }
 
@@ -48,7 +50,13 @@ export function CreateKeyDrawer({ owner, onClose }: { owner?: Subject; onClose: 
     showKey(key);
   };
   return (
-    <FormDrawer title="Create an access key" editor={editor} cli={createKeyCommand(editor.draft)} onClose={onClose} onSaved={onSaved}>
+    <FormDrawer
+      title="Create an access key"
+      editor={editor}
+      cli={createKeyCommand(editor.draft)}
+      onClose={onClose}
+      onSaved={onSaved}
+    >
       <TextInput label="Name" placeholder="Generated if empty" data-autofocus {...editor.text('metadata.name')} />
       <TextInput label="Purpose" placeholder="Deployments from CI" {...editor.text('spec.displayName')} />
       {forAnyone ? (
@@ -94,7 +102,8 @@ function Lifetime({ editor, path, label }: { editor: Editor<AccessKey>; path: st
 function ScopeFields({ editor }: { editor: Editor<AccessKey> }) {
   const projects = useList(PROJECTS).items.map(({ metadata }) => metadata.name);
   const tenants = useList(TENANTS).items.map((tenant) => `${projectOf(tenant)}/${tenant.metadata.name}`);
-  const set = (part: string, entries: object[]) => editor.set(`spec.scope.${part}`, entries.length > 0 ? entries : undefined);
+  const set = (part: string, entries: object[]) =>
+    editor.set(`spec.scope.${part}`, entries.length > 0 ? entries : undefined);
   const toTenant = (value: string) => ({ project: value.split('/')[0], virtualCluster: value.split('/')[1] });
   const shared = {
     searchable: true,
@@ -110,7 +119,12 @@ function ScopeFields({ editor }: { editor: Editor<AccessKey> }) {
         data={projects.sort()}
         value={scopeProjects(editor.draft)}
         error={editor.errorAt('spec.scope')}
-        onChange={(values) => set('projects', values.map((project) => ({ project })))}
+        onChange={(values) =>
+          set(
+            'projects',
+            values.map((project) => ({ project })),
+          )
+        }
       />
       <MultiSelect
         {...shared}

@@ -36,7 +36,12 @@ function KeyStatus({ accessKey: key }: { accessKey: AccessKey }) {
 function keyColumns(sessions: boolean, withOwner: boolean): Column<AccessKey>[] {
   const note = ({ spec }: AccessKey) => (sessions && spec?.description) || spec?.displayName;
   return [
-    { id: 'name', header: 'Name', value: (key) => key.metadata.name, cell: (key) => <Noted name={key.metadata.name} note={note(key)} /> },
+    {
+      id: 'name',
+      header: 'Name',
+      value: (key) => key.metadata.name,
+      cell: (key) => <Noted name={key.metadata.name} note={note(key)} />,
+    },
     { id: 'note', header: 'Purpose', hidden: true, value: note },
     {
       id: 'state',
@@ -149,7 +154,11 @@ const NO_SESSIONS = (
 );
 
 function KeyDetails({ accessKey: key, onClose }: { accessKey: AccessKey; onClose: () => void }) {
-  const { metadata: { managedFields: _managedFields, ...metadata }, spec, status } = key;
+  const {
+    metadata: { managedFields: _managedFields, ...metadata },
+    spec,
+    status,
+  } = key;
   const time = (value?: string | null) => value && <Age time={value} relative />;
   const optional: Fact[] = [
     ['Purpose', spec?.description || spec?.displayName],
@@ -166,7 +175,12 @@ function KeyDetails({ accessKey: key, onClose }: { accessKey: AccessKey; onClose
     ...optional.filter(([, value]) => value),
   ];
   return (
-    <Drawer opened onClose={onClose} size={560} title={`${sessionType(key) ? 'Session' : 'Access key'} ${metadata.name}`}>
+    <Drawer
+      opened
+      onClose={onClose}
+      size={560}
+      title={`${sessionType(key) ? 'Session' : 'Access key'} ${metadata.name}`}
+    >
       <Stack>
         {status?.invalidReason && <Notice tone="warning">{sentence(status.invalidReason)}</Notice>}
         <Facts facts={facts} />

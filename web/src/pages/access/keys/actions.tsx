@@ -40,7 +40,8 @@ export function showKey(key: AccessKey): void {
         <Facts facts={keyLimits(key)} />
         {key.spec?.binding?.parent && (
           <Text c="dimmed">
-            For a key that depends on no other, create it within an hour of signing in with a password or single sign-on.
+            For a key that depends on no other, create it within an hour of signing in with a password or single
+            sign-on.
           </Text>
         )}
       </>
@@ -55,7 +56,10 @@ export interface KeyContext {
 }
 
 function Consequences({ keys, all, current = '' }: KeyContext & { keys: AccessKey[] }) {
-  const ending = endingWith(keys.map(({ metadata }) => metadata.name), all);
+  const ending = endingWith(
+    keys.map(({ metadata }) => metadata.name),
+    all,
+  );
   const others = ending.size - keys.length;
   return (
     <>
@@ -142,8 +146,15 @@ function RotateDialog({ accessKey: key, close }: { accessKey: AccessKey; close: 
       onSubmit={rotation.mutate}
       close={close}
     >
-      <Text>The key gets a new secret, and the keys that were created with it remain. If it has leaked, revoke it instead.</Text>
-      <Select label="The old secret stops working" data={GRACE_PERIODS} value={String(grace)} onChange={(value) => setGrace(Number(value))} />
+      <Text>
+        The key gets a new secret, and the keys that were created with it remain. If it has leaked, revoke it instead.
+      </Text>
+      <Select
+        label="The old secret stops working"
+        data={GRACE_PERIODS}
+        value={String(grace)}
+        onChange={(value) => setGrace(Number(value))}
+      />
       <ErrorNotice error={rotation.error} />
     </DialogForm>
   );
@@ -174,7 +185,12 @@ export function KeyMenuItems({ accessKey: key, all }: { accessKey: AccessKey; al
           <Menu.Divider />
         </>
       )}
-      <ActionMenuItem icon={Trash2} danger requires={{ verb: 'delete', ...target }} onClick={() => revokeKeys([key], context)}>
+      <ActionMenuItem
+        icon={Trash2}
+        danger
+        requires={{ verb: 'delete', ...target }}
+        onClick={() => revokeKeys([key], context)}
+      >
         Revoke
       </ActionMenuItem>
     </>

@@ -70,7 +70,10 @@ export function createKeyCommand(key: AccessKey): string {
   // Only the response contains the secret, so the command must print it.
   if (!expressible) return kubectlApply(key).replace('apply -f', 'create -o yaml -f');
   return command(
-    'hanse', 'key', 'create', metadata.name || undefined,
+    'hanse',
+    'key',
+    'create',
+    metadata.name || undefined,
     ...option('--display-name', spec?.displayName),
     ...option('--user', spec?.user),
     ...option('--team', spec?.team),

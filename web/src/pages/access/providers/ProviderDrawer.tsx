@@ -33,14 +33,29 @@ export function ProviderDrawer({ provider, onClose }: { provider?: IdentityProvi
       onClose={onClose}
       onSaved={onSaved}
     >
-      {editor.isNew && <TextInput label="Name" placeholder="corp" required data-autofocus {...editor.text('metadata.name')} />}
-      <TextInput label="Display name" description="The label of its button on the sign-in page." {...editor.text('spec.displayName')} />
+      {editor.isNew && (
+        <TextInput label="Name" placeholder="corp" required data-autofocus {...editor.text('metadata.name')} />
+      )}
+      <TextInput
+        label="Display name"
+        description="The label of its button on the sign-in page."
+        {...editor.text('spec.displayName')}
+      />
       <TextInput label="Issuer URL" placeholder="https://id.example.com" required {...editor.text('spec.issuerUrl')} />
       <SimpleGrid cols={2} spacing="sm">
         <TextInput label="Client ID" required {...editor.text('spec.clientId')} />
-        <PasswordInput label="Client secret" autoComplete="new-password" placeholder={provider ? 'Unchanged' : 'None for a public client'} {...editor.text('spec.clientSecret')} />
+        <PasswordInput
+          label="Client secret"
+          autoComplete="new-password"
+          placeholder={provider ? 'Unchanged' : 'None for a public client'}
+          {...editor.text('spec.clientSecret')}
+        />
       </SimpleGrid>
-      <Checkbox label="Disabled" description="Only test logins work. Enable the provider once its test passes." {...editor.flag('spec.disabled')} />
+      <Checkbox
+        label="Disabled"
+        description="Only test logins work. Enable the provider once its test passes."
+        {...editor.flag('spec.disabled')}
+      />
       <Divider label="Register these URLs at the provider" labelPosition="left" mt={4} />
       <Url label="Redirect URI" url={`${base}/callback`} />
       <Url label="Back-channel logout URI" url={`${base}/backchannel-logout`} />
@@ -67,18 +82,35 @@ function MappingFields({ editor }: { editor: Editor<IdentityProvider> }) {
       <Divider label="Who may sign in" labelPosition="left" mt={4} />
       <TagsInput label="Allowed groups" {...list('spec.allowedGroups', 'All groups')} />
       <TagsInput label="Allowed email domains" {...list('spec.allowedDomains', 'All domains')} />
-      <Checkbox label="Only existing users" description="A first sign-in does not create a user." {...editor.flag('spec.disableUserCreation')} />
+      <Checkbox
+        label="Only existing users"
+        description="A first sign-in does not create a user."
+        {...editor.flag('spec.disableUserCreation')}
+      />
       <Divider label="Claims and connection" labelPosition="left" mt={4} />
       <SimpleGrid cols={2} spacing="sm">
         <TextInput label="Username claim" placeholder="preferred_username" {...editor.text('spec.usernameClaim')} />
         <TextInput label="Username prefix" {...editor.text('spec.usernamePrefix')} />
         <TextInput label="Groups claim" placeholder="groups" {...editor.text('spec.groupsClaim')} />
-        <TextInput label="Groups prefix" placeholder={`${editor.draft.metadata.name || 'NAME'}:`} {...editor.text('spec.groupsPrefix')} />
+        <TextInput
+          label="Groups prefix"
+          placeholder={`${editor.draft.metadata.name || 'NAME'}:`}
+          {...editor.text('spec.groupsPrefix')}
+        />
       </SimpleGrid>
       <TagsInput label="Groups to import" {...list('spec.groups', 'All groups')} />
       <TagsInput label="Scopes" {...list('spec.scopes', 'profile, email, groups')} />
-      <TagsInput label="API audiences" description="The API accepts ID tokens for these audiences as credentials." {...list('spec.apiAudiences', 'None')} />
-      <Textarea label="CA certificates" placeholder="PEM. By default, the system's roots" rows={3} {...editor.text('spec.caCertificates')} />
+      <TagsInput
+        label="API audiences"
+        description="The API accepts ID tokens for these audiences as credentials."
+        {...list('spec.apiAudiences', 'None')}
+      />
+      <Textarea
+        label="CA certificates"
+        placeholder="PEM. By default, the system's roots"
+        rows={3}
+        {...editor.text('spec.caCertificates')}
+      />
     </>
   );
 }

@@ -64,7 +64,13 @@ function TestDialog({ name, close }: { name: string; close: () => void }) {
             Test again
           </Button>
           {loginUrl && (
-            <Button component="a" href={loginUrl} target="_blank" rel="noreferrer" rightSection={<ExternalLink size={14} />}>
+            <Button
+              component="a"
+              href={loginUrl}
+              target="_blank"
+              rel="noreferrer"
+              rightSection={<ExternalLink size={14} />}
+            >
               Open test login
             </Button>
           )}

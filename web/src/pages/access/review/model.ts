@@ -54,12 +54,21 @@ export function resourceAttributes({ verb, kind: { group, plural }, project, nam
 
 /** Describes a check so that it can follow "may", as in "create tenant clusters in project shop". */
 export function describeCheck({ verb, kind: { noun }, project, name, subresource }: Check): string {
-  const words = [verb, subresource && `${subresource} of`, name ? `${noun} ${name}` : `${noun}s`, project && `in project ${project}`];
+  const words = [
+    verb,
+    subresource && `${subresource} of`,
+    name ? `${noun} ${name}` : `${noun}s`,
+    project && `in project ${project}`,
+  ];
   return words.filter(Boolean).join(' ');
 }
 
 export function checkCommand(question: 'why' | 'who-can', check: Check, user?: string): string {
   const target = check.name ? `${check.kind.id}/${check.name}` : check.kind.id;
-  const options = [...option('--project', check.project), ...option('--subresource', check.subresource), ...option('--user', user)];
+  const options = [
+    ...option('--project', check.project),
+    ...option('--subresource', check.subresource),
+    ...option('--user', user),
+  ];
   return command('hanse', 'auth', question, check.verb, target, ...options);
 }

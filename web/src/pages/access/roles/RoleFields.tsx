@@ -46,7 +46,12 @@ export function RoleFields({ editor }: { editor: Editor<Role> }) {
       {rules.map((_, index) => (
         <RuleFields key={index} editor={editor} index={index} />
       ))}
-      <Button variant="default" w="fit-content" leftSection={<Plus size={14} />} onClick={() => editor.set(RULES, [...rules, newRule(type)])}>
+      <Button
+        variant="default"
+        w="fit-content"
+        leftSection={<Plus size={14} />}
+        onClick={() => editor.set(RULES, [...rules, newRule(type)])}
+      >
         Add rule
       </Button>
     </>

@@ -16,7 +16,9 @@ export function RolesField<T extends User | Team>({ editor }: { editor: Editor<T
       data={[...new Set([ADMIN_ROLE, ...names.sort()])]}
       value={roleNames(editor.draft)}
       error={editor.errorAt('spec.clusterRoles')}
-      onChange={(values) => editor.set('spec.clusterRoles', values.length > 0 ? values.map((name) => ({ name })) : undefined)}
+      onChange={(values) =>
+        editor.set('spec.clusterRoles', values.length > 0 ? values.map((name) => ({ name })) : undefined)
+      }
     />
   );
 }

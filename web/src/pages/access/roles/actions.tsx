@@ -23,7 +23,13 @@ export function RoleMenuItems({ role, onDeleted }: { role: Role; onDeleted?: () 
       },
     });
   return (
-    <ActionMenuItem icon={Trash2} danger requires={{ verb: 'delete', resource: ROLES, name }} disabledReason={!uid && 'A built-in role cannot be deleted.'} onClick={onClick}>
+    <ActionMenuItem
+      icon={Trash2}
+      danger
+      requires={{ verb: 'delete', resource: ROLES, name }}
+      disabledReason={!uid && 'A built-in role cannot be deleted.'}
+      onClick={onClick}
+    >
       Delete
     </ActionMenuItem>
   );

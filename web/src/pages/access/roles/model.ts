@@ -18,7 +18,20 @@ export const ROLE_TYPES: Record<RoleType, string> = {
 };
 
 /** Verbs that a permission in the management API can grant. */
-export const VERBS = ['get', 'list', 'watch', 'create', 'update', 'patch', 'delete', 'deletecollection', 'use', 'bind', 'escalate', 'impersonate'];
+export const VERBS = [
+  'get',
+  'list',
+  'watch',
+  'create',
+  'update',
+  'patch',
+  'delete',
+  'deletecollection',
+  'use',
+  'bind',
+  'escalate',
+  'impersonate',
+];
 
 export function roleType({ metadata, spec }: Role): RoleType {
   if (!spec?.management) return 'Cluster';
@@ -37,8 +50,18 @@ function builtIn(name: string, type: RoleType, displayName: string, description:
 /** The roles that are part of the server. They have no objects, and therefore no UID. */
 export const BUILT_IN_ROLES = [
   builtIn(ADMIN_ROLE, 'Management', 'Administrator', 'May do everything in the installation'),
-  builtIn('loft-management-project-admin', 'Project', 'Project admin', 'Manages a project, its members and all its tenant clusters'),
-  builtIn('loft-management-project-user', 'Project', 'Project user', 'Creates tenant clusters and uses the secrets of a project'),
+  builtIn(
+    'loft-management-project-admin',
+    'Project',
+    'Project admin',
+    'Manages a project, its members and all its tenant clusters',
+  ),
+  builtIn(
+    'loft-management-project-user',
+    'Project',
+    'Project user',
+    'Creates tenant clusters and uses the secrets of a project',
+  ),
   builtIn('loft-management-project-viewer', 'Project', 'Project viewer', 'Sees a project, and changes nothing'),
 ];
 
@@ -52,15 +75,28 @@ export interface Assignment extends Subject {
   project?: string;
 }
 
-export function assignments(role: string, users: readonly User[], teams: readonly Team[], projects: readonly Project[]): Assignment[] {
+export function assignments(
+  role: string,
+  users: readonly User[],
+  teams: readonly Team[],
+  projects: readonly Project[],
+): Assignment[] {
   const isAdmin = ({ spec }: User) => role === ADMIN_ROLE && spec?.groups?.includes(ADMIN_GROUP);
   return [
-    ...users.filter((user) => roleNames(user).includes(role) || isAdmin(user)).map(({ metadata }): Assignment => ({ kind: 'User', name: metadata.name })),
-    ...teams.filter((team) => roleNames(team).includes(role)).map(({ metadata }): Assignment => ({ kind: 'Team', name: metadata.name })),
+    ...users
+      .filter((user) => roleNames(user).includes(role) || isAdmin(user))
+      .map(({ metadata }): Assignment => ({ kind: 'User', name: metadata.name })),
+    ...teams
+      .filter((team) => roleNames(team).includes(role))
+      .map(({ metadata }): Assignment => ({ kind: 'Team', name: metadata.name })),
     ...projects.flatMap(({ metadata, spec }) =>
       listOf(spec?.members)
         .filter(({ clusterRole }) => clusterRole === role)
-        .map(({ kind, name = '' }): Assignment => ({ kind: kind === 'User' ? kind : 'Team', name, project: metadata.name })),
+        .map(({ kind, name = '' }): Assignment => ({
+          kind: kind === 'User' ? kind : 'Team',
+          name,
+          project: metadata.name,
+        })),
     ),
   ];
 }

@@ -16,7 +16,12 @@ export function TeamFields({ editor }: { editor: Editor<Team> }) {
       {editor.isNew && <TextInput label="Name" required data-autofocus {...editor.text('metadata.name')} />}
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
       <TextInput label="Description" {...editor.text('spec.description')} />
-      <TagsInput label="Users" limit={MAX_OPTIONS} data={users.map(({ metadata }) => metadata.name).sort()} {...editor.list('spec.users')} />
+      <TagsInput
+        label="Users"
+        limit={MAX_OPTIONS}
+        data={users.map(({ metadata }) => metadata.name).sort()}
+        {...editor.list('spec.users')}
+      />
       <TagsInput
         label="Groups"
         description="Everyone in these groups is a member. Groups from an identity provider have its prefix, as in corp:eng."

@@ -91,7 +91,9 @@ export function AddMemberDialog({ to, existing, close }: AddMemberProps) {
         value={chosen}
         onChange={setChosen}
         error={missing && !chosen && `Choose a ${kind.toLowerCase()}.`}
-        exclude={existing.filter(({ direct }) => direct).map((entry) => ({ kind, name: kind === 'User' ? entry.user : entry.team }))}
+        exclude={existing
+          .filter(({ direct }) => direct)
+          .map((entry) => ({ kind, name: kind === 'User' ? entry.user : entry.team }))}
       />
       <ErrorNotice error={adding.error} />
     </DialogForm>

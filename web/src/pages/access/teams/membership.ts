@@ -17,13 +17,17 @@ export function membership(team: Team, user: User): Membership | undefined {
   const own = [...(user.spec?.groups ?? []), ...(user.spec?.ssoGroups ?? [])];
   const groups = team.spec?.groups?.filter((group) => own.includes(group)) ?? [];
   const direct = team.spec?.users?.includes(user.metadata.name) ?? false;
-  return direct || groups.length > 0 ? { team: team.metadata.name, user: user.metadata.name, direct, groups } : undefined;
+  return direct || groups.length > 0
+    ? { team: team.metadata.name, user: user.metadata.name, direct, groups }
+    : undefined;
 }
 
 /** Returns the members of a team. It may name users who do not exist yet, or whom the viewer may not list. */
 export function membersOf(team: Team, users: readonly User[]): Membership[] {
   const known = new Set(users.map(({ metadata }) => metadata.name));
-  const unknown = [...new Set(team.spec?.users)].filter((name) => !known.has(name)).map((name) => ({ metadata: { name } }));
+  const unknown = [...new Set(team.spec?.users)]
+    .filter((name) => !known.has(name))
+    .map((name) => ({ metadata: { name } }));
   return [...users, ...unknown].flatMap((user) => membership(team, user) ?? []);
 }
 

@@ -26,8 +26,13 @@ interface Setup {
 
 function commands(user: User, { teams, method }: Setup): string {
   const name = user.metadata.name || 'NAME';
-  const options = [...option('--display-name', user.spec?.displayName), ...option('--email', user.spec?.email), ...option('--role', ...roleNames(user))];
-  const expressible = hasOnly(user, ['username', 'displayName', 'email', 'clusterRoles']) && (user.spec?.username ?? name) === name;
+  const options = [
+    ...option('--display-name', user.spec?.displayName),
+    ...option('--email', user.spec?.email),
+    ...option('--role', ...roleNames(user)),
+  ];
+  const expressible =
+    hasOnly(user, ['username', 'displayName', 'email', 'clusterRoles']) && (user.spec?.username ?? name) === name;
   return [
     expressible ? command('hanse', 'user', 'create', name, ...options) : kubectlApply(user),
     ...teams.map((team) => command('hanse', 'team', 'add', team, name)),
@@ -66,16 +71,46 @@ export function CreateUserDrawer({ onClose }: { onClose: () => void }) {
     void setUp(user.metadata.name, { teams, method });
   };
   return (
-    <FormDrawer title="Create a user" editor={editor} cli={commands(editor.draft, { teams, method })} onClose={onClose} onSaved={onSaved}>
-      <TextInput label="Name" description="The user signs in with it. It cannot be changed." required data-autofocus {...editor.text('metadata.name')} onChange={setName} />
+    <FormDrawer
+      title="Create a user"
+      editor={editor}
+      cli={commands(editor.draft, { teams, method })}
+      onClose={onClose}
+      onSaved={onSaved}
+    >
+      <TextInput
+        label="Name"
+        description="The user signs in with it. It cannot be changed."
+        required
+        data-autofocus
+        {...editor.text('metadata.name')}
+        onChange={setName}
+      />
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
       <TextInput label="Email" type="email" {...editor.text('spec.email')} />
-      <MultiSelect label="Teams" searchable nothingFoundMessage="No teams" data={allTeams.map(({ metadata }) => metadata.name).sort()} value={teams} onChange={setTeams} />
+      <MultiSelect
+        label="Teams"
+        searchable
+        nothingFoundMessage="No teams"
+        data={allTeams.map(({ metadata }) => metadata.name).sort()}
+        value={teams}
+        onChange={setTeams}
+      />
       <RolesField editor={editor} />
       <Radio.Group label="First sign-in" value={method} onChange={setChosen}>
         <Stack gap={10} mt={6}>
-          <Radio value="invite" label="Invite with a link" disabled={!mayInvite.allowed} description={mayInvite.reason ?? 'You send a one-time link, and the user chooses a password.'} />
-          <Radio value="password" label="Set a password" disabled={!maySet.allowed} description={maySet.reason ?? 'You choose it in the next step.'} />
+          <Radio
+            value="invite"
+            label="Invite with a link"
+            disabled={!mayInvite.allowed}
+            description={mayInvite.reason ?? 'You send a one-time link, and the user chooses a password.'}
+          />
+          <Radio
+            value="password"
+            label="Set a password"
+            disabled={!maySet.allowed}
+            description={maySet.reason ?? 'You choose it in the next step.'}
+          />
           <Radio value="none" label="No password" description="For a user who has only access keys." />
         </Stack>
       </Radio.Group>

@@ -12,7 +12,13 @@ import { command } from '@/lib/format';
 import { PasswordDialog, PasswordLinkDialog, RESET_CODES } from './password';
 
 export function UserStatus({ user }: { user: User }) {
-  return user.spec?.disabled ? <Badge tone="warning" icon={Ban}>Disabled</Badge> : <Badge tone="success">Active</Badge>;
+  return user.spec?.disabled ? (
+    <Badge tone="warning" icon={Ban}>
+      Disabled
+    </Badge>
+  ) : (
+    <Badge tone="success">Active</Badge>
+  );
 }
 
 /** Ends the sessions of a user. The signed-in user keeps the current one. */
@@ -98,7 +104,13 @@ export function UserMenuItems({ user, onDeleted }: { user: User; onDeleted?: () 
       >
         {disabled ? 'Enable' : 'Disable'}
       </ActionMenuItem>
-      <ActionMenuItem icon={Trash2} danger requires={on('delete')} disabledReason={isSelf && 'You cannot delete yourself.'} onClick={() => deleteUser(user, onDeleted)}>
+      <ActionMenuItem
+        icon={Trash2}
+        danger
+        requires={on('delete')}
+        disabledReason={isSelf && 'You cannot delete yourself.'}
+        onClick={() => deleteUser(user, onDeleted)}
+      >
         Delete
       </ActionMenuItem>
     </>

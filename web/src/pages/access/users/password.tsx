@@ -78,7 +78,8 @@ export function PasswordDialog({ user, close }: { user: string; close: () => voi
     value: values[field],
     error: sentence(causes.find((cause) => cause.field === field)?.message.replace(/^Invalid value: /, '') ?? ''),
     autoComplete: field === 'currentPassword' ? 'current-password' : 'new-password',
-    onChange: ({ currentTarget }: { currentTarget: HTMLInputElement }) => setValues({ ...values, [field]: currentTarget.value }),
+    onChange: ({ currentTarget }: { currentTarget: HTMLInputElement }) =>
+      setValues({ ...values, [field]: currentTarget.value }),
   });
   return (
     <DialogForm
@@ -90,8 +91,20 @@ export function PasswordDialog({ user, close }: { user: string; close: () => voi
       close={close}
     >
       <Text>This ends {isSelf ? 'your other sessions' : `all sessions of ${user}`}.</Text>
-      {isSelf && <PasswordInput label="Current password" description="Leave it empty if you have none yet." data-autofocus {...bind('currentPassword')} />}
-      <PasswordInput label="New password" description="At least twelve characters." data-autofocus {...bind('password')} />
+      {isSelf && (
+        <PasswordInput
+          label="Current password"
+          description="Leave it empty if you have none yet."
+          data-autofocus
+          {...bind('currentPassword')}
+        />
+      )}
+      <PasswordInput
+        label="New password"
+        description="At least twelve characters."
+        data-autofocus
+        {...bind('password')}
+      />
       <PasswordInput label="Repeat the new password" {...bind('repeated')} />
       {causes.length === 0 && <ErrorNotice error={change.error} />}
     </DialogForm>
