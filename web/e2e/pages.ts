@@ -3,6 +3,11 @@ export const PAGES: Record<string, string> = {
   overview: '/',
 
   'tenant-clusters': '/tenants',
+  'deleted-tenants': '/tenants?deleted=true',
+  'create-tenant': '/tenants/new?project=ml-research',
+  'create-tenant-parameters': '/tenants/new?project=ml-research&template=ml-workspace&step=parameters',
+  'create-tenant-review': '/tenants/new?project=payments&template=standard&step=review',
+  'create-tenant-progress': '/tenants/new?project=default&name=demo&step=progress',
 
   tenant: '/tenants/default/demo',
 

@@ -1,4 +1,4 @@
-import { useQuery, useSuspenseQuery } from '@tanstack/react-query';
+import { useQueries, useQuery, useSuspenseQuery } from '@tanstack/react-query';
 import { MANAGEMENT, request, send, sessionEnded, withQuery } from './client';
 import { apiGroup, type Resource, type Target } from './resources';
 
@@ -98,4 +98,26 @@ export function useCan(action: Action | undefined): Permission {
   // If the review fails, let the user try. The server authorizes the action itself.
   if (!needed || data?.allowed || (error && !data)) return { allowed: true, loading: false };
   return { allowed: false, reason: data?.reason, loading: !data };
+}
+
+/** Most actions that are reviewed at once. */
+const MAX_REVIEWS = 20;
+
+/** Asks the server about several actions. As with a failed review, those beyond the limit count as allowed. */
+export function useCanEach(actions: Action[]): Permission[] {
+  const { unrestricted } = useSelf();
+  const reviewed = unrestricted ? [] : actions.slice(0, MAX_REVIEWS);
+  const queries = reviewed.map((action) => ({ queryKey: ['can', action], queryFn: () => review(action) }));
+  const results = useQueries({ queries });
+  return actions.map((_, index) => {
+    const result = results[index];
+    if (!result || (result.data?.allowed ?? result.error)) return { allowed: true, loading: false };
+    return { allowed: false, reason: result.data?.reason, loading: !result.data };
+  });
+}
+
+/** Returns why the user may take none of the actions, or undefined if one of them may be allowed. */
+export function useDenialOfAll(actions: Action[]): string | undefined {
+  const permissions = useCanEach(actions);
+  return permissions.every(({ reason }) => reason) ? permissions[0]?.reason : undefined;
 }

@@ -80,3 +80,10 @@ export function describe({ description, type, min, max }: Parameter): string {
   if (!range) return description ?? '';
   return description ? `${description} (${range})` : `A whole number, ${range}`;
 }
+
+/** Returns the value that applies to a parameter, on one line and without a password. */
+export function displayValue({ type, defaultValue }: Parameter, value: string | undefined): string | undefined {
+  const text = value || defaultValue;
+  if (type === 'boolean') return isTrue(text) ? 'On' : 'Off';
+  return type === 'password' ? text && '••••••••' : text?.trim().replaceAll('\n', ', ');
+}

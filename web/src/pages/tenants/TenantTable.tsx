@@ -1,32 +1,67 @@
+import { useMediaQuery } from '@mantine/hooks';
+import { Boxes } from 'lucide-react';
 import { useMemo } from 'react';
 import { useList } from '@/api/live';
-import { objectKey, TENANTS, type Tenant } from '@/api/resources';
+import { CLUSTERS, objectKey, TENANTS, type Tenant } from '@/api/resources';
+import { useCan } from '@/api/session';
 import { EmptyState } from '@/components/states';
 import { DataTable } from '@/components/table/DataTable';
-import { paths } from '@/lib/paths';
-import { projectOf } from '@/lib/tenant';
+import { command } from '@/lib/format';
+import { TenantMenuItems } from '../tenant/actions';
+import { tenantPath } from '../tenant/tenant';
+import { BulkActions } from './BulkActions';
+import { tenantColumns } from './columns';
+import { CreateTenantButton } from './CreateTenantButton';
+import { matchesFilter, type TenantFilter } from './rows';
 
-/** Selects the tenant clusters of one project, template or connected cluster. */
-export interface TenantFilter {
-  project?: string;
-  template?: string;
-  cluster?: string;
-}
+export type { TenantFilter } from './rows';
 
-const COLUMNS = [{ id: 'name', header: 'Name', value: (tenant: Tenant) => tenant.metadata.name }];
-
-/** The live table of the tenant clusters that the user can see. */
+/** The live table of the tenant clusters that the user can see. A column that `filter` fixes is left out. */
 export function TenantTable({ filter }: { filter?: TenantFilter | ((tenant: Tenant) => boolean) }) {
+  const predicate = typeof filter === 'function' ? filter : undefined;
+  const { project, template, cluster }: TenantFilter = typeof filter === 'object' ? filter : {};
   const list = useList(TENANTS);
-  const items = useMemo(() => (typeof filter === 'function' ? list.items.filter(filter) : list.items), [list, filter]);
+  const clusters = useList(CLUSTERS, { enabled: useCan({ verb: 'list', resource: CLUSTERS }).allowed }).items;
+  const isWide = useMediaQuery('(min-width: 1200px)', true, { getInitialValueInEffect: false });
+  const items = useMemo(
+    () => list.items.filter(predicate ?? ((tenant) => matchesFilter(tenant, { project, template, cluster }))),
+    [list.items, predicate, project, template, cluster],
+  );
+  const columns = useMemo(() => {
+    const fixed = [project && 'project', cluster && 'cluster'];
+    const all = tenantColumns(clusters, isWide).filter(({ id }) => !fixed.includes(id));
+    // The template's column stays, because it shows the version.
+    return all.map((column) => (template && column.id === 'template' ? { ...column, facet: false } : column));
+  }, [clusters, isWide, project, template, cluster]);
+  const cli = command(
+    'hanse',
+    'create',
+    'NAME',
+    ...(project ? ['--project', project] : []),
+    ...(template ? ['--template', template] : []),
+    ...(cluster ? ['--cluster', cluster] : []),
+  );
+  const create = <CreateTenantButton variant="default" project={project} template={template} />;
   return (
     <DataTable
       label="Tenant clusters"
       list={{ ...list, items }}
-      columns={COLUMNS}
+      columns={columns}
+      defaultSort="name"
       rowKey={objectKey}
-      rowLink={(tenant) => paths.tenant(projectOf(tenant), tenant.metadata.name)}
-      empty={<EmptyState title="No tenant clusters yet" />}
+      rowLink={(tenant) => tenantPath(tenant)}
+      rowMenu={(tenant) => <TenantMenuItems tenant={tenant} />}
+      bulkActions={(tenants, clear) => <BulkActions tenants={tenants} onDone={clear} />}
+      empty={
+        <EmptyState
+          icon={Boxes}
+          title={filter ? 'No tenant clusters here yet' : 'No tenant clusters yet'}
+          action={create}
+        >
+          A tenant cluster is a Kubernetes control plane of your own that starts in seconds. Create one here, or run{' '}
+          <code>{cli}</code>.
+        </EmptyState>
+      }
     />
   );
 }

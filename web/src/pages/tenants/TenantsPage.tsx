@@ -1,5 +1,36 @@
+import { Button } from '@mantine/core';
+import { History } from 'lucide-react';
+import { useList } from '@/api/live';
+import { TENANTS } from '@/api/resources';
 import { Page } from '@/components/Page';
+import { decodeFilter } from '@/components/table/model';
+import { useSearchParams } from '@/lib/navigation';
+import { CreateTenantButton } from './CreateTenantButton';
+import { DeletedTenants } from './DeletedTenants';
+import { StateSummary } from './StateSummary';
+import { TenantTable } from './TenantTable';
 
 export default function TenantsPage() {
-  return <Page title="TenantsPage">PLACEHOLDER</Page>;
+  const { items, loading } = useList(TENANTS);
+  const [params, update] = useSearchParams();
+  const projects = decodeFilter(params.project);
+  const actions = (
+    <>
+      <Button
+        variant="default"
+        leftSection={<History size={14} />}
+        onClick={() => update({ deleted: 'true' }, { push: true })}
+      >
+        Recently deleted
+      </Button>
+      <CreateTenantButton project={projects.length === 1 ? projects[0] : undefined} />
+    </>
+  );
+  return (
+    <Page title="Tenant clusters" actions={actions}>
+      {(loading || items.length > 0) && <StateSummary tenants={items} loading={loading} />}
+      <TenantTable />
+      {params.deleted && <DeletedTenants onClose={() => update({ deleted: undefined })} />}
+    </Page>
+  );
 }

@@ -1,0 +1,134 @@
+import { TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import { command } from '@/lib/format';
+import { getIn, setIn } from '@/lib/json';
+import { projectNamespace } from '@/lib/tenant';
+import { kubectlApply } from '@/lib/yaml';
+import { CLUSTER_REGION, REQUESTED_REGION } from '../tenants/rows';
+import { readValues } from './parameters';
+
+/** What the user has entered. Empty text leaves the choice to the server. */
+export interface Draft {
+  project: string;
+  /** Name of the template. Without one, `values`, `nodes` and `gpus` define the tenant cluster. */
+  template?: string;
+  version?: string;
+  parameters: string;
+  values: string;
+  nodes: string;
+  gpus: string;
+  name: string;
+  description: string;
+  owner?: { user?: string; team?: string };
+  /** `region:NAME`, `cluster:NAME`, or empty. */
+  placement: string;
+  kubernetes: string;
+}
+
+export const BLANK: Omit<Draft, 'project'> = {
+  parameters: '',
+  values: 'sleep:\n  auto:\n    afterInactivity: 8h\n',
+  nodes: '',
+  gpus: '',
+  name: '',
+  description: '',
+  placement: '',
+  kubernetes: '',
+};
+
+const annotation = (key: string) => ['metadata', 'annotations', key];
+
+/** The path of each field in the object. */
+export const FIELDS = {
+  name: 'metadata.name',
+  description: 'spec.description',
+  owner: 'spec.owner',
+  cluster: 'spec.clusterRef.cluster',
+  region: annotation(REQUESTED_REGION),
+  kubernetes: annotation('hanse.dev/kubernetes-version'),
+  nodes: annotation('hanse.dev/simulated-nodes'),
+  gpus: annotation('hanse.dev/simulated-gpus-per-node'),
+  template: 'spec.templateRef.name',
+  version: 'spec.templateRef.version',
+  parameters: 'spec.parameters',
+  values: 'spec.template.helmRelease.values',
+};
+
+/** Returns the fields that apply to the draft, leaving out the empty ones. */
+function settings(draft: Draft): Partial<Record<keyof typeof FIELDS, unknown>> {
+  const { description, owner, kubernetes, template, version, parameters, values, nodes, gpus } = draft;
+  const [kind = '', place] = draft.placement.split(':');
+  const definition = template ? { template, version, parameters } : { values, nodes, gpus };
+  const all = { description, owner, [kind]: place, kubernetes, ...definition };
+  return Object.fromEntries(Object.entries(all).filter(([, value]) => value));
+}
+
+export function toTenant(draft: Draft): Tenant {
+  const metadata = { name: draft.name, namespace: projectNamespace(draft.project) };
+  let tenant: Tenant = { apiVersion: TENANTS.apiVersion, kind: TENANTS.kind, metadata };
+  for (const [field, value] of Object.entries(settings(draft))) {
+    tenant = setIn(tenant, FIELDS[field as keyof typeof FIELDS], value);
+  }
+  // `vcluster create --upgrade` can update only an inline definition with this chart.
+  return draft.template ? tenant : setIn(tenant, 'spec.template.helmRelease.chart.name', 'vcluster');
+}
+
+const FLAGS = {
+  template: '--template',
+  version: '--template-version',
+  region: '--region',
+  cluster: '--cluster',
+  kubernetes: '--kubernetes',
+  nodes: '--simulated-nodes',
+  gpus: '--gpus',
+} as const;
+
+/** Returns the shell command that creates the same tenant cluster. */
+export function createCommand(draft: Draft): string {
+  const named = { ...draft, name: draft.name || 'NAME' };
+  // `hanse create` has no flags for these.
+  if (draft.owner || draft.description) return kubectlApply(toTenant(named));
+  const chosen = settings(draft);
+  const lines = [command('hanse', 'create', named.name, '--project', draft.project)];
+  for (const [field, flag] of Object.entries(FLAGS)) {
+    const value = chosen[field as keyof typeof FLAGS];
+    if (value) lines.push(command(flag, String(value)));
+  }
+  if (!draft.template) {
+    const file = `printf %s ${command(draft.values)} > vcluster.yaml`;
+    return `${file}\n${[...lines, '--values vcluster.yaml'].join(' \\\n  ')}`;
+  }
+  for (const [name, value] of readValues(draft.parameters) ?? []) lines.push(command('--set', `${name}=${value}`));
+  return lines.join(' \\\n  ');
+}
+
+/** Returns a part of the definition that the server has computed, such as `helmRelease.values`. */
+export function computed(tenant: Tenant | undefined, path: string): string {
+  return String(getIn(tenant?.status?.virtualCluster ?? tenant?.spec?.template, path) ?? '');
+}
+
+const regionOf = (cluster: Cluster) => cluster.metadata.annotations?.[CLUSTER_REGION];
+
+/** Returns the options for `Draft.placement`. */
+export function placementChoices(clusters: Cluster[]) {
+  const regions = [...new Set(clusters.flatMap((cluster) => regionOf(cluster) ?? []))].sort();
+  const hosts = clusters.map(({ metadata: { name }, spec, status }) => {
+    const note = spec?.unusable ? ' (takes no new tenant clusters)' : status?.online ? '' : ' (offline)';
+    return { value: `cluster:${name}`, label: `Cluster ${name}${note}`, disabled: spec?.unusable };
+  });
+  return [
+    {
+      group: 'Any connected cluster in a region',
+      items: regions.map((name) => ({ value: `region:${name}`, label: `Region ${name}` })),
+    },
+    { group: 'One connected cluster', items: hosts },
+  ];
+}
+
+/** Returns the minor versions of Kubernetes that are available with a placement, the newest first. */
+export function kubernetesChoices(clusters: Cluster[], placement: string): string[] {
+  const versions = clusters
+    .filter((cluster) => ['', `cluster:${cluster.metadata.name}`, `region:${regionOf(cluster)}`].includes(placement))
+    .flatMap((cluster) => cluster.status?.kubernetesVersions ?? [])
+    .map((version) => version.split('.', 2).join('.'));
+  return [...new Set(versions)].sort((a, b) => b.localeCompare(a, 'en', { numeric: true }));
+}

@@ -1,0 +1,121 @@
+import { CircleArrowUp, MapPin, Unplug } from 'lucide-react';
+import type { Cluster, Tenant } from '@/api/resources';
+import { Age } from '@/components/Age';
+import { Badge, TenantStatus } from '@/components/Badge';
+import { Owner } from '@/components/Owner';
+import type { Column } from '@/components/table/DataTable';
+import { outdatedReason, projectOf, tenantState } from '@/lib/tenant';
+import { CLUSTER_REGION, details, freshness, REQUESTED_REGION, templateVersion } from './rows';
+import classes from './tenants.module.css';
+
+/** Returns the columns of the table. `clusters` is empty for those who may not list connected clusters. */
+export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tenant>[] {
+  const byName = new Map(clusters.map((cluster) => [cluster.metadata.name, cluster]));
+  const hostOf = (tenant: Tenant) => byName.get(tenant.spec?.clusterRef?.cluster ?? '');
+  return [
+    { id: 'name', header: 'Name', width: isWide ? 170 : undefined, value: (tenant) => tenant.metadata.name },
+    {
+      id: 'status',
+      header: 'Status',
+      width: 112,
+      facet: true,
+      value: tenantState,
+      cell: (tenant) => <TenantStatus tenant={tenant} />,
+    },
+    { id: 'project', header: 'Project', width: isWide ? 112 : 94, facet: true, value: projectOf },
+    {
+      id: 'owner',
+      header: 'Owner',
+      width: isWide ? 108 : 92,
+      facet: true,
+      value: ({ spec }) => spec?.owner?.user || spec?.owner?.team,
+      cell: ({ spec }) => <Owner owner={spec?.owner} />,
+    },
+    {
+      id: 'template',
+      header: 'Template',
+      width: isWide ? 236 : 172,
+      facet: true,
+      value: ({ spec }) => spec?.templateRef?.name,
+      cell: (tenant) => tenant.spec?.templateRef?.name && <TemplateCell tenant={tenant} />,
+    },
+    { id: 'version', header: 'Version', hidden: true, facet: true, value: freshness },
+    {
+      id: 'cluster',
+      header: 'Placement',
+      width: isWide ? 116 : 88,
+      facet: true,
+      value: ({ spec }) => spec?.clusterRef?.cluster || 'Not placed',
+      cell: (tenant) => <PlacementCell tenant={tenant} host={hostOf(tenant)} />,
+    },
+    {
+      id: 'search',
+      header: 'Search',
+      hidden: true,
+      value: (tenant) => `${templateVersion(tenant) ?? ''} ${regionOf(tenant, hostOf(tenant)) ?? ''}`,
+    },
+    {
+      id: 'details',
+      header: 'Details',
+      wideOnly: true,
+      value: details,
+      cell: (tenant) => <Details text={details(tenant)} />,
+    },
+    {
+      id: 'age',
+      header: 'Age',
+      width: 56,
+      align: 'right',
+      wideOnly: true,
+      unsearchable: true,
+      value: ({ metadata }) => -Date.parse(metadata.creationTimestamp ?? ''),
+      cell: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
+    },
+  ];
+}
+
+function regionOf(tenant: Tenant, host: Cluster | undefined): string | undefined {
+  return host?.metadata.annotations?.[CLUSTER_REGION] ?? tenant.metadata.annotations?.[REQUESTED_REGION];
+}
+
+function TemplateCell({ tenant }: { tenant: Tenant }) {
+  const name = tenant.spec?.templateRef?.name;
+  const outdated = outdatedReason(tenant);
+  return (
+    <div className={classes.template}>
+      <span title={name}>{name}</span> <span className={classes.muted}>{templateVersion(tenant)}</span>{' '}
+      {outdated && (
+        <Badge tone="warning" icon={CircleArrowUp} hint={outdated}>
+          <span className={classes.wideText}>Outdated</span>
+        </Badge>
+      )}
+    </div>
+  );
+}
+
+function PlacementCell({ tenant, host }: { tenant: Tenant; host: Cluster | undefined }) {
+  const cluster = tenant.spec?.clusterRef?.cluster;
+  if (!cluster) return <span className={classes.muted}>Not placed</span>;
+  if (host && !host.status?.online) {
+    return (
+      <Badge tone="danger" icon={Unplug} hint={`The connected cluster ${cluster} is offline.`}>
+        {cluster} offline
+      </Badge>
+    );
+  }
+  const region = regionOf(tenant, host);
+  return (
+    <span className={classes.placement} title={`Connected cluster ${cluster}${region ? ` in region ${region}` : ''}`}>
+      <MapPin size={13} aria-hidden />
+      {cluster} {region !== cluster && <span className={classes.muted}>{region}</span>}
+    </span>
+  );
+}
+
+function Details({ text }: { text: string | undefined }) {
+  return (
+    <span className={classes.muted} title={text}>
+      {text}
+    </span>
+  );
+}

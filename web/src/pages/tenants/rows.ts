@@ -1,0 +1,42 @@
+import type { Tenant } from '@/api/resources';
+import { sentence } from '@/lib/format';
+import { outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
+
+/** Annotation that asks for a region, if no connected cluster is named. */
+export const REQUESTED_REGION = 'hanse.dev/requested-region';
+/** Annotation with the region of a connected cluster. */
+export const CLUSTER_REGION = 'hanse.dev/region';
+
+/** Selects the tenant clusters of one project, template or connected cluster. */
+export interface TenantFilter {
+  project?: string;
+  template?: string;
+  cluster?: string;
+}
+
+export function matchesFilter(tenant: Tenant, { project, template, cluster }: TenantFilter): boolean {
+  return (
+    (!project || projectOf(tenant) === project) &&
+    (!template || tenant.spec?.templateRef?.name === template) &&
+    (!cluster || tenant.spec?.clusterRef?.cluster === cluster)
+  );
+}
+
+/** Returns the version of the template that is applied, or else the one that is requested. */
+export function templateVersion({ spec, status }: Tenant): string | undefined {
+  const isApplied = status?.appliedTemplate?.name === spec?.templateRef?.name;
+  return (isApplied && status?.appliedTemplate?.version) || spec?.templateRef?.version;
+}
+
+/** Returns the value of the Version filter, which only tenant clusters with a template have. */
+export function freshness(tenant: Tenant): 'Outdated' | 'Up to date' | undefined {
+  if (!tenant.spec?.templateRef?.name) return undefined;
+  return outdatedReason(tenant) ? 'Outdated' : 'Up to date';
+}
+
+/** Returns what is most useful to know about a tenant cluster: why it is not up, or else what it is for. */
+export function details(tenant: Tenant): string | undefined {
+  const state = tenantState(tenant);
+  const problem = state !== 'Running' && state !== 'Sleeping' && waitingFor(tenant);
+  return problem ? sentence(problem) : tenant.spec?.description || tenant.spec?.displayName;
+}
