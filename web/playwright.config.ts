@@ -1,17 +1,34 @@
+import { existsSync } from 'node:fs';
+import { delimiter, join } from 'node:path';
 import { defineConfig } from '@playwright/test';
+import { BASE_URL, IS_TEMPORARY } from './e2e/installation';
+
+const candidates = (process.env.PATH ?? '').split(delimiter).map((directory) => join(directory, 'chromium'));
+const executablePath = process.env.CHROMIUM ?? candidates.find((path) => existsSync(path)) ?? '/usr/bin/chromium';
 
 export default defineConfig({
   testDir: 'e2e',
+  globalSetup: './e2e/installation.ts',
   workers: 1,
+  retries: 0,
+  forbidOnly: Boolean(process.env.CI),
   timeout: 180_000,
   expect: { timeout: 30_000 },
   reporter: 'list',
+  reportSlowTests: null,
+  // One worker runs these in order, so no journey meets a region that is still recovering.
+  projects: [
+    { name: 'journeys', testMatch: '*.spec.ts', testIgnore: 'failover.spec.ts' },
+    ...(IS_TEMPORARY ? [{ name: 'faults', testMatch: 'failover.spec.ts' }] : []),
+  ],
   use: {
-    baseURL: process.env.HANSE_URL,
+    baseURL: BASE_URL,
     ignoreHTTPSErrors: true,
     viewport: { width: 1440, height: 900 },
     actionTimeout: 30_000,
     screenshot: 'only-on-failure',
-    launchOptions: { executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox'] },
+    // Without a GPU, animations take processor time from the servers.
+    contextOptions: { reducedMotion: 'reduce' },
+    launchOptions: { executablePath, args: ['--no-sandbox', '--disable-gpu', '--disable-lcd-text'] },
   },
 });

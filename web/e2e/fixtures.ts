@@ -3,6 +3,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { test as base, expect, type BrowserContext } from '@playwright/test';
+import { BINARY } from './installation';
 
 export { expect };
 
@@ -22,7 +23,7 @@ function adminKey(): string {
 
 /** Runs the CLI as an administrator and returns its standard output. */
 export async function hanse(...args: string[]): Promise<string> {
-  return (await promisify(execFile)(process.env.HANSE_BIN ?? 'hanse', args)).stdout;
+  return (await promisify(execFile)(BINARY, args)).stdout;
 }
 
 /** Serves the UI from the directory in HANSE_UI_DIST, if set, so that a change needs no new server binary. */
@@ -43,6 +44,18 @@ async function serveLocalBuild(context: BrowserContext): Promise<void> {
   );
 }
 
+/** Adds the uncaught errors of all pages, and the UI's violations of its Content Security Policy, to `problems`. */
+async function recordProblems(context: BrowserContext, problems: string[]): Promise<void> {
+  context.on('weberror', (error) => problems.push(error.error().stack || String(error.error())));
+  await context.exposeFunction('reportViolation', (text: string) => void problems.push(text));
+  await context.addInitScript(() => {
+    if (!location.pathname.startsWith('/ui/')) return;
+    addEventListener('securitypolicyviolation', ({ effectiveDirective, blockedURI }) =>
+      Reflect.get(window, 'reportViolation')(`CSP ${effectiveDirective} blocked ${blockedURI}`),
+    );
+  });
+}
+
 /** Replaces the context's session with one for these credentials. */
 export async function signIn(
   context: BrowserContext,
@@ -60,17 +73,27 @@ interface Fixtures {
   /** Whether `page` starts signed in as an administrator. Change it with `test.use({ signedIn: false })`. */
   signedIn: boolean;
   api: Api;
+  /** Uncaught errors and CSP violations so far. A test fails if any remain, so it must remove those it provokes. */
+  problems: string[];
 }
 
 export const test = base.extend<Fixtures>({
   signedIn: [true, { option: true }],
-  context: async ({ context, signedIn }, provide) => {
+  // oxlint-disable-next-line no-empty-pattern -- Playwright reads a fixture's dependencies from this pattern.
+  problems: async ({}, provide) => {
+    const problems: string[] = [];
+    await provide(problems);
+    expect(problems, 'uncaught errors and CSP violations').toEqual([]);
+  },
+  context: async ({ context, signedIn, problems }, provide) => {
     await serveLocalBuild(context);
+    await recordProblems(context, problems);
     if (signedIn) await signIn(context, { accessKey: adminKey() });
-    const errors: string[] = [];
-    context.on('weberror', (error) => errors.push(String(error.error().stack)));
     await provide(context);
-    expect(errors, 'uncaught errors in the page').toEqual([]);
+    await context.unrouteAll({ behavior: 'ignoreErrors' });
+    // Sessions count against their user's quota. Pages close first, or they would react to the sign-out.
+    await Promise.all(context.pages().map((page) => page.close()));
+    await context.request.delete('/auth/session', { headers: { 'X-Hanse-UI': '1' }, maxRetries: 2 });
   },
   api: async ({ request }, provide) => {
     await provide(async (method, path, data) => {

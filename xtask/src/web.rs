@@ -17,9 +17,9 @@ const BUILD_INPUTS: &[&str] = &["src", "public", "index.html", "package.json", "
 /// Options of `cargo xtask screenshots`.
 #[derive(clap::Args)]
 pub(crate) struct ScreenshotOptions {
-    /// Write every page, in both themes and at two widths, to this directory instead
-    #[arg(long, value_name = "DIR")]
-    all: Option<PathBuf>,
+    /// Write every page, in both themes and at two widths, to target/screenshots instead
+    #[arg(long)]
+    all: bool,
 }
 
 fn dir() -> PathBuf {
@@ -86,11 +86,17 @@ pub(crate) fn test(name: Option<&str>, unit_only: bool, args: &[String]) -> Resu
 /// Takes screenshots of a temporary installation with demo data.
 pub(crate) fn screenshots(options: &ScreenshotOptions) -> Result<()> {
     let mut command = browser_script("screenshots")?;
-    match &options.all {
-        Some(dir) => command.env("HANSE_SCREENSHOTS", std::path::absolute(dir).context("resolve --all")?),
-        None => command.env_remove("HANSE_SCREENSHOTS"),
+    let output = if options.all {
+        let output = cargo::target_dir()?.join("screenshots");
+        command.env("HANSE_SCREENSHOTS", &output);
+        output
+    } else {
+        command.env_remove("HANSE_SCREENSHOTS");
+        cargo::root().join("docs/images")
     };
-    run_visibly("screenshots", &mut command)
+    run_visibly("screenshots", &mut command)?;
+    eprintln!("screenshots: written to {}", output.display());
+    Ok(())
 }
 
 /// Builds the binary, and returns a command for a script that starts an installation and opens it in a browser.
@@ -101,6 +107,8 @@ fn browser_script(name: &str) -> Result<Command> {
     let binary = cargo::build_binary("hanse", Profile::Dev)?;
     let mut command = script(&dir(), name)?;
     command.env("HANSE_BIN", binary);
+    // With these, the script would use another installation or another build of the UI than the one just built.
+    command.env_remove("HANSE_URL").env_remove("HANSE_UI_DIST");
     Ok(command)
 }
 

@@ -1,0 +1,7 @@
+import { defineConfig } from '@playwright/test';
+import journeys from './playwright.config';
+
+export default defineConfig({
+  ...journeys,
+  projects: [{ testMatch: 'screenshots.ts', use: { locale: 'en-US', timezoneId: 'UTC' } }],
+});
