@@ -13,8 +13,13 @@ async function search(page: Page, text: string) {
 }
 
 test('the command palette opens objects and pages, and runs actions, from the keyboard', async ({ page }) => {
-  await visit(page, '/');
+  await visit(page, '/profile');
+  // The user types faster than the tenant clusters load.
+  let release = () => {};
+  const typed = new Promise<void>((resolve) => (release = resolve));
+  await page.route(/virtualclusterinstances/, (route) => typed.then(() => route.fallback()), { times: 1 });
   const palette = await search(page, 'finetune research');
+  release();
   await expect(palette.getByRole('button')).toHaveText([/llm-finetune.*Tenant cluster in ml-research/]);
   await expectAccessible(page);
   await page.keyboard.press('Enter');

@@ -14,7 +14,7 @@ import {
   User,
   type LucideIcon,
 } from 'lucide-react';
-import { useMemo, useRef, useState } from 'react';
+import { useEffect, useMemo, useRef, useState } from 'react';
 import { useList } from '@/api/live';
 import { CLUSTERS, PROJECTS, TEMPLATES, TENANTS, USERS, type KubeObject } from '@/api/resources';
 import { openDialog } from '@/components/dialogHost';
@@ -25,6 +25,7 @@ import { projectOf, tenantState } from '@/lib/tenant';
 import { NAVIGATION } from './routes';
 
 const MAX_RESULTS = 12;
+const RESULTS_ID = 'palette-results';
 /** Longest pause between `g` and the key of a page. */
 const SEQUENCE_MS = 1500;
 const PAGES = NAVIGATION.flatMap((group) => group.items);
@@ -95,6 +96,13 @@ export default function CommandPalette() {
     { label: 'Keyboard shortcuts', detail: 'Help', icon: Keyboard, run: showShortcuts },
   ];
   const results = search([...commands, ...objects], query);
+  useEffect(() => {
+    // Spotlight selects the first result after a key press, but not when the objects arrive later.
+    const list = query ? document.getElementById(RESULTS_ID) : null;
+    if (!list?.querySelector('[data-selected]')) {
+      list?.querySelector('[data-action]')?.setAttribute('data-selected', 'true');
+    }
+  });
   return (
     <Spotlight.Root
       query={query}
@@ -110,7 +118,7 @@ export default function CommandPalette() {
         placeholder="Search pages, tenant clusters, projects…"
         leftSection={<Search size={16} />}
       />
-      <Spotlight.ActionsList>
+      <Spotlight.ActionsList id={RESULTS_ID}>
         {results.map(({ label, detail, icon: Icon, run }) => (
           <Spotlight.Action
             key={`${label}/${detail}`}
