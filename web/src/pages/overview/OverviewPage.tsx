@@ -1,5 +1,59 @@
-import { Page } from '@/components/Page';
+import { Plus } from 'lucide-react';
+import { useMemo } from 'react';
+import { useList } from '@/api/live';
+import { AUDIT_EVENTS, CLUSTERS, REGIONS, SERVERS, TENANTS, type Resource } from '@/api/resources';
+import { useCan } from '@/api/session';
+import { AppLink, LinkButton } from '@/components/AppLink';
+import { Card, Page } from '@/components/Page';
+import { paths } from '@/lib/paths';
+import { RecentActivity } from '../audit/RecentActivity';
+import { summarizeRegions } from '../regions/health';
+import { Attention, QuotaPressure, RecentTenants, RegionHealth, TenantStates } from './cards';
+import classes from './overview.module.css';
+
+function useCanList(resource: Resource): boolean {
+  return useCan({ verb: 'list', resource }).allowed;
+}
 
 export default function OverviewPage() {
-  return <Page title="Overview" />;
+  const tenants = useList(TENANTS);
+  const seesServers = useCanList(SERVERS);
+  const servers = useList(SERVERS, { enabled: seesServers });
+  const regions = useList(REGIONS, { enabled: seesServers });
+  const clusters = useList(CLUSTERS, { enabled: useCanList(CLUSTERS) });
+  const seesAudit = useCanList(AUDIT_EVENTS);
+  const summary = useMemo(
+    () => (servers.items.length > 0 ? summarizeRegions(servers.items, regions.items) : undefined),
+    [servers.items, regions.items],
+  );
+  const create = (
+    <LinkButton to={paths.newTenant()} leftSection={<Plus size={14} />}>
+      Create tenant cluster
+    </LinkButton>
+  );
+  return (
+    <Page title="Overview" actions={create}>
+      <TenantStates list={tenants} />
+      <div className={classes.columns}>
+        <div>
+          <Attention
+            fleet={{ tenants: tenants.items, clusters: clusters.items, regionProblems: summary?.problems ?? [] }}
+            loading={tenants.loading || clusters.loading || servers.loading}
+            error={tenants.error ?? clusters.error ?? servers.error}
+          />
+          {seesAudit ? (
+            <Card title="Recent activity" flush actions={<AppLink to="/audit">Audit log</AppLink>}>
+              <RecentActivity limit={8} />
+            </Card>
+          ) : (
+            <RecentTenants list={tenants} />
+          )}
+        </div>
+        <div>
+          {seesServers && <RegionHealth summary={summary} error={servers.error} />}
+          <QuotaPressure />
+        </div>
+      </div>
+    </Page>
+  );
 }
