@@ -10,6 +10,12 @@ export const PAGES: Record<string, string> = {
   'create-tenant-progress': '/tenants/new?project=default&name=demo&step=progress',
 
   tenant: '/tenants/default/demo',
+  'tenant-connect': '/tenants/default/demo?dialog=connect',
+  'tenant-sleeping': '/tenants/ml-research/vision-eval',
+  'tenant-configuration': '/tenants/default/demo/configuration',
+  'tenant-upgrade': '/tenants/ml-research/vision-eval/upgrade',
+  'tenant-sleep': '/tenants/default/demo/sleep',
+  'tenant-sharing': '/tenants/ml-research/vision-eval/sharing',
 
   audit: '/audit',
 

@@ -29,3 +29,20 @@ export function deleteBlocker(tenant: Tenant): string | false {
   const isProtected = tenant.metadata.annotations?.[NON_DELETABLE] === 'true';
   return terminatingReason(tenant) || (isProtected && 'Deletion protection is on. Turn it off under Configuration.');
 }
+
+/** The fields of a tenant cluster's definition that the page reads. The OpenAPI document leaves them open. */
+export interface Definition {
+  helmRelease?: { values?: string };
+  objects?: string;
+  access?: { defaultClusterRole?: string; rules?: { clusterRole?: string; users?: string[]; teams?: string[] }[] };
+}
+
+/** Returns the definition that is in effect: the rendered template, or the inline one. */
+export function definitionOf({ spec, status }: Tenant): Definition {
+  return (status?.virtualCluster ?? spec?.template ?? {}) as Definition;
+}
+
+/** Returns the path of an annotation, for an `Editor`. */
+export function annotation(key: string): string[] {
+  return ['metadata', 'annotations', key];
+}

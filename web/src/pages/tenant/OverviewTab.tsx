@@ -1,0 +1,152 @@
+import { Group, Stack } from '@mantine/core';
+import { CircleArrowUp, CircleDashed, Moon, Trash2 } from 'lucide-react';
+import { objectPath, TENANTS, type Tenant } from '@/api/resources';
+import { write } from '@/api/write';
+import { ActionButton } from '@/components/actions';
+import { Age, useNow } from '@/components/Age';
+import { LinkButton } from '@/components/AppLink';
+import { Badge } from '@/components/Badge';
+import { CodeBlock } from '@/components/CodeBlock';
+import { Conditions, ObjectEvents } from '@/components/Conditions';
+import { confirm } from '@/components/ConfirmDialog';
+import { Card, Facts, type Fact } from '@/components/Page';
+import { Notice } from '@/components/states';
+import { sentence } from '@/lib/format';
+import { findCondition, outdatedReason, tenantState, waitingFor } from '@/lib/tenant';
+import { grantsOf } from './sharing';
+import { describeSleep, exactDuration, sleepConfig } from './sleep';
+import { LastActivity } from './SleepTab';
+import { NON_DELETABLE, tenantAction, tenantCommand, tenantPath } from './tenant';
+import classes from './tenant.module.css';
+import { UpgradeProgress } from './UpgradeTab';
+
+/** Conditions that report a problem when they are true. */
+const NEGATIVE_CONDITIONS = ['AutoDeletionScheduled', 'VirtualClusterAutoDeletionBlocked'];
+
+function toneOf({ type = '', status, reason }: { type?: string; status?: string; reason?: string }) {
+  if (NEGATIVE_CONDITIONS.includes(type)) return status === 'True' ? 'warning' : 'neutral';
+  return reason === 'Sleeping' ? 'neutral' : undefined;
+}
+
+export function OverviewTab({ tenant }: { tenant: Tenant }) {
+  const outdated = outdatedReason(tenant);
+  const deletion = findCondition(tenant, 'AutoDeletionScheduled');
+  const review = (
+    <LinkButton variant="default" to={tenantPath(tenant, 'upgrade')}>
+      Review upgrade
+    </LinkButton>
+  );
+  return (
+    <>
+      <StateNotice tenant={tenant} />
+      {deletion?.status === 'True' && (
+        <Notice tone="warning" title="Automatic deletion is scheduled">
+          {sentence(deletion.message ?? '')}
+        </Notice>
+      )}
+      <UpgradeProgress tenant={tenant} />
+      {outdated && (
+        <Notice icon={CircleArrowUp} action={review}>
+          {sentence(outdated.split(';')[0] ?? '')}.
+        </Notice>
+      )}
+      <div className={classes.columns}>
+        <Card title="Conditions" flush>
+          <Conditions conditions={tenant.status?.conditions} toneOf={toneOf} />
+        </Card>
+        <Stack>
+          <Card title="Details">
+            <Stack>
+              <Facts facts={details(tenant)} />
+              <CodeBlock label="connect command" code={tenantCommand('connect', tenant)} />
+            </Stack>
+          </Card>
+          <Card title="Events" flush>
+            <ObjectEvents object={tenant} />
+          </Card>
+        </Stack>
+      </div>
+    </>
+  );
+}
+
+function details(tenant: Tenant): Fact[] {
+  const { annotations = {}, labels = {} } = tenant.metadata;
+  const { sleepAfter, sleepSchedule, deleteAfter } = sleepConfig(tenant).spec ?? {};
+  const after = (seconds: unknown) => `after ${exactDuration(Number(seconds))} without activity`;
+  const sleeps = [sleepAfter && after(sleepAfter), sleepSchedule && 'on a schedule'].filter(Boolean).join(', and ');
+  const shares = grantsOf(tenant.spec?.extraAccessRules).map(({ name }) => (name === '*' ? 'all users' : name));
+  const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);
+  const all: Fact[] = [
+    ['Last used', <LastActivity key="activity" tenant={tenant} />],
+    ['Sleeps', sentence(sleeps || 'only manually')],
+    ['Deletion', annotations[NON_DELETABLE] === 'true' ? 'Protected' : deleteAfter && sentence(after(deleteAfter))],
+    ['Shared with', shares.join(', ')],
+    ['Requested region', annotations['hanse.dev/requested-region']],
+    ['Simulated nodes', annotations['hanse.dev/simulated-nodes']],
+    ['GPUs per node', annotations['hanse.dev/simulated-gpus-per-node']],
+    ['Service range', tenant.status?.serviceCIDR],
+    [
+      'Labels',
+      badges.length > 0 && (
+        <Group gap={4} style={{ overflow: 'hidden' }}>
+          {badges}
+        </Group>
+      ),
+    ],
+  ];
+  return all.filter(([, value]) => value);
+}
+
+/** Explains any state other than running. */
+function StateNotice({ tenant }: { tenant: Tenant }) {
+  const now = useNow();
+  const message = sentence(waitingFor(tenant) ?? '');
+  switch (tenantState(tenant)) {
+    case 'Running':
+      return null;
+    case 'Starting':
+      return (
+        <Notice icon={CircleDashed} title="Starting">
+          {message}
+        </Notice>
+      );
+    case 'Sleeping':
+      return (
+        <Notice tone="neutral" icon={Moon}>
+          Fell asleep <Age time={tenant.status?.sleep?.sleepingSince} relative />. {describeSleep(tenant, now)}
+        </Notice>
+      );
+    case 'Failed':
+      return (
+        <Notice tone="danger" title="This tenant cluster has failed">
+          {message}
+        </Notice>
+      );
+    case 'Terminating':
+      return (
+        <Notice tone="warning" icon={Trash2} title="Being deleted" action={<ForceDeletion tenant={tenant} />}>
+          {message}
+        </Notice>
+      );
+  }
+}
+
+function ForceDeletion({ tenant }: { tenant: Tenant }) {
+  const { name } = tenant.metadata;
+  const ask = () =>
+    confirm({
+      title: `Force the deletion of ${name}?`,
+      body: 'The deletion no longer waits for the host to stop the control plane. Do this only if the host is gone.',
+      action: 'Force deletion',
+      danger: true,
+      typeToConfirm: name,
+      cli: tenantCommand('delete', tenant, '--force'),
+      run: () => write(objectPath(TENANTS, tenant, 'forcedeletion'), { body: {} }),
+    });
+  return (
+    <ActionButton variant="default" requires={tenantAction('create', tenant, 'forcedeletion')} onClick={ask}>
+      Force deletion
+    </ActionButton>
+  );
+}

@@ -1,0 +1,134 @@
+import { ActionIcon, Input, Select, Text } from '@mantine/core';
+import { X } from 'lucide-react';
+import { useList } from '@/api/live';
+import { ROLES, TENANTS, type Tenant } from '@/api/resources';
+import { useCan } from '@/api/session';
+import { ObjectForm } from '@/components/editor/ObjectForm';
+import { useEditor, type Editor } from '@/components/editor/useEditor';
+import { Owner } from '@/components/Owner';
+import { Card } from '@/components/Page';
+import { Notice } from '@/components/states';
+import { projectOf } from '@/lib/tenant';
+import { fromOwner, SubjectSelect, toOwner, type Subject } from '../access/SubjectSelect';
+import { grantsOf, ruleFor, withRole, type Rule } from './sharing';
+import { definitionOf, tenantAction } from './tenant';
+import classes from './tenant.module.css';
+
+const RULES = 'spec.extraAccessRules';
+/** The roles that every tenant cluster has. */
+const BUILT_IN_ROLES = ['view', 'edit', 'admin', 'cluster-admin'];
+
+export function SharingTab({ tenant }: { tenant: Tenant }) {
+  const requires = tenantAction('update', tenant, 'access');
+  const editor = { ...useEditor(TENANTS, tenant), requires };
+  const { allowed, reason } = useCan(requires);
+  const defaultRole = definitionOf(tenant).access?.defaultClusterRole || 'cluster-admin';
+  return (
+    <Card title="Sharing" description="Who may use this tenant cluster, apart from the project's administrators.">
+      <ObjectForm editor={editor}>
+        {reason && <Notice tone="neutral">{reason}</Notice>}
+        <Shares tenant={tenant} editor={editor} disabled={!allowed} />
+        <OtherGrants tenant={tenant} />
+        <SubjectSelect
+          label="Owner"
+          description={`Can change, share and delete it, and has the role ${defaultRole} inside. Must belong to the project.`}
+          project={projectOf(tenant)}
+          value={fromOwner(editor.draft.spec?.owner)}
+          onChange={(owner) => editor.set('spec.owner', toOwner(owner))}
+          error={editor.errorAt('spec.owner')}
+          disabled={!allowed}
+        />
+      </ObjectForm>
+    </Card>
+  );
+}
+
+function Grantee({ subject }: { subject: Subject }) {
+  return <Owner owner={subject.kind === 'User' && subject.name === '*' ? { user: 'All users' } : toOwner(subject)} />;
+}
+
+/** Returns the built-in roles, and those defined for tenant clusters if the user may list them. */
+function useTenantRoles(): string[] {
+  const { items } = useList(ROLES, { enabled: useCan({ verb: 'list', resource: ROLES }).allowed });
+  return [...BUILT_IN_ROLES, ...items.filter(({ spec }) => !spec?.management).map(({ metadata }) => metadata.name)];
+}
+
+function Shares({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<Tenant>; disabled: boolean }) {
+  const roles = useTenantRoles();
+  const rules = editor.draft.spec?.extraAccessRules ?? [];
+  const grants = grantsOf(rules);
+  const setRules = (next: Rule[]) => editor.set(RULES, next.length > 0 ? next : undefined);
+  const owner = fromOwner(editor.draft.spec?.owner);
+  return (
+    <>
+      <SubjectSelect
+        label="Share with"
+        description="They can see the tenant cluster and connect to it, with the Kubernetes role that you choose."
+        project={projectOf(tenant)}
+        value={null}
+        exclude={owner ? [...grants, owner] : grants}
+        onChange={(subject) => setRules([...rules, ruleFor(subject, 'view')])}
+        error={editor.errorAt(RULES)}
+        disabled={disabled}
+      />
+      <ul className={classes.grants} aria-label="Shares">
+        {grants.length === 0 && (
+          <li>
+            <Text c="dimmed">Not shared yet.{!disabled && ' Choose a user or team above.'}</Text>
+          </li>
+        )}
+        {grants.map((grant, index) => (
+          <li key={index}>
+            <Grantee subject={grant} />
+            <Select
+              aria-label={`Role of ${grant.name}`}
+              w={160}
+              placeholder="Default role"
+              data={[...new Set([...roles, grant.role])].filter(Boolean)}
+              value={grant.role || null}
+              onChange={(role) => role && setRules(withRole(rules, grant, role))}
+              disabled={disabled}
+            />
+            <ActionIcon
+              aria-label={`Stop sharing with ${grant.name}`}
+              onClick={() => setRules(withRole(rules, grant, undefined))}
+              disabled={disabled}
+            >
+              <X size={14} />
+            </ActionIcon>
+          </li>
+        ))}
+      </ul>
+    </>
+  );
+}
+
+/** The grants that this form does not edit: those of the definition and of the access list. */
+function OtherGrants({ tenant }: { tenant: Tenant }) {
+  const source = tenant.spec?.templateRef?.name ? 'the template' : 'spec.template.access';
+  const listed = tenant.spec?.access ?? [];
+  const grants = [
+    ...grantsOf(definitionOf(tenant).access?.rules).map((grant) => ({
+      ...grant,
+      text: `${grant.role || 'Default role'}, from ${source}`,
+    })),
+    ...grantsOf(listed).map((grant) => ({
+      ...grant,
+      text: `${listed[grant.rule]?.verbs?.join(', ')}, from spec.access`,
+    })),
+  ];
+  if (grants.length === 0) return null;
+  return (
+    <div>
+      <Input.Label labelElement="div">Other access</Input.Label>
+      <ul className={classes.grants} aria-label="Other access">
+        {grants.map((grant, index) => (
+          <li key={index}>
+            <Grantee subject={grant} />
+            <Text c="dimmed">{grant.text}</Text>
+          </li>
+        ))}
+      </ul>
+    </div>
+  );
+}

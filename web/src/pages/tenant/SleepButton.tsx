@@ -1,0 +1,97 @@
+import { Button, Group, Modal, Radio, Select, Stack, Text } from '@mantine/core';
+import { useMutation } from '@tanstack/react-query';
+import { Moon, Sun } from 'lucide-react';
+import { useState, type FormEvent } from 'react';
+import { send } from '@/api/client';
+import { refresh } from '@/api/live';
+import { tenantApi, type Tenant } from '@/api/resources';
+import { useCan } from '@/api/session';
+import { ActionButton } from '@/components/actions';
+import { CodeBlock } from '@/components/CodeBlock';
+import { openDialog } from '@/components/dialogHost';
+import { ErrorNotice } from '@/components/states';
+import { projectOf } from '@/lib/tenant';
+import { sleepTenant, wakeTenant } from './actions';
+import { durationFlag, exactDuration } from './sleep';
+import { tenantAction, tenantCommand, terminatingReason } from './tenant';
+
+const DURATIONS = [1, 2, 8, 24, 72].map((hours) => ({
+  value: String(hours * 3600),
+  label: exactDuration(hours * 3600),
+}));
+
+/** Wakes a tenant cluster with a request, which everyone who may use it can do. */
+async function wakeByRequest(tenant: Tenant): Promise<void> {
+  const api = tenantApi(projectOf(tenant), tenant.metadata.name);
+  await send(`${api}/api`, { headers: { 'X-Hanse-No-Activity': 'false' } });
+  refresh();
+}
+
+/** The button that wakes a sleeping tenant cluster, or puts any other to sleep. */
+export function SleepButton({ tenant }: { tenant: Tenant }) {
+  const requires = tenantAction('patch', tenant);
+  const byRequest = !useCan(requires).allowed && tenant.status?.canUse;
+  const shared = { variant: 'default', disabledReason: terminatingReason(tenant) };
+  if (tenant.status?.sleep?.sleepingSince) {
+    const wake = () => (byRequest ? wakeByRequest(tenant) : wakeTenant(tenant));
+    return (
+      <ActionButton {...shared} icon={Sun} requires={byRequest ? undefined : requires} onClick={wake}>
+        Wake up
+      </ActionButton>
+    );
+  }
+  const open = () => openDialog((close) => <SleepDialog tenant={tenant} close={close} />);
+  return (
+    <ActionButton {...shared} icon={Moon} requires={requires} onClick={open}>
+      Sleep
+    </ActionButton>
+  );
+}
+
+function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
+  const [until, setUntil] = useState('request');
+  const [duration, setDuration] = useState('7200');
+  const seconds = until === 'time' ? Number(duration) : until === 'woken' ? 0 : undefined;
+  const flags = seconds ? ['--for', durationFlag(seconds)] : [seconds === 0 && '--until-woken'];
+  const mutation = useMutation({ mutationFn: () => sleepTenant(tenant, seconds), onSuccess: close });
+  const submit = (event: FormEvent) => {
+    event.preventDefault();
+    if (!mutation.isPending) mutation.mutate();
+  };
+  return (
+    <Modal opened onClose={close} title={`Put ${tenant.metadata.name} to sleep?`} size={500}>
+      <form onSubmit={submit}>
+        <Stack>
+          <Text>The control plane stops and all data is kept. Open watches and terminals are disconnected.</Text>
+          <Radio.Group aria-label="Length of the sleep" value={until} onChange={setUntil}>
+            <Stack gap="xs">
+              <Radio value="request" label="Until the next request" description="Any kubectl command wakes it." />
+              <Radio value="time" label="For a set time" description="Requests are rejected until then." />
+              {until === 'time' && (
+                <Select
+                  aria-label="Time"
+                  ml={32}
+                  w={140}
+                  data={DURATIONS}
+                  value={duration}
+                  onChange={(next) => setDuration(next!)}
+                />
+              )}
+              <Radio value="woken" label="Until someone wakes it" description="All requests are rejected." />
+            </Stack>
+          </Radio.Group>
+          <CodeBlock label="CLI equivalent" code={tenantCommand('sleep', tenant, ...flags)} />
+          <ErrorNotice error={mutation.error} />
+          <Group justify="end" gap="xs">
+            <Button variant="default" onClick={close}>
+              Cancel
+            </Button>
+            <Button type="submit" loading={mutation.isPending} data-autofocus>
+              Sleep
+            </Button>
+          </Group>
+        </Stack>
+      </form>
+    </Modal>
+  );
+}

@@ -1,0 +1,113 @@
+import { Autocomplete, Text } from '@mantine/core';
+import { TENANTS, type Tenant } from '@/api/resources';
+import { Age } from '@/components/Age';
+import { ObjectForm } from '@/components/editor/ObjectForm';
+import { useEditor } from '@/components/editor/useEditor';
+import { Card, Facts, type Fact } from '@/components/Page';
+import { sentence } from '@/lib/format';
+import { DurationSelect } from './DurationSelect';
+import { autoSleepFlags, describeSchedule, isLocked, SLEEP_SETTINGS, sleepConfig, type SleepSetting } from './sleep';
+import { annotation, tenantCommand } from './tenant';
+
+const LIMITS = [10, 30, 60, 120, 240, 480, 1440, 4320].map((minutes) => minutes * 60);
+const TIME_ZONES = Intl.supportedValuesOf('timeZone');
+const CRON_HELP = 'A cron schedule: minute, hour, day of the month, month, day of the week';
+
+export function SleepTab({ tenant }: { tenant: Tenant }) {
+  const editor = useEditor(TENANTS, tenant);
+  const source = tenant.spec?.templateRef?.name ? 'The template' : 'The vcluster.yaml';
+  const field = (setting: SleepSetting, describe: (value: string) => string) => {
+    const bound = editor.text(annotation(SLEEP_SETTINGS[setting].annotation));
+    if (!isLocked(tenant, setting)) return { ...bound, description: describe(bound.value) };
+    const value = String(sleepConfig(tenant).spec?.[setting] ?? '');
+    const description = value ? `${source} sets this.` : `${source} controls sleep, so this cannot be set.`;
+    return { ...bound, value, disabled: true, description };
+  };
+  const explain = (cron: string) => sentence(describeSchedule(cron) ?? CRON_HELP);
+  const cli = tenantCommand('auto-sleep', tenant, ...autoSleepFlags(editor.original, editor.draft));
+  return (
+    <>
+      <Card title="Activity">
+        <Facts inline facts={activity(tenant)} />
+      </Card>
+      <Card title="Automatic sleep" description="A sleeping tenant cluster keeps its data, and wakes within seconds.">
+        <ObjectForm editor={editor} cli={cli}>
+          <DurationSelect
+            label="Sleep after inactivity"
+            choices={LIMITS}
+            {...field('sleepAfter', () => 'Watches, health checks and this page do not count as activity')}
+          />
+          <Autocomplete
+            label="Sleep schedule"
+            placeholder="None"
+            {...suggestions('0 20 * * 1-5', '0 20 * * *', '0 18 * * 5')}
+            {...field('sleepSchedule', explain)}
+          />
+          <Autocomplete
+            label="Wake schedule"
+            placeholder="None"
+            {...suggestions('0 7 * * 1-5', '0 7 * * *', '0 7 * * 1')}
+            {...field('wakeupSchedule', explain)}
+          />
+          <Autocomplete
+            label="Time zone"
+            placeholder="UTC"
+            data={TIME_ZONES}
+            limit={30}
+            {...field('timezone', () => 'Applies to both schedules')}
+          />
+        </ObjectForm>
+      </Card>
+    </>
+  );
+}
+
+function suggestions(...data: string[]) {
+  const renderOption = ({ option }: { option: { value: string } }) => (
+    <Text>
+      {sentence(describeSchedule(option.value) ?? '')} <code>({option.value})</code>
+    </Text>
+  );
+  return { data, renderOption };
+}
+
+export function LastActivity({ tenant }: { tenant: Tenant }) {
+  const { lastActivity, lastActivityInfo } = tenant.status?.sleep ?? {};
+  if (!lastActivity) return 'Never';
+  return (
+    <>
+      <Age time={lastActivity} relative />
+      {lastActivityInfo?.subject && ` by ${lastActivityInfo.subject}`}
+    </>
+  );
+}
+
+function activity(tenant: Tenant): Fact[] {
+  const { sleepingSince, lastWake, scheduledSleep, scheduledWakeup } = tenant.status?.sleep ?? {};
+  const { sleptLastSevenDays = 0, sleptLastThirtyDays = 0 } = sleepConfig(tenant).status ?? {};
+  const waker = lastWake?.cause === 'Schedule' ? 'its schedule' : lastWake?.user;
+  const woken = lastWake && (
+    <>
+      <Age time={lastWake.time} relative />
+      {waker && ` by ${waker}`}
+    </>
+  );
+  return [
+    [
+      'State',
+      sleepingSince ? (
+        <>
+          Asleep for <Age time={sleepingSince} />
+        </>
+      ) : (
+        'Awake'
+      ),
+    ],
+    ['Last used', <LastActivity key="activity" tenant={tenant} />],
+    ['Last woken', woken],
+    ['Next scheduled sleep', <Age key="sleep" time={scheduledSleep} relative />],
+    ['Next scheduled wake', <Age key="wake" time={scheduledWakeup} relative />],
+    ['Asleep, last 7 days', `${sleptLastSevenDays}%`],
+    ['Asleep, last 30 days', `${sleptLastThirtyDays}%`],
+  ];
+}

@@ -1,0 +1,192 @@
+import { Checkbox, Group, Select, Stack, Title } from '@mantine/core';
+import { useQuery } from '@tanstack/react-query';
+import { CircleDashed } from 'lucide-react';
+import { request } from '@/api/client';
+import { apiPath, PROJECTS, TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import { ObjectForm } from '@/components/editor/ObjectForm';
+import { useEditor, type Editor } from '@/components/editor/useEditor';
+import { notifySuccess } from '@/components/notify';
+import { Card } from '@/components/Page';
+import { Notice } from '@/components/states';
+import { sentence } from '@/lib/format';
+import { getIn } from '@/lib/json';
+import { findCondition, projectOf, tenantState } from '@/lib/tenant';
+import { parametersOf, versionChoices, versionsOf } from '../create-tenant/versions';
+import { DefinitionPreview } from './DefinitionPreview';
+import { TemplateParameters, useTemplates } from './TemplateParameters';
+import { carryOver, changeCommands, KUBERNETES_VERSION, pinnedVersion, selectVersion, upgradeBlocker } from './upgrade';
+
+interface FieldsProps {
+  tenant: Tenant;
+  editor: Editor<Tenant>;
+}
+
+/** The progress or failure of an upgrade or a change of configuration. */
+export function UpgradeProgress({ tenant }: { tenant: Tenant }) {
+  const { status, reason, message = '' } = findCondition(tenant, 'ConfigurationApplied') ?? {};
+  if (!status || status === 'True' || reason === 'Pending') return null;
+  if (reason === 'Upgrading') {
+    return (
+      <Notice icon={CircleDashed} title="Upgrading">
+        {sentence(message)}
+      </Notice>
+    );
+  }
+  return (
+    <Notice tone="danger" title={reason === 'RolledBack' ? 'The change was rolled back' : 'The change is not applied'}>
+      {sentence(message)}
+    </Notice>
+  );
+}
+
+export function UpgradeTab({ tenant }: { tenant: Tenant }) {
+  const editor = useEditor(TENANTS, tenant);
+  const props = { tenant, editor };
+  const { name } = tenant.metadata;
+  const isAsleep = tenantState(tenant) === 'Sleeping';
+  const preview = (
+    <Stack gap="sm">
+      <KubernetesChange {...props} />
+      {editor.draft.spec?.templateRef?.name && <DefinitionPreview {...props} />}
+    </Stack>
+  );
+  return (
+    <>
+      <UpgradeProgress tenant={tenant} />
+      <Card>
+        <ObjectForm
+          editor={editor}
+          views={{ Preview: preview }}
+          cli={changeCommands(editor.original, editor.draft)}
+          submitLabel="Upgrade"
+          onSaved={() => notifySuccess(isAsleep ? `${name} is upgraded when it wakes.` : `Upgrading ${name}.`)}
+        >
+          <KubernetesVersion {...props} />
+          {tenant.spec?.templateRef?.name && (
+            <>
+              <TemplateVersion {...props} />
+              <Title order={2} mt="xs">
+                Parameters
+              </Title>
+              <TemplateParameters {...props} />
+            </>
+          )}
+        </ObjectForm>
+      </Card>
+    </>
+  );
+}
+
+/** Returns the Kubernetes versions of the tenant cluster's host, and the one that a manifest asks for. */
+function useKubernetesVersions(tenant: Tenant) {
+  const path = apiPath(PROJECTS, { name: projectOf(tenant), subresource: 'clusters' });
+  const { data, error } = useQuery({ queryKey: [path], queryFn: () => request<{ clusters?: Cluster[] }>(path) });
+  const host = data?.clusters?.find(({ metadata }) => metadata.name === tenant.spec?.clusterRef?.cluster);
+  const offered = host?.status?.kubernetesVersions ?? [];
+  const running = tenant.status?.kubernetesVersion?.replace(/^v/, '');
+  const requestedBy = (manifest: Tenant) => {
+    const wanted = pinnedVersion(tenant) ?? String(getIn(manifest, KUBERNETES_VERSION) ?? '');
+    if (!wanted) return running ?? host?.status?.defaultKubernetesVersion;
+    return selectVersion(offered, wanted) ?? wanted;
+  };
+  return { offered, running, requestedBy, error };
+}
+
+function KubernetesVersion({ tenant, editor }: FieldsProps) {
+  const { offered, running, requestedBy, error } = useKubernetesVersions(tenant);
+  const value = requestedBy(editor.draft);
+  const data = [...new Set([...offered, value ?? ''])].filter(Boolean).map((version) => {
+    const blocker = upgradeBlocker(running, version);
+    const note = version === running ? 'current' : blocker;
+    return { value: version, label: note ? `${version} (${note})` : version, disabled: blocker !== undefined };
+  });
+  const cluster = tenant.spec?.clusterRef?.cluster;
+  const source = tenant.spec?.templateRef?.name
+    ? 'The template sets the version.'
+    : 'The vcluster.yaml sets the version. Change it under Configuration.';
+  const disabledReason = pinnedVersion(tenant) ? source : !cluster && 'The versions are known once it has a host.';
+  const hasOther = data.some((option) => !option.disabled && option.value !== running);
+  const offer = hasOther
+    ? `The versions that connected cluster ${cluster} offers.`
+    : `Connected cluster ${cluster} offers no newer version.`;
+  const choose = (version: string | null) => {
+    const isUnchanged = version === requestedBy(editor.original);
+    editor.set(KUBERNETES_VERSION, isUnchanged ? getIn(editor.original, KUBERNETES_VERSION) : version);
+  };
+  return (
+    <Select
+      label="Kubernetes version"
+      description={disabledReason || (error ? sentence(error.message) : offer)}
+      disabled={Boolean(disabledReason)}
+      data={data}
+      value={value ?? null}
+      onChange={choose}
+      error={editor.errorAt(KUBERNETES_VERSION)}
+    />
+  );
+}
+
+function KubernetesChange({ tenant, editor }: FieldsProps) {
+  const { running, requestedBy } = useKubernetesVersions(tenant);
+  const [from, to] = [running ?? requestedBy(editor.original), requestedBy(editor.draft)];
+  if (from === to)
+    return <Notice tone="neutral">The Kubernetes version {from ? `stays ${from}` : 'is not chosen yet'}.</Notice>;
+  if (!running) return <Notice title={`Kubernetes ${to}`}>It has not run yet, and starts with this version.</Notice>;
+  return (
+    <Notice tone="warning" title={`Kubernetes ${from} → ${to}`}>
+      {tenantState(tenant) === 'Sleeping' && 'The upgrade begins when the tenant cluster wakes. '}
+      Requests keep succeeding, but watches, followed logs and terminals are disconnected once. If the new API server
+      does not become ready, the old one keeps serving. A finished upgrade cannot be undone.
+    </Notice>
+  );
+}
+
+function TemplateVersion({ tenant, editor }: FieldsProps) {
+  const { data: templates = [] } = useTemplates(tenant);
+  const { name = '', version } = editor.draft.spec?.templateRef ?? {};
+  const find = (wanted: string) => templates.find(({ metadata }) => metadata.name === wanted);
+  const choose = (nextName: string, nextVersion: string | undefined) => {
+    const template = find(nextName);
+    if (!template) return;
+    const { templateRef, parameters } = editor.original.spec ?? {};
+    const isOriginal = nextName === templateRef?.name;
+    const fallback = isOriginal ? templateRef?.version : versionsOf(template)[0];
+    editor.set('spec.templateRef.name', nextName);
+    editor.set('spec.templateRef.version', nextVersion ?? fallback);
+    const typed = nextName === name ? editor.draft.spec?.parameters : undefined;
+    const declared = parametersOf(template, nextVersion ?? fallback);
+    editor.set('spec.parameters', carryOver(parameters ?? '', typed ?? '', declared) || undefined);
+  };
+  const template = find(name);
+  const choices = template && versionsOf(template).length > 0 ? versionChoices(template) : [];
+  const isOffered = !version || choices.some(({ items }) => items.some(({ value }) => value === version));
+  const { status, reason } = findCondition(tenant, 'TemplateSynced') ?? {};
+  return (
+    <>
+      <Group grow align="start">
+        <Select
+          label="Template"
+          data={[...new Set([...templates.map(({ metadata }) => metadata.name), name])]}
+          {...editor.text('spec.templateRef.name')}
+          onChange={(next) => next && choose(next, undefined)}
+        />
+        <Select
+          label="Template version"
+          placeholder="Not versioned"
+          disabled={choices.length === 0}
+          data={isOffered ? choices : [version, ...choices]}
+          value={version ?? null}
+          error={editor.errorAt('spec.templateRef.version')}
+          onChange={(next) => next && choose(name, next)}
+        />
+      </Group>
+      {status === 'False' && reason !== 'NewTemplateVersionAvailable' && (
+        <Checkbox
+          label="Apply the current content of the template"
+          description="The template has changed since it was applied."
+          {...editor.flag('spec.templateRef.syncOnce')}
+        />
+      )}
+    </>
+  );
+}

@@ -1,0 +1,73 @@
+import type { Tenant } from '@/api/resources';
+import { getIn, isEqual, setIn } from '@/lib/json';
+import { parseYamlMapping } from '@/lib/yaml';
+import { keepDeclared, readValues, writeValues, type Parameter } from '../create-tenant/parameters';
+import { annotation, definitionOf, tenantCommand } from './tenant';
+
+/** Path of the Kubernetes version that the owner requests. */
+export const KUBERNETES_VERSION = annotation('hanse.dev/kubernetes-version');
+
+const numbers = (version: string) => version.replace(/^v/, '').split('.').map(Number);
+
+/** Returns why a tenant cluster cannot go from one Kubernetes version to another, or undefined if it can. */
+export function upgradeBlocker(running: string | undefined, target: string): string | undefined {
+  if (!running) return undefined;
+  const [[, minor = 0, patch = 0], [, nextMinor = 0, nextPatch = 0]] = [numbers(running), numbers(target)];
+  if (nextMinor < minor || (nextMinor === minor && nextPatch < patch)) return 'downgrade';
+  return nextMinor > minor + 1 ? 'skips a minor version' : undefined;
+}
+
+/** Returns the newest of a host's versions that a request such as `1.34` or `v1.34.3` selects. */
+export function selectVersion(offered: string[], request: string): string | undefined {
+  const matching = offered.filter((version) => numbers(request).every((part, i) => part === numbers(version)[i]));
+  return matching.sort((a, b) => b.localeCompare(a, 'en', { numeric: true }))[0];
+}
+
+/** Returns the Kubernetes version that `vcluster.yaml` sets. The annotation may not contradict it. */
+export function pinnedVersion(tenant: Tenant): string | undefined {
+  try {
+    const k8s = getIn(parseYamlMapping(definitionOf(tenant).helmRelease?.values ?? ''), 'controlPlane.distro.k8s');
+    return String(getIn(k8s, 'version') || getIn(k8s, 'image.tag') || '') || undefined;
+  } catch {
+    // The server ignores a file that it cannot parse, and reports that in a condition.
+    return undefined;
+  }
+}
+
+/** Returns the `hanse` commands that turn one manifest into the other, or undefined if only kubectl can. */
+export function changeCommands(from: Tenant, to: Tenant): string | undefined {
+  const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION];
+  const rest = (tenant: Tenant) => paths.reduce((left, path) => setIn(left, path, undefined), tenant);
+  const [before, after] = [from.spec?.templateRef ?? {}, to.spec?.templateRef ?? {}];
+  const isSwitch = before.name !== after.name;
+  // The CLI drops the old parameters when the template changes.
+  const old = readValues(isSwitch ? '' : (from.spec?.parameters ?? ''));
+  const values = readValues(String(to.spec?.parameters ?? ''));
+  const version = getIn(to, KUBERNETES_VERSION);
+  const isUpgrade = version !== getIn(from, KUBERNETES_VERSION);
+  if (!isEqual(rest(from), rest(to)) || !old || !values) return undefined;
+  if ((isSwitch && !after.name) || (isUpgrade && !version)) return undefined;
+  const flags = [
+    isSwitch ? ['--template', after.name] : [],
+    after.version && (isSwitch || after.version !== before.version) ? ['--template-version', after.version] : [],
+    [...values].flatMap(([name, value]) => (old.get(name) === value ? [] : ['--set', `${name}=${value}`])),
+    [...old.keys()].flatMap((name) => (values.has(name) ? [] : ['--unset', name])),
+    after.syncOnce ? ['--sync'] : [],
+  ].flat();
+  const commands = [
+    flags.length > 0 && tenantCommand('update', from, ...flags),
+    isUpgrade && tenantCommand('upgrade', from, '--kubernetes', String(version)),
+  ];
+  return commands.filter(Boolean).join('\n') || undefined;
+}
+
+/**
+ * Returns the parameters for another version of a template: the `typed` ones that it declares, and the `stored` ones that
+ * the choice of an earlier version dropped.
+ */
+export function carryOver(stored: string, typed: string, declared: Parameter[]): string {
+  const before = readValues(stored) ?? new Map<string, string>();
+  const values = new Map([...before, ...(readValues(typed) ?? [])]);
+  const isSame = isEqual(Object.fromEntries(before), Object.fromEntries(values));
+  return keepDeclared(isSame ? stored : writeValues(values), declared);
+}
