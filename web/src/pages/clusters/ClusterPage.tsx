@@ -1,5 +1,179 @@
-import { Page } from '@/components/Page';
+import { Group, Stack } from '@mantine/core';
+import { useCallback } from 'react';
+import { useList, useObject } from '@/api/live';
+import { CLUSTERS, SERVERS, TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import { ActionButton, MoreMenu } from '@/components/actions';
+import { Age } from '@/components/Age';
+import { AppLink } from '@/components/AppLink';
+import { Badge } from '@/components/Badge';
+import { Conditions, Feed, FeedItem, ObjectEvents } from '@/components/Conditions';
+import { ObjectForm } from '@/components/editor/ObjectForm';
+import { useEditor } from '@/components/editor/useEditor';
+import { Card, Facts, ObjectPage, Page, PageTabs, type Fact } from '@/components/Page';
+import { Owner } from '@/components/Owner';
+import { ErrorState, Loading, Notice } from '@/components/states';
+import { useGo, useRouteParams, useSearchParams } from '@/lib/navigation';
+import { paths, withSearch } from '@/lib/paths';
+import { CircleCheck, CircleDashed } from 'lucide-react';
+import { TenantTable } from '../tenants/TenantTable';
+import { ClusterMenuItems } from './actions';
+import { CLUSTER_TONES, clusterState, connectedSince, lastTransition, regionOf } from './cluster';
+import { ClusterFields } from './ClusterFields';
+import classes from './clusters.module.css';
+import { ClusterStatus } from './ClusterStatus';
+import { EnrolDialog } from './EnrolDialog';
+
+const BREADCRUMBS = [{ label: 'Connected clusters', to: '/clusters' }];
 
 export default function ClusterPage() {
-  return <Page title="ClusterPage">PLACEHOLDER</Page>;
+  const { name = '' } = useRouteParams();
+  return (
+    <ObjectPage state={useObject(CLUSTERS, name)} title={name} breadcrumbs={BREADCRUMBS}>
+      {(cluster) => <Loaded key={cluster.metadata.uid} cluster={cluster} />}
+    </ObjectPage>
+  );
+}
+
+function headerFacts(cluster: Cluster): Fact[] {
+  const region = regionOf(cluster);
+  return [
+    ['Region', region && <AppLink to={withSearch('/regions', { region })}>{region}</AppLink>],
+    ['Kubernetes', cluster.status?.defaultKubernetesVersion],
+    ['Agent version', cluster.status?.agentVersion],
+    ['Connected since', <Age key="since" time={connectedSince(cluster)} relative />],
+  ];
+}
+
+function Loaded({ cluster }: { cluster: Cluster }) {
+  const { name } = cluster.metadata;
+  const go = useGo();
+  const [params, update] = useSearchParams();
+  const isHosted = useCallback((tenant: Tenant) => tenant.spec?.clusterRef?.cluster === name, [name]);
+  const tenants = useList(TENANTS);
+  const count = tenants.loading || tenants.error ? undefined : tenants.items.filter(isHosted).length;
+  return (
+    <Page
+      title={name}
+      breadcrumbs={BREADCRUMBS}
+      badge={<ClusterStatus cluster={cluster} />}
+      description={[cluster.spec?.displayName, cluster.spec?.description].filter(Boolean).join(' · ')}
+      facts={headerFacts(cluster)}
+      actions={
+        <MoreMenu bordered label={`Actions for ${name}`}>
+          <ClusterMenuItems cluster={cluster} tenants={count} onDeleted={() => go('/clusters')} />
+        </MoreMenu>
+      }
+    >
+      <AgentNotice cluster={cluster} onEnrol={() => update({ enrol: 'true' }, { push: true })} />
+      <PageTabs
+        base={paths.cluster(name)}
+        tabs={[
+          { id: 'overview', label: 'Overview', content: <Overview cluster={cluster} /> },
+          { id: 'tenants', label: 'Tenant clusters', count, content: <TenantTable filter={isHosted} /> },
+          { id: 'settings', label: 'Settings', content: <Settings cluster={cluster} /> },
+        ]}
+      />
+      {params.enrol && <EnrolDialog cluster={cluster} onClose={() => update({ enrol: undefined })} />}
+    </Page>
+  );
+}
+
+/** Says why the cluster has no agent, and what to do. */
+function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => void }) {
+  const state = clusterState(cluster);
+  if (state === 'Connected') return null;
+  if (state === 'Offline') {
+    return (
+      <Notice tone="danger" title="The agent is not connected">
+        It was lost <Age time={lastTransition(cluster)} relative />. Start it on its host, or restore its network.
+      </Notice>
+    );
+  }
+  const requires = { verb: 'create', resource: CLUSTERS, name: cluster.metadata.name, subresource: 'enrolmenttoken' };
+  return (
+    <Notice
+      tone={state === 'Revoked' ? CLUSTER_TONES[state] : 'info'}
+      title={state === 'Revoked' ? 'The agent was revoked' : 'No agent has connected yet'}
+      action={
+        <ActionButton variant="default" requires={requires} onClick={onEnrol}>
+          Enrol agent
+        </ActionButton>
+      }
+    >
+      Tenant clusters can run here once an agent has enrolled with a new token.
+    </Notice>
+  );
+}
+
+function Overview({ cluster }: { cluster: Cluster }) {
+  const { metadata, spec, status } = cluster;
+  const versions = status?.kubernetesVersions && (
+    <Group gap={6}>
+      {status.kubernetesVersions.map((version) => (
+        <Badge key={version} tone={version === status.defaultKubernetesVersion ? 'info' : 'neutral'}>
+          {version === status.defaultKubernetesVersion ? `${version} (default)` : version}
+        </Badge>
+      ))}
+    </Group>
+  );
+  const facts: Fact[] = [
+    ['Kubernetes versions', versions],
+    ['New tenant clusters', spec?.unusable ? 'Not accepted' : 'Accepted'],
+    ['Owner', <Owner key="owner" owner={spec?.owner} />],
+    ['Created', <Age key="created" time={metadata.creationTimestamp} relative />],
+  ];
+  return (
+    <div className={classes.columns}>
+      <Stack>
+        <Card title="Details">
+          <Facts facts={facts} />
+        </Card>
+        <Card title="Tunnels" description="The agent keeps one to every server." flush>
+          <Tunnels cluster={metadata.name} />
+        </Card>
+      </Stack>
+      <Stack>
+        <Card title="Conditions" flush>
+          <Conditions conditions={status?.conditions} />
+        </Card>
+        <Card title="Events" flush>
+          <ObjectEvents object={cluster} />
+        </Card>
+      </Stack>
+    </div>
+  );
+}
+
+function Tunnels({ cluster }: { cluster: string }) {
+  const { items, loading, error } = useList(SERVERS);
+  if (loading) return <Loading />;
+  if (error) return <ErrorState error={error} />;
+  return (
+    <Feed>
+      {items.map(({ metadata: { name }, spec, status }) => {
+        const open = status?.agents?.includes(cluster);
+        const state = status?.online ? (open ? 'Connected' : 'Not connected') : 'The server is offline';
+        return (
+          <FeedItem
+            key={name}
+            icon={open ? CircleCheck : CircleDashed}
+            tone={open ? 'success' : 'neutral'}
+            title={<AppLink to={withSearch('/regions', { server: name })}>{name}</AppLink>}
+            note={`${state} · ${spec?.tunnel}`}
+          />
+        );
+      })}
+    </Feed>
+  );
+}
+
+function Settings({ cluster }: { cluster: Cluster }) {
+  const editor = useEditor(CLUSTERS, cluster);
+  return (
+    <Card>
+      <ObjectForm editor={editor}>
+        <ClusterFields editor={editor} />
+      </ObjectForm>
+    </Card>
+  );
 }
