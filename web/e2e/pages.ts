@@ -22,6 +22,15 @@ export const PAGES: Record<string, string> = {
   projects: '/projects',
 
   regions: '/regions',
+  region: '/regions?region=eu',
+  server: '/regions?server=eu-1',
+  'add-server': '/regions?create=true',
+  'connected-clusters': '/clusters',
+  'connect-cluster': '/clusters?create=true',
+  cluster: '/clusters/eu',
+  'cluster-tenants': '/clusters/eu/tenants',
+  'cluster-settings': '/clusters/eu/settings',
+  'enrol-agent': '/clusters/eu?enrol=true',
 
   users: '/access/users',
   'user-create': '/access/users?create=true',

@@ -1,12 +1,15 @@
-import { Autocomplete, Switch, Textarea, TextInput } from '@mantine/core';
+import { Select, Switch, Textarea, TextInput } from '@mantine/core';
 import { useList } from '@/api/live';
 import { REGIONS, type Cluster } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
-import { REGION_ANNOTATION } from './cluster';
+import { REGION_ANNOTATION, regionOf } from './cluster';
 
 /** The fields of a new or an existing connected cluster. */
 export function ClusterFields({ editor }: { editor: Editor<Cluster> }) {
   const regions = useList(REGIONS).items.map(({ metadata }) => metadata.name);
+  const current = regionOf(editor.draft);
+  if (typeof current === 'string' && !regions.includes(current)) regions.push(current);
+  const region = editor.text(['metadata', 'annotations', REGION_ANNOTATION]);
   return (
     <>
       {editor.isNew && (
@@ -18,11 +21,14 @@ export function ClusterFields({ editor }: { editor: Editor<Cluster> }) {
           {...editor.text('metadata.name')}
         />
       )}
-      <Autocomplete
+      <Select
         label="Region"
-        description="An existing region, or the name of a new one."
+        description="Its servers coordinate the tenant clusters that run here."
+        placeholder="No region"
+        allowDeselect
         data={regions}
-        {...editor.text(['metadata', 'annotations', REGION_ANNOTATION])}
+        {...region}
+        value={region.value || null}
       />
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
       <Textarea label="Description" rows={2} {...editor.text('spec.description')} />

@@ -1,7 +1,8 @@
 import { Group, Stack } from '@mantine/core';
-import { useCallback } from 'react';
+import { CircleCheck, CircleDashed } from 'lucide-react';
+import { useMemo } from 'react';
 import { useList, useObject } from '@/api/live';
-import { CLUSTERS, SERVERS, TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import { CLUSTERS, SERVERS, TENANTS, type Cluster } from '@/api/resources';
 import { ActionButton, MoreMenu } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { AppLink } from '@/components/AppLink';
@@ -14,10 +15,9 @@ import { Owner } from '@/components/Owner';
 import { ErrorState, Loading, Notice } from '@/components/states';
 import { useGo, useRouteParams, useSearchParams } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
-import { CircleCheck, CircleDashed } from 'lucide-react';
 import { TenantTable } from '../tenants/TenantTable';
 import { ClusterMenuItems } from './actions';
-import { CLUSTER_TONES, clusterState, connectedSince, lastTransition, regionOf } from './cluster';
+import { clusterState, connectedSince, countTenants, lastTransition, regionOf } from './cluster';
 import { ClusterFields } from './ClusterFields';
 import classes from './clusters.module.css';
 import { ClusterStatus } from './ClusterStatus';
@@ -48,9 +48,9 @@ function Loaded({ cluster }: { cluster: Cluster }) {
   const { name } = cluster.metadata;
   const go = useGo();
   const [params, update] = useSearchParams();
-  const isHosted = useCallback((tenant: Tenant) => tenant.spec?.clusterRef?.cluster === name, [name]);
+  const filter = useMemo(() => ({ cluster: name }), [name]);
   const tenants = useList(TENANTS);
-  const count = tenants.loading || tenants.error ? undefined : tenants.items.filter(isHosted).length;
+  const count = tenants.loading || tenants.error ? undefined : (countTenants(tenants.items).get(name) ?? 0);
   return (
     <Page
       title={name}
@@ -69,7 +69,7 @@ function Loaded({ cluster }: { cluster: Cluster }) {
         base={paths.cluster(name)}
         tabs={[
           { id: 'overview', label: 'Overview', content: <Overview cluster={cluster} /> },
-          { id: 'tenants', label: 'Tenant clusters', count, content: <TenantTable filter={isHosted} /> },
+          { id: 'tenants', label: 'Tenant clusters', count, content: <TenantTable filter={filter} /> },
           { id: 'settings', label: 'Settings', content: <Settings cluster={cluster} /> },
         ]}
       />
@@ -92,7 +92,7 @@ function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => vo
   const requires = { verb: 'create', resource: CLUSTERS, name: cluster.metadata.name, subresource: 'enrolmenttoken' };
   return (
     <Notice
-      tone={state === 'Revoked' ? CLUSTER_TONES[state] : 'info'}
+      tone={state === 'Revoked' ? 'warning' : 'info'}
       title={state === 'Revoked' ? 'The agent was revoked' : 'No agent has connected yet'}
       action={
         <ActionButton variant="default" requires={requires} onClick={onEnrol}>

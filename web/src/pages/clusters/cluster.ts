@@ -69,7 +69,9 @@ export function agentConfig(cluster: Cluster, servers: readonly Server[]): strin
     enrolment_token_file: tokenFile(cluster),
     kube_tools: '/opt/hanse/kube-tools',
   };
-  return [toToml(settings), ...initial.map((server) => `[[server]]\n${toToml(server)}${addressNote(server)}`)].join('\n\n');
+  return [toToml(settings), ...initial.map((server) => `[[server]]\n${toToml(server)}${addressNote(server)}`)].join(
+    '\n\n',
+  );
 }
 
 function addressNote({ address = '' }: { address?: string }): string {

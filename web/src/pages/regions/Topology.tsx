@@ -136,7 +136,9 @@ function RegionShape({ box, clusters, onSelect }: { box: RegionBox } & Pick<Topo
 function describeClusters(clusters: Cluster[]): string {
   const online = clusters.filter(({ status }) => status?.online).length;
   if (clusters.length === 0) return 'No clusters';
-  return online === clusters.length ? plural(online, 'cluster') : `${online} of ${plural(clusters.length, 'cluster')} up`;
+  return online === clusters.length
+    ? plural(online, 'cluster')
+    : `${online} of ${plural(clusters.length, 'cluster')} up`;
 }
 
 function describeServer({ state, role, leads, lag }: ServerHealth): string {

@@ -27,9 +27,10 @@ export function ServerDrawer({ server: health, onClose }: { server: ServerHealth
     ['Tunnel address', spec?.tunnel],
     ['Connected agents', status?.agents && <ClusterLinks names={status.agents} />],
   ];
-  const roundTrips = (status?.roundTrips ?? []).map(
-    ({ server = '', microseconds = 0 }): Fact => [server, formatRoundTrip(microseconds)],
-  );
+  const roundTrips = (status?.roundTrips ?? []).map(({ server = '', microseconds = 0 }): Fact => [
+    server,
+    formatRoundTrip(microseconds),
+  ]);
   return (
     <Drawer opened onClose={onClose} title={`Server ${health.name}`} size="min(560px, 92vw)">
       <Stack>
