@@ -17,7 +17,11 @@ export const PAGES: Record<string, string> = {
   'tenant-sleep': '/tenants/default/demo/sleep',
   'tenant-sharing': '/tenants/ml-research/vision-eval/sharing',
 
+  'tenant-workloads': '/tenants/default/demo/workloads',
+  'tenant-deployment': '/tenants/default/demo/workloads?kind=deployments.apps&object=deployments.apps/default/web',
+  'tenant-logs': '/tenants/default/demo/logs',
   audit: '/audit',
+  'audit-event': '/audit?event=50',
 
   projects: '/projects',
 

@@ -22,7 +22,7 @@ import { command, matcher, parseFilter, rangeEnd, rangeStart, type Filter } from
 import type { Criteria, SearchState } from './search';
 import { useAuditSearch } from './useAuditSearch';
 
-const PAGE_SIZE = 200;
+const PAGE_SIZE = 100;
 /** Pause in typing after which a search starts. */
 const TYPING_MS = 250;
 const TITLE = { title: 'Audit log', description: 'Changes, denied requests, and access to secrets and credentials.' };
