@@ -37,11 +37,10 @@ test('a change appears live, and can be found, read and exported', async ({ page
 });
 
 test('older events are loaded without gaps, back to the first', async ({ page, api }) => {
-  // Dry runs are recorded too, and leave nothing behind.
-  const name = uniqueName('audit');
+  // A list of keys is recorded, and leaves nothing else behind.
   const count = async () => (await api('GET', `${LOFT}/events?limit=1`)).metadata.remainingItemCount + 1;
   for (let missing = 110 - (await count()); missing > 0; missing--) {
-    await api('POST', `${LOFT}/teams?dryRun=All`, { metadata: { name }, spec: {} });
+    await api('GET', `${LOFT}/ownedaccesskeys?limit=1`);
   }
   const last = await api('GET', `${LOFT}/events/${'110'.padStart(20, '0')}`);
   await page.goto(`/ui/audit?until=${new Date(last.spec.at).toISOString()}`);

@@ -30,6 +30,8 @@ export async function hanse(...args: string[]): Promise<string> {
 async function serveLocalBuild(context: BrowserContext): Promise<void> {
   const dist = process.env.HANSE_UI_DIST;
   if (!dist) return;
+  // Chromium takes a page from a route for a public one, and would block its WebSockets to a loopback address.
+  await context.grantPermissions(['local-network-access']);
   await context.route(
     (url) => url.pathname.startsWith('/ui/'),
     async (route) => {

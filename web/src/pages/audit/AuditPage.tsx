@@ -1,6 +1,6 @@
-import { Button, Menu, Text } from '@mantine/core';
+import { Button, Menu, Popover, Text } from '@mantine/core';
 import { useDebouncedValue } from '@mantine/hooks';
-import { ChevronDown, Download, ScrollText, SearchX } from 'lucide-react';
+import { ChevronDown, Download, ScrollText, SearchX, SquareTerminal } from 'lucide-react';
 import { useMemo, useState } from 'react';
 import { AUDIT_EVENTS } from '@/api/resources';
 import { useCan } from '@/api/session';
@@ -47,7 +47,7 @@ const COLUMNS: Column<AuditEvent>[] = [
   {
     id: 'time',
     header: 'Time',
-    width: 168,
+    width: 186,
     cell: ({ spec }) => <span className={classes.time}>{formatTime(spec.at)}</span>,
   },
   { id: 'user', header: 'User', width: 160, cell: (event) => sentence(event).actor },
@@ -89,10 +89,17 @@ function AuditLog() {
     setPausedFor(criteria);
     setPausedAt(undefined);
   }
-  const cli = command(filter);
   const isEmpty = events.length === 0;
   return (
-    <Page {...TITLE} actions={<ExportMenu events={events} />}>
+    <Page
+      {...TITLE}
+      actions={
+        <>
+          <CliPopover filter={filter} />
+          <ExportMenu events={events} />
+        </>
+      }
+    >
       <div className={classes.frame}>
         <AuditFilters filter={filter} events={search.events} />
         <div className={classes.status}>
@@ -116,12 +123,6 @@ function AuditLog() {
           empty={<NoEvents filtered={Object.values(filter).some(Boolean)} more={search.older === 'more'} />}
         />
       </div>
-      <CodeBlock
-        label="CLI equivalent"
-        code={
-          cli.omitted.length > 0 ? `# The CLI cannot filter by ${cli.omitted.join(' or ')}.\n${cli.text}` : cli.text
-        }
-      />
       {params.event && <EventDrawer sequence={Number(params.event)} onClose={() => update({ event: '' })} />}
     </Page>
   );
@@ -195,5 +196,26 @@ function ExportMenu({ events }: { events: AuditEvent[] }) {
         </Menu.Item>
       </Menu.Dropdown>
     </Menu>
+  );
+}
+
+function CliPopover({ filter }: { filter: Filter }) {
+  const { text, omitted } = command(filter);
+  return (
+    <Popover position="bottom-end" width={460} shadow="md" trapFocus returnFocus>
+      <Popover.Target>
+        <Button variant="default" leftSection={<SquareTerminal size={14} />}>
+          CLI
+        </Button>
+      </Popover.Target>
+      <Popover.Dropdown p="xs">
+        <CodeBlock label="CLI equivalent" code={text} />
+        {omitted.length > 0 && (
+          <Text size="xs" c="dimmed" mt={6}>
+            The command has no filter for the {omitted.join(' or the ')}.
+          </Text>
+        )}
+      </Popover.Dropdown>
+    </Popover>
   );
 }

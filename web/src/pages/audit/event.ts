@@ -36,6 +36,7 @@ export const RESULT_TONES = { Succeeded: 'success', Denied: 'danger', Failed: 'w
 
 export const annotation = (event: AuditEvent, name: string) => event.status.annotations?.[name] ?? '';
 export const userOf = (event: AuditEvent) => event.status.user?.username ?? '';
+const isDryRun = (event: AuditEvent) => /[?&]dryRun=All(&|$)/.test(event.status.requestURI ?? '');
 const slashed = (...parts: (string | undefined)[]) => parts.filter(Boolean).join('/');
 
 /** Returns the resource with its subresource, such as `pods/exec`. */
@@ -87,6 +88,7 @@ const NOUNS = new Map([
   ['identityproviders', 'identity provider'],
   ['deletedvirtualclusters', 'deleted tenant cluster'],
   ['scopedtokens', 'scoped token'],
+  ['signouts', 'sign-out record'],
   ['jointokens', 'join token'],
   ['projectsecrets', 'project secret'],
   ['sharedsecrets', 'shared secret'],
@@ -181,7 +183,7 @@ export function sentence(event: AuditEvent): Sentence {
     actor,
     action: action(event),
     object: objectRef ? (objectRef.name ?? '') : objectOf(event),
-    place: where ? `in ${where}` : '',
+    place: [where && `in ${where}`, isDryRun(event) && '(dry run)'].filter(Boolean).join(' '),
   };
 }
 
@@ -195,14 +197,17 @@ const NOT_CHANGES = /^(selves|scopedtokens|\w+reviews)$|\/(exec|attach|portforwa
 /** Returns true for a change that a person made. Sign-ins, which create and delete access keys, are not changes. */
 export function isChangeByPerson(event: AuditEvent): boolean {
   const { verb = '', requestURI = '', objectRef } = event.status;
+  // A request that deletes a user, for example, also has an event for each of the user's keys.
+  const isSideEffect = /^(accesskeys|signouts)$/.test(resourceOf(event)) && !requestURI.includes(resourceOf(event));
   return (
     ['create', 'update', 'patch', 'delete', 'deletecollection', 'sleep', 'wake'].includes(verb) &&
     objectRef !== undefined &&
     !NOT_CHANGES.test(resourceOf(event)) &&
     resultOf(event) === 'Succeeded' &&
+    !isSideEffect &&
     !userOf(event).startsWith('system:') &&
     !requestURI.startsWith('/auth/') &&
-    !/[?&]dryRun=/.test(requestURI)
+    !isDryRun(event)
   );
 }
 

@@ -12,17 +12,31 @@ import { headings, health, rows, shownHeadings, type Heading, type Row } from '.
 import { useDrawer } from './useDrawer';
 
 /** Columns whose values are long, so that they share the remaining space. */
-const FLEXIBLE = ['Images', 'Message', 'Port(s)', 'Volume'];
+const FLEXIBLE = ['Images', 'Object', 'Message', 'Port(s)', 'Volume'];
 const WIDTHS = new Map([
-  ['Status', 150],
+  ['Status', 140],
   ['Ready', 70],
   ['Restarts', 76],
   ['Last Seen', 90],
-  ['Type', 110],
-  ['Reason', 160],
-  ['Object', 220],
+  ['Type', 100],
+  ['Reason', 150],
+  ['Desired', 76],
+  ['Active', 70],
+  ['Suspend', 80],
 ]);
-const WIDE_ONLY = ['IP', 'External-IP', 'Up-to-date', 'Access Modes', 'StorageClass', 'Volume'];
+const WIDE_ONLY = [
+  'IP',
+  'Node',
+  'Internal-IP',
+  'External-IP',
+  'Available',
+  'Duration',
+  'Up-to-date',
+  'Access Modes',
+  'StorageClass',
+  'Volume',
+  'Object',
+];
 
 export function StatusBadge({ status }: { status: string }) {
   return status ? <Badge tone={health(status)}>{status.slice(0, 80)}</Badge> : null;

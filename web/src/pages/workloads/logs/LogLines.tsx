@@ -32,9 +32,10 @@ export function LogLines({ label, lines: latest, filter, wrap, timestamps }: Pro
     overscan: 20,
   });
   const total = virtualizer.getTotalSize();
+  const height = virtualizer.scrollRect?.height;
   useLayoutEffect(() => {
     if (!held && scroller.current) scroller.current.scrollTop = scroller.current.scrollHeight;
-  }, [held, lines, total]);
+  }, [held, lines, total, height]);
   const onScroll = ({ currentTarget: { scrollTop, scrollHeight, clientHeight } }: UIEvent) => {
     if (scrollHeight - scrollTop - clientHeight < LINE_HEIGHT) setHeld(undefined);
     else if (scrollTop < lastTop.current) setHeld(lines);
