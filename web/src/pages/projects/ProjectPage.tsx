@@ -1,5 +1,115 @@
-import { Page } from '@/components/Page';
+import { Group, Switch, Text } from '@mantine/core';
+import { Lock } from 'lucide-react';
+import { useMemo } from 'react';
+import { useObject } from '@/api/live';
+import { PROJECTS, type Project } from '@/api/resources';
+import { ActionButton } from '@/components/actions';
+import { Age } from '@/components/Age';
+import { Badge } from '@/components/Badge';
+import { ObjectForm } from '@/components/editor/ObjectForm';
+import { useEditor } from '@/components/editor/useEditor';
+import { Owner } from '@/components/Owner';
+import { Card, ObjectPage, Page, PageTabs } from '@/components/Page';
+import { useRouteParams } from '@/lib/navigation';
+import { paths } from '@/lib/paths';
+import { projectNamespace } from '@/lib/tenant';
+import { TenantTable } from '../tenants/TenantTable';
+import { useCreateTenant, useDeleteProject } from './actions';
+import { EditGuard } from './EditGuard';
+import { GeneralFields } from './GeneralFields';
+import { MembersTab } from './MembersTab';
+import { allowedClusters, NON_DELETABLE, summarize, templatePolicy } from './policy';
+import { PolicyTab } from './PolicyTab';
+import { QuotasTab } from './QuotasTab';
+import { SecretsTab } from './SecretsTab';
+
+const BREADCRUMBS = [{ label: 'Projects', to: '/projects' }];
 
 export default function ProjectPage() {
-  return <Page title="ProjectPage">PLACEHOLDER</Page>;
+  const { name = '' } = useRouteParams();
+  return (
+    <ObjectPage state={useObject(PROJECTS, name)} title={name} breadcrumbs={BREADCRUMBS}>
+      {(project) => <Details key={project.metadata.uid} project={project} />}
+    </ObjectPage>
+  );
+}
+
+function Details({ project }: { project: Project }) {
+  const { metadata, spec } = project;
+  const filter = useMemo(() => ({ project: metadata.name }), [metadata.name]);
+  const { tab } = useRouteParams();
+  const badge = metadata.deletionTimestamp ? (
+    <Badge tone="warning">Terminating</Badge>
+  ) : (
+    metadata.annotations?.[NON_DELETABLE] === 'true' && <Badge icon={Lock}>Protected</Badge>
+  );
+  return (
+    <Page
+      title={metadata.name}
+      breadcrumbs={BREADCRUMBS}
+      badge={badge}
+      description={[spec?.displayName, spec?.description].filter(Boolean).join(' · ')}
+      actions={
+        <ActionButton {...useCreateTenant(project)} variant={tab ? 'default' : undefined}>
+          Create tenant cluster
+        </ActionButton>
+      }
+      facts={[
+        ['Owner', <Owner key="owner" owner={spec?.owner} />],
+        ['Templates', summarize(templatePolicy(project).allowed)],
+        ['Connected clusters', summarize(allowedClusters(project))],
+        ['Namespace', projectNamespace(metadata.name)],
+        ['Created', <Age key="age" time={metadata.creationTimestamp} relative />],
+      ]}
+    >
+      <PageTabs
+        base={paths.project(metadata.name)}
+        tabs={[
+          { id: 'tenants', label: 'Tenant clusters', content: <TenantTable filter={filter} /> },
+          {
+            id: 'members',
+            label: 'Members',
+            count: spec?.members?.length ?? 0,
+            content: <MembersTab project={project} />,
+          },
+          { id: 'quotas', label: 'Quotas', content: <QuotasTab project={project} /> },
+          { id: 'allowed', label: 'Templates and clusters', content: <PolicyTab project={project} /> },
+          { id: 'secrets', label: 'Secrets', content: <SecretsTab project={project} /> },
+          { id: 'settings', label: 'Settings', content: <Settings project={project} /> },
+        ]}
+      />
+    </Page>
+  );
+}
+
+function Settings({ project }: { project: Project }) {
+  const editor = useEditor(PROJECTS, project);
+  const protection = ['metadata', 'annotations', NON_DELETABLE];
+  return (
+    <>
+      <Card>
+        <ObjectForm editor={editor}>
+          <EditGuard requires={editor.requires}>
+            <GeneralFields editor={editor} />
+            <Switch
+              mt={8}
+              label="Protect from deletion"
+              description="Nobody can delete the project until this is turned off."
+              checked={editor.text(protection).value === 'true'}
+              error={editor.errorAt(protection)}
+              onChange={({ currentTarget }) => editor.set(protection, currentTarget.checked ? 'true' : undefined)}
+            />
+          </EditGuard>
+        </ObjectForm>
+      </Card>
+      <Card>
+        <Group justify="space-between">
+          <Text c="dimmed">Deleting the project also deletes its tenant clusters and secrets.</Text>
+          <ActionButton {...useDeleteProject(project)} variant="default">
+            Delete project
+          </ActionButton>
+        </Group>
+      </Card>
+    </>
+  );
 }

@@ -1,0 +1,219 @@
+import { ActionIcon, Group, Stack, Text, TextInput, Title } from '@mantine/core';
+import { Gauge, Pencil, RefreshCw, X } from 'lucide-react';
+import { useMemo, useState } from 'react';
+import { PROJECTS, type Project } from '@/api/resources';
+import { ActionButton } from '@/components/actions';
+import { Age } from '@/components/Age';
+import { Badge } from '@/components/Badge';
+import { FormDrawer } from '@/components/editor/ObjectForm';
+import { useEditor, type Editor } from '@/components/editor/useEditor';
+import { Owner } from '@/components/Owner';
+import { Card } from '@/components/Page';
+import { EmptyState, ErrorState, Loading } from '@/components/states';
+import { DataTable, type Column } from '@/components/table/DataTable';
+import { UsageBar } from '@/components/UsageBar';
+import { useSearchParams } from '@/lib/navigation';
+import { changeField } from './actions';
+import { AddKey } from './AddKey';
+import { ALL, templatePolicy } from './policy';
+import classes from './projects.module.css';
+import { QuotaMeter } from './QuotaMeter';
+import {
+  parseQuantity,
+  QUOTA_LABELS,
+  quotaCommands,
+  quotaLabel,
+  quotaStatus,
+  sortedResources,
+  usageOf,
+  type Amounts,
+  type QuotaUsage,
+} from './quotas';
+import { useQuotaUsage } from './quotaUsage';
+
+export function QuotasTab({ project }: { project: Project }) {
+  const [params, update] = useSearchParams();
+  const { projects, error, readAt, refetch } = useQuotaUsage();
+  const counted = projects?.find(({ metadata }) => metadata.uid === project.metadata.uid);
+  const { quotas } = project.spec ?? {};
+  const hasLimits = Object.keys({ ...quotas?.project, ...quotas?.user }).length > 0;
+  const edit = (
+    <ActionButton
+      icon={Pencil}
+      requires={changeField(project, 'quotas')}
+      onClick={() => update({ edit: 'true' }, { push: true })}
+    >
+      {hasLimits ? 'Edit quotas' : 'Set quotas'}
+    </ActionButton>
+  );
+  return (
+    <>
+      {hasLimits ? (
+        <>
+          <Group gap={8}>
+            <Text c="dimmed" flex={1} miw={240}>
+              Counted <Age time={readAt} relative />, and again whenever a tenant cluster changes. Refresh to see
+              changes inside them.
+            </Text>
+            <ActionButton variant="default" icon={RefreshCw} onClick={refetch}>
+              Refresh
+            </ActionButton>
+            {edit}
+          </Group>
+          {error ? <ErrorState error={error} /> : counted ? <Usage project={counted} /> : <Loading />}
+        </>
+      ) : (
+        <Card>
+          <EmptyState icon={Gauge} title="No quotas" action={edit}>
+            An administrator can limit the number of tenant clusters, and the CPUs, memory and GPUs that they use.
+          </EmptyState>
+        </Card>
+      )}
+      {params.edit && <EditQuotas project={project} onClose={() => update({ edit: undefined })} />}
+    </>
+  );
+}
+
+const ownerName = ({ owner }: QuotaUsage) => owner?.user ?? owner?.team;
+
+const OWNER_COLUMNS: Column<QuotaUsage>[] = [
+  { id: 'owner', header: 'Owner', value: ownerName, cell: ({ owner }) => <Owner owner={owner} /> },
+  { id: 'limit', header: 'Limit', value: (usage) => usage.label },
+  { id: 'usage', header: 'Usage', value: (usage) => usage.fraction, cell: (usage) => <QuotaMeter usage={usage} /> },
+];
+
+function Usage({ project }: { project: Project }) {
+  const usage = useMemo(() => usageOf(project), [project]);
+  const owners = useMemo(() => usage.filter(({ owner }) => owner), [usage]);
+  const total = usage.filter(({ owner }) => !owner);
+  const status = quotaStatus(project);
+  const perOwner = sortedResources(status.user?.limit).map(
+    (name) => `${quotaLabel(name)}: ${status.user?.limit?.[name]}`,
+  );
+  return (
+    <>
+      {total.length > 0 && (
+        <Card title="Whole project">
+          <div className={classes.meters}>
+            {total.map((item) => (
+              <Meter key={item.resource} usage={item} clusters={status.project?.clusters} />
+            ))}
+          </div>
+        </Card>
+      )}
+      {perOwner.length > 0 && (
+        <Card title="Each owner" description={perOwner.join(' · ')} flush>
+          <DataTable
+            bare
+            label="Usage by owner"
+            list={{ items: owners }}
+            columns={OWNER_COLUMNS}
+            defaultSort="-usage"
+            rowKey={({ owner, resource }) => JSON.stringify([owner, resource])}
+            empty={<EmptyState title="Nobody owns a tenant cluster here yet" />}
+          />
+        </Card>
+      )}
+    </>
+  );
+}
+
+function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<string, { used?: Amounts }> }) {
+  const { resource, label, used, limit, fraction } = usage;
+  const shares = Object.entries(clusters).flatMap(([name, cluster]) => {
+    const amount = cluster.used?.[resource] ?? '0';
+    return parseQuantity(amount) > 0 ? `${amount} on ${name}` : [];
+  });
+  return (
+    <Stack gap={6} role="group" aria-label={label}>
+      <Group justify="space-between" gap={8} wrap="nowrap" h={20}>
+        <Text fw={500} truncate title={resource}>
+          {label}
+        </Text>
+        {fraction >= 1 && (
+          <Badge tone="danger">{parseQuantity(used) > parseQuantity(limit) ? 'Exceeded' : 'Full'}</Badge>
+        )}
+      </Group>
+      <Text c="dimmed" className={classes.amount}>
+        <Text span size="xl" fw={600} c="var(--text)">
+          {used}
+        </Text>{' '}
+        of {limit}
+      </Text>
+      <UsageBar ratio={fraction} label={label} />
+      <Text size="xs" c="dimmed">
+        {shares.join(' · ') || (parseQuantity(used) > 0 ? 'Not placed yet' : 'Not in use')}
+      </Text>
+    </Stack>
+  );
+}
+
+function EditQuotas({ project, onClose }: { project: Project; onClose: () => void }) {
+  const editor = useEditor(PROJECTS, project);
+  const { name } = project.metadata;
+  return (
+    <FormDrawer
+      title={`Quotas of ${name}`}
+      editor={{ ...editor, requires: changeField(project, 'quotas') }}
+      cli={quotaCommands(name, editor.original.spec?.quotas, editor.draft.spec?.quotas)}
+      onClose={onClose}
+    >
+      <Limits editor={editor} scope="project" title="Whole project" />
+      <Limits editor={editor} scope="user" title="Each owner" />
+      <Text c="dimmed" size="xs">
+        Amounts are Kubernetes quantities, such as 10, 500m or 64Gi. A limit below the current usage deletes nothing.
+      </Text>
+    </FormDrawer>
+  );
+}
+
+function Limits({ editor, scope, title }: { editor: Editor<Project>; scope: 'project' | 'user'; title: string }) {
+  const [added, setAdded] = useState<string>();
+  const limits = editor.draft.spec?.quotas?.[scope] ?? {};
+  const set = (name: string, value: string | undefined) => editor.set(['spec', 'quotas', scope, name], value);
+  const templates = templatePolicy(editor.original).allowed.filter((name) => name !== ALL);
+  const suggestions = [...QUOTA_LABELS.keys(), ...templates.map((name) => `virtualclusterinstances.template=${name}`)];
+  return (
+    <Stack gap={8} mb={12} role="group" aria-label={title}>
+      <Title order={3}>{title}</Title>
+      {Object.entries(limits).map(([name, limit]) => {
+        const [label, error] = [quotaLabel(name), editor.errorAt(`spec.quotas.${scope}[${name}]`)];
+        return (
+          <TextInput
+            key={name}
+            aria-label={label}
+            autoFocus={name === added}
+            value={limit}
+            error={error}
+            onChange={({ currentTarget }) => set(name, currentTarget.value.trim())}
+            inputContainer={(input) => (
+              <div className={classes.pair}>
+                <div>
+                  <Text truncate>{label}</Text>
+                  <Text size="xs" c="dimmed" truncate>
+                    {label !== name && name}
+                  </Text>
+                </div>
+                {input}
+                <ActionIcon size={32} aria-label={`Remove ${label}`} onClick={() => set(name, undefined)}>
+                  <X size={14} />
+                </ActionIcon>
+              </div>
+            )}
+          />
+        );
+      })}
+      <AddKey
+        label="Resource to limit"
+        placeholder="Resource, such as requests.cpu"
+        action="Add limit"
+        suggestions={suggestions}
+        existing={Object.keys(limits)}
+        onAdd={(name) => {
+          set(name, '');
+          setAdded(name);
+        }}
+      />
+    </Stack>
+  );
+}

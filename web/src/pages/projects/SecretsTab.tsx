@@ -1,0 +1,255 @@
+import { ActionIcon, Drawer, Group, Stack, Text, Textarea, TextInput, Title } from '@mantine/core';
+import { Eye, EyeOff, KeyRound, Pencil, Plus, Trash2, X } from 'lucide-react';
+import { useState } from 'react';
+import { useList } from '@/api/live';
+import { objectKey, PROJECT_SECRETS, type Project, type ProjectSecret } from '@/api/resources';
+import { remove } from '@/api/write';
+import { ActionButton, ActionMenuItem } from '@/components/actions';
+import { Age } from '@/components/Age';
+import { CodeBlock, CopyIcon } from '@/components/CodeBlock';
+import { confirm } from '@/components/ConfirmDialog';
+import { FormDrawer } from '@/components/editor/ObjectForm';
+import { useEditor, type Editor } from '@/components/editor/useEditor';
+import { Owner } from '@/components/Owner';
+import { EmptyState, Notice } from '@/components/states';
+import { DataTable, type Column } from '@/components/table/DataTable';
+import { command } from '@/lib/format';
+import { useSearchParams } from '@/lib/navigation';
+import { projectNamespace } from '@/lib/tenant';
+import { terminatingReason } from './actions';
+import { AddKey } from './AddKey';
+import classes from './projects.module.css';
+import { decodeValue, encodeValue, redactSecret } from './secrets';
+
+/** Stands for a hidden value. It has the same length for all, so that it reveals nothing. */
+const MASK = '••••••••••••';
+
+const COLUMNS: Column<ProjectSecret>[] = [
+  { id: 'name', header: 'Name', width: 190, value: ({ metadata }) => metadata.name },
+  { id: 'description', header: 'Description', value: ({ spec }) => spec?.description || spec?.displayName },
+  { id: 'keys', header: 'Keys', value: ({ spec }) => Object.keys(spec?.data ?? {}).join(', ') },
+  {
+    id: 'owner',
+    header: 'Owner',
+    width: 120,
+    value: ({ spec }) => spec?.owner?.user ?? spec?.owner?.team,
+    cell: ({ spec }) => <Owner owner={spec?.owner} />,
+  },
+  {
+    id: 'age',
+    header: 'Age',
+    width: 64,
+    unsearchable: true,
+    value: ({ metadata }) => -Date.parse(metadata.creationTimestamp ?? ''),
+    cell: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
+  },
+];
+
+const action = (verb: string, { metadata: { namespace, name } }: ProjectSecret) => ({
+  verb,
+  resource: PROJECT_SECRETS,
+  namespace,
+  name,
+});
+
+function deleteSecret(secret: ProjectSecret): void {
+  const { name, namespace } = secret.metadata;
+  confirm({
+    title: `Delete secret ${name}?`,
+    body: 'Its values cannot be restored, and the Secrets in tenant clusters that refer to it are no longer updated.',
+    action: 'Delete secret',
+    danger: true,
+    cli: command('kubectl', '--context', 'hanse_management', '-n', namespace, 'delete', 'projectsecret', name),
+    run: () => remove(PROJECT_SECRETS, secret),
+  });
+}
+
+export function SecretsTab({ project }: { project: Project }) {
+  const namespace = projectNamespace(project.metadata.name);
+  const list = useList(PROJECT_SECRETS, { namespace });
+  const [params, update] = useSearchParams();
+  const selected = list.items.find(({ metadata }) => metadata.name === params.secret);
+  const open = ({ metadata }: ProjectSecret, edit?: string) => update({ secret: metadata.name, edit }, { push: true });
+  const close = () => update({ secret: undefined, edit: undefined, create: undefined });
+  return (
+    <>
+      {params.secret && !selected && !list.loading && !list.error && (
+        <Notice tone="warning">There is no secret {params.secret}.</Notice>
+      )}
+      <DataTable
+        label="Secrets"
+        list={list}
+        columns={COLUMNS}
+        defaultSort="name"
+        rowKey={objectKey}
+        onRowClick={(secret) => open(secret)}
+        rowMenu={(secret) => (
+          <>
+            <ActionMenuItem icon={Pencil} requires={action('patch', secret)} onClick={() => open(secret, 'true')}>
+              Edit
+            </ActionMenuItem>
+            <ActionMenuItem
+              icon={Trash2}
+              requires={action('delete', secret)}
+              onClick={() => deleteSecret(secret)}
+              danger
+            >
+              Delete
+            </ActionMenuItem>
+          </>
+        )}
+        toolbar={
+          <ActionButton
+            icon={Plus}
+            requires={{ verb: 'create', resource: PROJECT_SECRETS, namespace }}
+            disabledReason={terminatingReason(project)}
+            onClick={() => update({ create: 'true' }, { push: true })}
+          >
+            Create secret
+          </ActionButton>
+        }
+        empty={
+          <EmptyState icon={KeyRound} title="No secrets yet">
+            Create a secret to share credentials with the project's tenant clusters, and to change them in one place.
+          </EmptyState>
+        }
+      />
+      {params.create && <SecretForm secret={{ metadata: { name: '', namespace } }} onClose={close} />}
+      {selected && params.edit && <SecretForm key={selected.metadata.uid} secret={selected} onClose={close} />}
+      {selected && !params.edit && (
+        <SecretDrawer secret={selected} onEdit={() => update({ edit: 'true' })} onClose={close} />
+      )}
+    </>
+  );
+}
+
+function SecretDrawer({ secret, onEdit, onClose }: { secret: ProjectSecret; onEdit: () => void; onClose: () => void }) {
+  const { metadata, spec } = secret;
+  const values = Object.entries(spec?.data ?? {});
+  const usage = [
+    command('kubectl', 'create', 'secret', 'generic', metadata.name),
+    command('kubectl', 'label', 'secret', metadata.name, `loft.sh/project-secret-name=${metadata.name}`),
+  ];
+  return (
+    <Drawer opened onClose={onClose} title={`Secret ${metadata.name}`} size="min(640px, 92vw)">
+      <Stack>
+        <Group justify="space-between" wrap="nowrap">
+          <Text c="dimmed">{[spec?.displayName, spec?.description].filter(Boolean).join(' · ')}</Text>
+          <ActionButton variant="default" flex="none" icon={Pencil} requires={action('patch', secret)} onClick={onEdit}>
+            Edit
+          </ActionButton>
+        </Group>
+        {values.length === 0 && <EmptyState title="No values yet">Edit the secret to add a key.</EmptyState>}
+        {values.map(([key, value]) => (
+          <Value key={`${metadata.uid}/${key}`} name={key} base64={value} stored />
+        ))}
+        <Stack gap={6} mt={8}>
+          <Title order={3}>Use it in a tenant cluster</Title>
+          <Text c="dimmed">Hanse copies the values into every Secret with this label, and keeps them current.</Text>
+          <CodeBlock label="commands for a tenant cluster" code={usage.join('\n')} />
+        </Stack>
+      </Stack>
+    </Drawer>
+  );
+}
+
+interface ValueProps {
+  name: string;
+  base64: string;
+  /** True if the value came from the server. It then enters the page only when the user asks to see it. */
+  stored: boolean;
+  error?: string;
+  /** Makes the value editable. `undefined` removes the key. */
+  onChange?: (base64: string | undefined) => void;
+}
+
+function Value({ name, base64, stored, error, onChange }: ValueProps) {
+  const [shown, setShown] = useState(false);
+  // Text that the user types may pass through the stored value, and must not vanish then.
+  const [typed, setTyped] = useState(false);
+  const text = decodeValue(base64);
+  const isWithheld = stored && !shown && !typed;
+  const visible = text ?? base64;
+  // Typing replaces a value that is withheld, so a user can change it without seeing it.
+  const withheld = onChange ? '' : MASK;
+  return (
+    <Textarea
+      label={name}
+      className={classes.value}
+      wrapperProps={{ 'data-hidden': (!shown && !isWithheld) || undefined }}
+      description={shown && text === undefined && 'This value is not text. It is shown in base64.'}
+      value={isWithheld ? withheld : visible}
+      placeholder={isWithheld ? 'Unchanged. Type to replace it' : undefined}
+      readOnly={!onChange || (shown && text === undefined)}
+      rows={shown ? Math.min(visible.split('\n').length, 10) : 1}
+      autoFocus={!stored && base64 === ''}
+      autoComplete="off"
+      spellCheck={false}
+      error={error}
+      onChange={({ currentTarget }) => {
+        setTyped(true);
+        onChange?.(encodeValue(currentTarget.value));
+      }}
+      inputContainer={(input) => (
+        <Group gap={4} wrap="nowrap">
+          <div style={{ flex: 1 }}>{input}</div>
+          <ActionIcon size={26} aria-label={`${shown ? 'Hide' : 'Show'} ${name}`} onClick={() => setShown(!shown)}>
+            {shown ? <EyeOff size={14} /> : <Eye size={14} />}
+          </ActionIcon>
+          {onChange ? (
+            <ActionIcon size={26} aria-label={`Remove ${name}`} onClick={() => onChange(undefined)}>
+              <X size={14} />
+            </ActionIcon>
+          ) : (
+            <CopyIcon text={visible} label={name} />
+          )}
+        </Group>
+      )}
+    />
+  );
+}
+
+function SecretForm({ secret, onClose }: { secret: ProjectSecret; onClose: () => void }) {
+  const editor = useEditor(PROJECT_SECRETS, secret);
+  return (
+    <FormDrawer
+      title={editor.isNew ? 'Create a secret' : `Edit secret ${secret.metadata.name}`}
+      editor={editor}
+      redact={(object) => redactSecret(object, editor.original)}
+      onClose={onClose}
+    >
+      {editor.isNew && <TextInput label="Name" required data-autofocus {...editor.text('metadata.name')} />}
+      <TextInput label="Display name" {...editor.text('spec.displayName')} />
+      <TextInput label="Description" {...editor.text('spec.description')} />
+      <Values editor={editor} />
+      <Notice tone="neutral">Every member with the role User or Admin can read these values.</Notice>
+    </FormDrawer>
+  );
+}
+
+function Values({ editor }: { editor: Editor<ProjectSecret> }) {
+  const data = editor.draft.spec?.data ?? {};
+  const set = (key: string, value: string | undefined) => editor.set(['spec', 'data', key], value);
+  return (
+    <Stack gap={8} mt={8}>
+      <Title order={3}>Values</Title>
+      {Object.entries(data).map(([key, value]) => (
+        <Value
+          key={key}
+          name={key}
+          base64={value}
+          stored={value === editor.original.spec?.data?.[key]}
+          error={editor.errorAt(`spec.data[${key}]`)}
+          onChange={(next) => set(key, next)}
+        />
+      ))}
+      <AddKey
+        label="New key"
+        placeholder="Key, such as password"
+        action="Add key"
+        existing={Object.keys(data)}
+        onAdd={(key) => set(key, '')}
+      />
+    </Stack>
+  );
+}
