@@ -1,0 +1,104 @@
+import { expect, test } from 'vitest';
+import type { Tenant } from '@/api/resources';
+import { DEFAULT_ROLE, memberCommand, withRole } from './members';
+import { toAllowedTemplates } from './policy';
+import { parseQuantity, quotaCommands, usageFingerprint, usageOf } from './quotas';
+import { decodeValue, encodeValue, redactSecret } from './secrets';
+
+test.each([
+  ['10', 10],
+  ['1500m', 1.5],
+  ['.5k', 500],
+  ['2Gi', 2 ** 31],
+  ['1e3', 1000],
+  ['1E', 1e18],
+  ['', Number.NaN],
+  ['3x', Number.NaN],
+])('the quantity "%s" is %d', (text, value) => expect(parseQuantity(text)).toBe(value));
+
+test.each([
+  ['512Mi', '2Gi', 0.25],
+  ['3', '2', 1.5],
+  [undefined, '4', 0],
+  ['0', '0', 0],
+  ['1', '0', 1],
+])('%s of %s is the fraction %d', (used, limit, fraction) => {
+  const quotas = { project: { limit: { memory: limit }, used: { memory: used } } };
+  expect(usageOf({ metadata: { name: 'shop' }, status: { quotas } })).toMatchObject([{ project: 'shop', fraction }]);
+});
+
+test('a per-owner limit has one usage for each user and team', () => {
+  const used = { users: { ann: { pods: '1', secrets: '9' } }, teams: { ops: { pods: '4' } } };
+  expect(
+    usageOf({ metadata: { name: 'shop' }, status: { quotas: { user: { limit: { pods: '4' }, used } } } }),
+  ).toMatchObject([
+    { owner: { user: 'ann' }, fraction: 0.25 },
+    { owner: { team: 'ops' }, fraction: 1 },
+  ]);
+});
+
+test.each<[Partial<Tenant>, boolean]>([
+  [{ metadata: { name: 'a', uid: '2' } }, true],
+  [{ status: { sleep: { sleepingSince: '2026-01-01T00:00:00Z' } } }, true],
+  [{ spec: { owner: { user: 'ann' } } }, true],
+  [{ spec: { templateRef: { name: 'small' } } }, true],
+  [{ spec: { description: 'text' } }, false],
+])('the change %j affects usage: %s', (change, expected) => {
+  const tenant = { metadata: { name: 'a', uid: '1' } };
+  expect(usageFingerprint([], [{ ...tenant, ...change }]) !== usageFingerprint([], [tenant])).toBe(expected);
+});
+
+test('quota commands contain only the changes', () => {
+  const before = { project: { pods: '1', cpu: '2', memory: '1Gi' } };
+  expect(quotaCommands('shop', before, { project: { pods: '5', cpu: '2' }, user: { pods: '1' } }).split('\n')).toEqual([
+    'hanse quota set --project shop pods=5',
+    'hanse quota unset --project shop memory',
+    'hanse quota set --project shop --per-user pods=1',
+  ]);
+});
+
+test.each([
+  ['User', 'ann', 'new', 'User ann new, Team ann b'],
+  ['Team', 'ann', undefined, 'User ann a, User ann c'],
+  ['User', 'bob', 'new', 'User ann a, Team ann b, User ann c, User bob new'],
+] as const)('giving %s %s the role %s leaves: %s', (kind, name, role, expected) => {
+  const members = [
+    { kind: 'User', name: 'ann', clusterRole: 'a' },
+    { kind: 'Team', name: 'ann', clusterRole: 'b' },
+    { kind: 'User', name: 'ann', clusterRole: 'c' },
+  ];
+  const result = withRole(members, { kind, name }, role);
+  expect(result.map((member) => `${member.kind} ${member.name} ${member.clusterRole}`).join(', ')).toBe(expected);
+});
+
+test('a member command uses the short name of a role, and quotes the wildcard', () => {
+  expect(memberCommand('shop', { kind: 'User', name: '*' }, DEFAULT_ROLE)).toBe(
+    "hanse members add --project shop --user '*' --role user",
+  );
+});
+
+test.each([
+  [['a', 'b'], 'b', 'a, b (default), space'],
+  [['*'], 'c', '*, c (default), space'],
+  [['b'], 'a', 'b, space'],
+  [['a'], undefined, 'a, space'],
+])('allowing %j with the default %s gives: %s', (allowed, preferred, expected) => {
+  const entries = [
+    { name: 'a', isDefault: true },
+    { kind: 'SpaceTemplate', name: 'space' },
+  ];
+  const result = toAllowedTemplates(entries, { allowed, preferred });
+  expect(result.map(({ name, isDefault }) => (isDefault ? `${name} (default)` : name)).join(', ')).toBe(expected);
+});
+
+test('secret values are UTF-8 in base64, and other bytes are not decoded', () => {
+  expect(encodeValue('ü\n')).toBe('w7wK');
+  expect(decodeValue('w7wK')).toBe('ü\n');
+  expect(decodeValue('/w==')).toBeUndefined();
+});
+
+test('a redacted secret shows which values changed, and none of them', () => {
+  const secret = (data: Record<string, string>) => ({ metadata: { name: 's' }, spec: { data } });
+  const redacted = redactSecret(secret({ a: 'YQ==', b: 'Yw==' }), secret({ a: 'YQ==', b: 'Yg==' }));
+  expect(redacted.spec?.data).toEqual({ a: '<hidden>', b: '<new value in base64>' });
+});
