@@ -1,5 +1,9 @@
 /** Every page and tab, by name, with a path below /ui that shows the demo data. */
 export const PAGES: Record<string, string> = {
+  'sign-in': '/sign-in',
+  'sign-in-access-key': '/sign-in?method=access-key&reason=ended',
+  'reset-password': '/reset-password',
+
   overview: '/',
 
   'tenant-clusters': '/tenants',
