@@ -1,7 +1,7 @@
 import type { Page } from '@playwright/test';
 import { signedInUser, test, UI_HEADER } from './accounts';
 import { hostilePage, leaveCanary, planAttacks, removeForgedTeams, TENANT, type Plan } from './attacks';
-import { expect } from './fixtures';
+import { expect, LOFT, uniqueName } from './fixtures';
 
 /** A page behind the Service proxy, on the gateway's own origin. */
 const APP = `${TENANT}/api/v1/namespaces/default/services/web:80/proxy/`;
@@ -16,6 +16,8 @@ async function openHostilePage(page: Page, plan: Plan, weaken = (policy: string)
   await page.route(`**${APP}`, (route) =>
     route.fulfill({ headers, contentType: 'text/html', body: hostilePage(plan) }),
   );
+  // Chromium takes a page that Playwright supplies for a public one, and would itself keep it from loopback addresses.
+  await page.context().grantPermissions(['local-network-access']);
   await leaveCanary(page);
   await page.goto(APP);
 }
@@ -58,4 +60,69 @@ test.describe('a page of a tenant', () => {
     expect(await removeForgedTeams(api, plan)).toEqual(['write']);
     expect(await signedInUser(page)).toBe(account.name);
   });
+});
+
+/** Returns markup that would create an element if it were parsed. It has no slash, so it is valid in more fields. */
+const markup = (label: string) => `<img src=x data-injected=${label}>`;
+const texts = (kind: string) => ({ displayName: markup(`${kind}-name`), description: markup(`${kind}-description`) });
+
+/** Opens a path below /ui, and checks that it shows the markup with these labels as text. */
+async function expectText(page: Page, path: string, labels: string[]): Promise<void> {
+  await page.goto(`/ui${path}`);
+  for (const label of labels) await expect(page.getByRole('main'), path).toContainText(markup(label));
+  await expect(page.locator('[data-injected]'), path).toHaveCount(0);
+}
+
+test('display names and descriptions that contain HTML are shown as text', async ({ page, api, account }) => {
+  const { name } = account;
+  const create = (plural: string, spec: object, metadata = {}) =>
+    api('POST', `${LOFT}/${plural}`, { metadata: { name, ...metadata }, spec });
+  const parameters = [{ variable: 'a', label: markup('parameter-name'), description: markup('parameter-description') }];
+  const member = { kind: 'User', group: 'storage.loft.sh', name, clusterRole: 'loft-management-project-admin' };
+  const allowedTemplates = [{ kind: 'VirtualClusterTemplate', group: 'storage.loft.sh', name }];
+  await api('PATCH', `${LOFT}/users/${name}`, { spec: texts('user') });
+  try {
+    await create('teams', { ...texts('team'), users: [name] });
+    await create('virtualclustertemplates', { ...texts('template'), parameters, template: {} });
+    await create('projects', {
+      ...texts('project'),
+      members: [member],
+      allowedTemplates,
+      allowedClusters: [{ name: '*' }],
+    });
+    // No host is in this region, so the tenant cluster starts no process.
+    const annotations = { 'hanse.dev/requested-region': 'nowhere' };
+    await create(`namespaces/p-${name}/virtualclusterinstances`, { ...texts('tenant'), template: {} }, { annotations });
+
+    await expectText(page, `/access/users?q=${name}`, ['user-name']);
+    await expectText(page, `/access/users/${name}`, ['user-name', 'user-description']);
+    await expectText(page, `/access/teams/${name}`, ['team-name', 'team-description', 'user-name']);
+    await expectText(page, `/projects?q=${name}`, ['project-description']);
+    await expectText(page, `/projects/${name}`, ['project-description']);
+    await expectText(page, `/templates?q=${name}`, ['template-description']);
+    await expectText(page, `/templates/${name}`, ['template-description']);
+    await expectText(page, `/tenants/${name}/${name}`, ['tenant-name', 'tenant-description']);
+    const wizard = `/tenants/new?project=${name}`;
+    await expectText(page, wizard, ['template-name', 'template-description']);
+    await expectText(page, `${wizard}&template=${name}&step=parameters`, ['parameter-name', 'parameter-description']);
+  } finally {
+    for (const plural of ['projects', 'virtualclustertemplates', 'teams']) {
+      await expect.soft(api('DELETE', `${LOFT}/${plural}/${name}`)).resolves.toBeDefined();
+    }
+  }
+});
+
+test('HTML that a tenant gets into the log of its control plane is shown as text', async ({ page }) => {
+  const name = uniqueName('hostile');
+  const autoscalers = `${TENANT}/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers`;
+  // The controller manager logs the target that it cannot find.
+  const spec = { maxReplicas: 1, scaleTargetRef: { apiVersion: 'apps/v1', kind: 'Deployment', name: markup(name) } };
+  await expect(
+    await page.request.post(autoscalers, { data: { metadata: { name }, spec }, headers: UI_HEADER }),
+  ).toBeOK();
+  try {
+    await expectText(page, `/tenants/default/demo/logs?component=kube-controller-manager&find=${name}`, [name]);
+  } finally {
+    await page.request.delete(`${autoscalers}/${name}`, { headers: UI_HEADER });
+  }
 });

@@ -29,7 +29,8 @@ export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
       {account.data ? `Stay signed in as ${account.data}` : 'Sign in another way'}
     </Button>
   );
-  if (error && ApiError.from(error).code === 403) {
+  // The status does not tell, because a full quota of keys is forbidden too.
+  if (error && ApiError.from(error).message.includes('sign-in link')) {
     const description = 'A sign-in link works once, and for ten minutes. Run this command to get a new one.';
     return (
       <Frame title="This link is no longer valid" description={description}>
