@@ -1,7 +1,9 @@
+import { useQuery } from '@tanstack/react-query';
 import { Users } from 'lucide-react';
 import { useMemo } from 'react';
+import { request } from '@/api/client';
 import { useList, useObject } from '@/api/live';
-import { PROJECTS, resource, ROLES, TEAMS, USERS, type KubeObject, type Role } from '@/api/resources';
+import { apiPath, PROJECTS, resource, ROLES, TEAMS, USERS, type Role } from '@/api/resources';
 import { MoreMenu } from '@/components/actions';
 import { Badge } from '@/components/Badge';
 import { ObjectForm } from '@/components/editor/ObjectForm';
@@ -18,11 +20,7 @@ import { RoleFields } from './roles/RoleFields';
 import { subjectKey } from './subjects';
 
 /** The read-only view in which the server shows the rules of its built-in roles. */
-const CLUSTER_ROLES = resource<KubeObject & { rules?: Rule[] }>(
-  'rbac.authorization.k8s.io/v1',
-  'ClusterRole',
-  'clusterroles',
-);
+const CLUSTER_ROLES = resource('rbac.authorization.k8s.io/v1', 'ClusterRole', 'clusterroles');
 
 export default function RolePage() {
   const { name = '' } = useRouteParams();
@@ -87,7 +85,12 @@ const RULE_COLUMNS: Column<Rule>[] = [
 ];
 
 function BuiltInRules({ name }: { name: string }) {
-  const { data, loading, error } = useObject(CLUSTER_ROLES, name);
+  const path = apiPath(CLUSTER_ROLES, { name });
+  const {
+    data,
+    isPending: loading,
+    error,
+  } = useQuery({ queryKey: [path], queryFn: () => request<{ rules?: Rule[] }>(path) });
   return (
     <Card title="Rules" description="A built-in role cannot be changed. An asterisk matches everything." flush>
       <DataTable

@@ -48,7 +48,9 @@ export function grants(report: PermissionReport, team?: string): Grant[] {
     ...(report.virtualClusterRoles ?? []).map((entry) => {
       const project = projectOf({ metadata: entry });
       const link = paths.tenant(project, entry.name);
-      return { type: 'Tenant cluster', target: `${project}/${entry.name}`, link, role: entry.role, via: via(entry) };
+      // The report does not distinguish a share from a role in the project.
+      const source = via(entry) === 'Direct' ? 'Project role or share' : via(entry);
+      return { type: 'Tenant cluster', target: `${project}/${entry.name}`, link, role: entry.role, via: source };
     }),
     ...(report.clusterAccessRoles ?? []).flatMap((entry) =>
       entry.clusters.map(({ name }) => ({

@@ -106,7 +106,7 @@ function DisplayName({ name, current }: { name: string; current: string }) {
     <form onSubmit={submit}>
       <TextInput
         label="Display name"
-        description="Only an administrator can change your email address."
+        description="Others see it next to your name."
         value={typed ?? current}
         onChange={(event) => setTyped(event.currentTarget.value)}
         error={save.error && sentence(ApiError.from(save.error).message)}

@@ -54,7 +54,7 @@ function keyColumns(sessions: boolean, withOwner: boolean): Column<AccessKey>[] 
     {
       id: 'owner',
       header: 'Owner',
-      width: 140,
+      width: 160,
       facet: withOwner,
       hidden: !withOwner,
       value: ({ spec }) => spec?.user || `team ${spec?.team}`,
@@ -62,7 +62,7 @@ function keyColumns(sessions: boolean, withOwner: boolean): Column<AccessKey>[] 
     },
     sessions
       ? { id: 'type', header: 'Type', width: 120, facet: true, value: sessionType }
-      : { id: 'scope', header: 'Scope', width: 200, wideOnly: withOwner, value: describeScope },
+      : { id: 'scope', header: 'Scope', wideOnly: withOwner, value: describeScope },
     {
       id: 'used',
       header: 'Last used',

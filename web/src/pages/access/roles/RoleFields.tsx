@@ -1,4 +1,4 @@
-import { ActionIcon, Button, Fieldset, Group, Select, SimpleGrid, Stack, TagsInput, TextInput } from '@mantine/core';
+import { ActionIcon, Button, Fieldset, Group, Select, Stack, TagsInput, TextInput } from '@mantine/core';
 import { Plus, Trash2 } from 'lucide-react';
 import type { Role } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
@@ -78,16 +78,15 @@ function RuleFields({ editor, index }: { editor: Editor<Role>; index: number }) 
           </ActionIcon>
         </Group>
         <TagsInput label="Resources" data={suggested.resources} {...bind('resources')} />
-        <SimpleGrid cols={2} spacing={8}>
-          <TagsInput
-            label="API groups"
-            data={suggested.groups}
-            error={groups.error}
-            value={groups.value.map((group) => group || 'core')}
-            onChange={(values) => groups.onChange(values.map((group) => (group === 'core' ? '' : group)))}
-          />
-          <TagsInput label="Only these names" {...editor.list(`${path}.resourceNames`)} />
-        </SimpleGrid>
+
+        <TagsInput
+          label="API groups"
+          data={suggested.groups}
+          error={groups.error}
+          value={groups.value.map((group) => group || 'core')}
+          onChange={(values) => groups.onChange(values.map((group) => (group === 'core' ? '' : group)))}
+        />
+        <TagsInput label="Only these names" {...editor.list(`${path}.resourceNames`)} />
       </Stack>
     </Fieldset>
   );
