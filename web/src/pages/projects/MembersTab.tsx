@@ -93,13 +93,19 @@ const COLUMNS: Column<Row>[] = [
     facet: true,
     value: (row) => row.role.label,
     cell: ({ role, isOwner }) => (
-      <Badge tone={isOwner || role === BUILT_IN_ROLES[0] ? 'info' : 'neutral'}>{role.label}</Badge>
+      <>
+        {role !== OWNER_ROLE && <Badge>{role.label}</Badge>} {isOwner && <Badge tone="info">Owner</Badge>}
+      </>
     ),
   },
-  { id: 'permissions', header: 'Permissions', cell: (row) => row.role.description },
+  {
+    id: 'permissions',
+    header: 'Permissions',
+    cell: ({ role, isOwner }) => (isOwner ? BUILT_IN_ROLES[0] : role)?.description,
+  },
 ];
 
-const OWNER_ROLE: ProjectRole = { name: 'owner', label: 'Owner', description: 'Has the permissions of an admin' };
+const OWNER_ROLE: ProjectRole = { name: 'owner', label: 'Owner' };
 
 type MemberNames = Partial<Record<'users' | 'teams', { info: { name: string; displayName?: string } }[]>>;
 
@@ -111,18 +117,19 @@ function useRows(project: Project): Row[] {
     placeholderData: (previous) => previous,
   });
   return useMemo(() => {
+    const owner = fromOwner(project.spec?.owner);
     const row = (subject: Subject, role: ProjectRole): Row => {
       const known = names?.[subject.kind === 'User' ? 'users' : 'teams']?.find(
         ({ info }) => info.name === subject.name,
       );
-      return { subject, role, displayName: known?.info.displayName };
+      const isOwner = subject.kind === owner?.kind && subject.name === owner.name;
+      return { subject, role, isOwner, displayName: known?.info.displayName };
     };
-    const owner = fromOwner(project.spec?.owner);
     const members = (project.spec?.members ?? []).map((member) => {
       const { clusterRole: name = '' } = member;
       return row(subjectOf(member), roles.find((role) => role.name === name) ?? { name, label: name });
     });
-    return owner ? [{ ...row(owner, OWNER_ROLE), isOwner: true }, ...members] : members;
+    return owner && !members.some(({ isOwner }) => isOwner) ? [row(owner, OWNER_ROLE), ...members] : members;
   }, [project, names, roles]);
 }
 
@@ -162,7 +169,7 @@ function MemberMenuItems({ project, row }: { project: Project; row: Row }) {
   const { name } = project.metadata;
   const guard = {
     requires: changeMembers(project),
-    disabledReason: row.isOwner && "Change the owner in the project's settings.",
+    disabledReason: row.role === OWNER_ROLE && "Change the owner in the project's settings.",
   };
   const change = () => openDialog((close) => <MemberDialog project={project} row={row} close={close} />);
   const removeMember = () =>

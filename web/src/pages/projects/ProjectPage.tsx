@@ -17,6 +17,7 @@ import { TenantTable } from '../tenants/TenantTable';
 import { useCreateTenant, useDeleteProject } from './actions';
 import { EditGuard } from './EditGuard';
 import { GeneralFields } from './GeneralFields';
+import { countMembers } from './members';
 import { MembersTab } from './MembersTab';
 import { allowedClusters, NON_DELETABLE, summarize, templatePolicy } from './policy';
 import { PolicyTab } from './PolicyTab';
@@ -69,7 +70,7 @@ function Details({ project }: { project: Project }) {
           {
             id: 'members',
             label: 'Members',
-            count: spec?.members?.length ?? 0,
+            count: countMembers(project),
             content: <MembersTab project={project} />,
           },
           { id: 'quotas', label: 'Quotas', content: <QuotasTab project={project} /> },

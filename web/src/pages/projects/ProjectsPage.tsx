@@ -18,6 +18,7 @@ import { paths } from '@/lib/paths';
 import { projectOf } from '@/lib/tenant';
 import { ProjectMenuItems } from './actions';
 import { GeneralFields } from './GeneralFields';
+import { countMembers } from './members';
 import { ALL, toAllowedTemplates } from './policy';
 import { PolicyFields } from './PolicyFields';
 import { QuotaMeter } from './QuotaMeter';
@@ -71,7 +72,7 @@ const COLUMNS: Column<Row>[] = [
     width: 90,
     align: 'right',
     unsearchable: true,
-    value: ({ project }) => project.spec?.members?.length ?? 0,
+    value: ({ project }) => countMembers(project),
   },
   {
     id: 'quota',

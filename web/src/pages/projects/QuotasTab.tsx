@@ -52,8 +52,15 @@ export function QuotasTab({ project }: { project: Project }) {
         <>
           <Group gap={8}>
             <Text c="dimmed" flex={1} miw={240}>
-              Counted <Age time={readAt} relative />, and again whenever a tenant cluster changes. Refresh to see
-              changes inside them.
+              Usage follows changes to tenant clusters. What runs inside them{' '}
+              {readAt ? (
+                <>
+                  was counted <Age time={readAt} relative />
+                </>
+              ) : (
+                'is being counted'
+              )}
+              .
             </Text>
             <ActionButton variant="default" icon={RefreshCw} onClick={refetch}>
               Refresh

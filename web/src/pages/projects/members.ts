@@ -1,6 +1,6 @@
 import type { Project } from '@/api/resources';
 import { command } from '@/lib/format';
-import type { Subject } from '../access/subjects';
+import { fromOwner, subjectKey, type Subject } from '../access/subjects';
 
 export type Member = NonNullable<NonNullable<Project['spec']>['members']>[number];
 
@@ -26,6 +26,12 @@ export function builtInRole(name: string | undefined): ProjectRole | undefined {
 
 export function subjectOf({ kind, name = '' }: Member): Subject {
   return { kind: kind === 'Team' ? 'Team' : 'User', name };
+}
+
+/** Returns the number of users and teams that the project names, including its owner. */
+export function countMembers({ spec }: Project): number {
+  const subjects = [fromOwner(spec?.owner) ?? [], (spec?.members ?? []).map(subjectOf)].flat();
+  return new Set(subjects.map(subjectKey)).size;
 }
 
 export function describeSubject({ kind, name }: Subject): string {

@@ -1,6 +1,5 @@
-import { useThrottledValue } from '@mantine/hooks';
-import { keepPreviousData, useQuery } from '@tanstack/react-query';
-import { useMemo } from 'react';
+import { useQuery } from '@tanstack/react-query';
+import { useEffect, useMemo } from 'react';
 import { request } from '@/api/client';
 import { useList } from '@/api/live';
 import { apiPath, PROJECTS, TENANTS, type Project } from '@/api/resources';
@@ -19,20 +18,20 @@ const MIN_INTERVAL_MS = 1500;
  */
 export function useQuotaUsage() {
   const [projects, tenants] = [useList(PROJECTS), useList(TENANTS)];
-  const watching = !projects.loading && !tenants.loading;
-  const current = useMemo(
-    () => (watching ? usageFingerprint(projects.items, tenants.items) : undefined),
-    [watching, projects.items, tenants.items],
-  );
-  const fingerprint = useThrottledValue(current, MIN_INTERVAL_MS);
-  const { data, error, dataUpdatedAt, refetch } = useQuery({
-    queryKey: ['quota-usage', fingerprint],
-    queryFn: ({ signal }) => request<{ items?: Project[] }>(apiPath(PROJECTS), { signal }),
-    enabled: fingerprint !== undefined,
-    placeholderData: keepPreviousData,
-    // An earlier fingerprint can return with different usage.
-    gcTime: 0,
+  const fingerprint = useMemo(() => usageFingerprint(projects.items, tenants.items), [projects.items, tenants.items]);
+  const enabled = !projects.loading && !tenants.loading;
+  const { data, error, dataUpdatedAt, isFetching, refetch } = useQuery({
+    queryKey: ['quota-usage'],
+    queryFn: async () => ({ fingerprint, items: (await request<{ items?: Project[] }>(apiPath(PROJECTS))).items }),
+    enabled,
   });
+  // A read is never cancelled for a newer change, so that the figures also advance while changes keep coming.
+  const isOutdated = enabled && !isFetching && !error && data?.fingerprint !== fingerprint;
+  useEffect(() => {
+    if (!isOutdated) return;
+    const timer = setTimeout(() => refetch({ cancelRefetch: false }), dataUpdatedAt + MIN_INTERVAL_MS - Date.now());
+    return () => clearTimeout(timer);
+  }, [isOutdated, dataUpdatedAt, refetch]);
   const items: QuotaUsage[] = useMemo(() => data?.items?.flatMap(usageOf) ?? [], [data]);
   return {
     items,
