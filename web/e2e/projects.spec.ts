@@ -123,8 +123,12 @@ test("a project's admin manages members, but not quotas, and can read its templa
   await page.goto(`/ui/projects/${name}/members`);
   await expect(page.getByRole('button', { name: 'Add member' })).toBeEnabled();
   await page.getByRole('link', { name: 'Quotas' }).click();
-  await page.getByRole('button', { name: 'Set quotas' }).focus();
-  await expect(page.getByRole('tooltip')).toContainText('You may not update projects/quotas');
+  // The tooltip exists only once the server has given the reason.
+  await expect(async () => {
+    await page.mouse.move(0, 0);
+    await page.getByRole('button', { name: 'Set quotas' }).hover();
+    await expect(page.getByRole('tooltip')).toContainText('You may not update projects/quotas', { timeout: 5000 });
+  }).toPass();
   await page.getByRole('link', { name: 'Templates and clusters' }).click();
   await page.getByRole('link', { name: 'small' }).click();
   await expect(page.getByText('You can read this template, but not change it.')).toBeVisible();

@@ -26,10 +26,10 @@ export function ContentFields({ editor, index }: ContentProps) {
         w="fit-content"
         aria-label="Section"
         data={[
-          { value: 'settings', label: 'Settings' },
+          { value: 'configuration', label: 'Configuration' },
           { value: 'parameters', label: `Parameters (${count})` },
         ]}
-        value={section === 'parameters' ? section : 'settings'}
+        value={section === 'parameters' ? section : 'configuration'}
         onChange={(value) => update({ section: value === 'parameters' ? value : undefined })}
       />
       {section === 'parameters' ? (
@@ -83,7 +83,7 @@ function TemplateText({
       />
       {error && <Input.Error>{error}</Input.Error>}
       <Text size="xs" c="dimmed">
-        {hint} Insert a parameter with {'{{ .Values.NAME | quote }}'}.
+        {hint} Insert a parameter with <code style={{ whiteSpace: 'nowrap' }}>{'{{ .Values.NAME | quote }}'}</code>.
       </Text>
     </>
   );

@@ -1,5 +1,4 @@
 import { Title } from '@mantine/core';
-import { Plus } from 'lucide-react';
 import { Fragment, useMemo } from 'react';
 import { useList, useObject, type ObjectState } from '@/api/live';
 import { PROJECTS, TEMPLATES, TENANTS, type Template } from '@/api/resources';
@@ -10,14 +9,14 @@ import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
 import { Owner } from '@/components/Owner';
 import { Card, ObjectPage, Page, PageTabs, type Tab } from '@/components/Page';
-import { useGo, useRouteParams } from '@/lib/navigation';
+import { useRouteParams } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
 import { versionsOf } from '../create-tenant/versions';
 import { EditGuard } from '../projects/EditGuard';
 import { GeneralFields } from '../projects/GeneralFields';
 import { allowsTemplate } from '../projects/policy';
 import { TenantTable } from '../tenants/TenantTable';
-import { RolloutBadge, TemplateMenuItems } from './actions';
+import { RolloutBadge, TemplateMenuItems, useCreateFrom } from './actions';
 import { DefinitionTab } from './DefinitionTab';
 import { PaceFields, RolloutTab } from './RolloutTab';
 import { useProjectTemplates } from './useTemplates';
@@ -49,7 +48,7 @@ export default function TemplatePage() {
 function Details({ template }: { template: Template }) {
   const { metadata, spec } = template;
   const { name } = metadata;
-  const go = useGo();
+  const create = useCreateFrom(template);
   const filter = useMemo(() => ({ template: name }), [name]);
   const [tenants, projects] = [useList(TENANTS), useList(PROJECTS)];
   const allowing = projects.items
@@ -73,7 +72,6 @@ function Details({ template }: { template: Template }) {
       { id: 'settings', label: 'Settings', content: <Settings template={template} /> },
     );
   }
-  const unusable = !projects.loading && allowing.length === 0 && 'None of your projects allows this template.';
   return (
     <Page
       title={name}
@@ -82,12 +80,7 @@ function Details({ template }: { template: Template }) {
       description={[spec?.displayName, spec?.description].filter(Boolean).join(' · ')}
       actions={
         <>
-          <ActionButton
-            variant="default"
-            icon={Plus}
-            disabledReason={unusable}
-            onClick={() => go(paths.newTenant({ template: name }))}
-          >
+          <ActionButton variant="default" {...create}>
             Create tenant cluster
           </ActionButton>
           <MoreMenu label={`Actions for ${name}`} bordered>

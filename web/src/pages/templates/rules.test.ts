@@ -32,6 +32,12 @@ test('a new version takes the edits, and leaves its base as it is stored', () =>
   });
 });
 
+test('a new version keeps the edits to other versions', () => {
+  const edited = { version: '1.0.0', parameters: [{ variable: 'a' }] };
+  const draft = { metadata, spec: { versions: [edited, { version: '2.0.0' }] } };
+  expect(branch(versioned('1.0.0', '2.0.0'), draft, 1).spec?.versions?.[0]).toEqual(edited);
+});
+
 test('the first version takes the content of a template without versions', () => {
   const template = { metadata, spec: { description: 'd', parameters: [{ variable: 'a' }] } };
   expect(branch(template, template, -1).spec).toEqual({

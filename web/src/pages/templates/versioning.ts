@@ -40,11 +40,14 @@ export function nextVersion(template: Template, base: string | undefined): strin
   return `${major}.${minor + 1}.0`;
 }
 
-/** Returns the draft with the content at `index` moved into a new version. The stored versions stay as they are. */
+/** Returns the draft with the content at `index` moved into a new version. Its base returns to the stored content. */
 export function branch(stored: Template, draft: Template, index: number): Template {
-  const content = { ...contentAt(draft, index), version: nextVersion(stored, contentAt(stored, index).version) };
+  const edited = contentAt(draft, index);
+  const base = listVersions(stored).find(({ version }) => version === edited.version) ?? edited;
+  const versions = listVersions(draft).map((entry, position) => (position === index ? base : entry));
+  const content = { ...edited, version: nextVersion(stored, base.version) };
   const { parameters: _parameters, template: _template, ...rest } = draft.spec ?? {};
-  return { ...draft, spec: { ...(index < 0 ? rest : draft.spec), versions: [...listVersions(stored), content] } };
+  return { ...draft, spec: { ...(index < 0 ? rest : draft.spec), versions: [...versions, content] } };
 }
 
 export function tenantsOf(template: string, tenants: Tenant[]): Tenant[] {
@@ -66,7 +69,9 @@ export function comparableParts({ parameters, template }: Content): Record<strin
   const { values, ...release } = helmRelease ?? {};
   const other = Object.keys(release).length > 0 ? { ...rest, helmRelease: release } : rest;
   return {
-    Parameters: parameters?.length ? toYaml(parameters) : '',
+    Parameters: parameters?.length
+      ? toYaml(parameters.map(({ variable, ...definition }) => ({ variable, ...definition })))
+      : '',
     'vcluster.yaml': values ?? '',
     Objects: objects ?? '',
     'Other settings': Object.keys(other).length > 0 ? toYaml(other) : '',
