@@ -159,7 +159,7 @@ function Tunnels({ cluster }: { cluster: string }) {
             icon={open ? CircleCheck : CircleDashed}
             tone={open ? 'success' : 'neutral'}
             title={<AppLink to={withSearch('/regions', { server: name })}>{name}</AppLink>}
-            note={`${state} · ${spec?.tunnel}`}
+            note={[state, spec?.tunnel].filter(Boolean).join(' · ')}
           />
         );
       })}

@@ -38,7 +38,7 @@ export function EnrolDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
             {servers.loading ? (
               <Loading />
             ) : (
-              <CodeBlock label="agent.toml" code={agentConfig(cluster, servers.items)} maxHeight={208} />
+              <CodeBlock label="agent.toml" code={agentConfig(cluster, servers.items)} maxHeight={222} />
             )}
           </Step>
           <Step title="Start the agent" description="It dials out to the servers over UDP, and needs no inbound port.">

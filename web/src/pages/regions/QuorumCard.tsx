@@ -42,6 +42,6 @@ export function QuorumCard({ summary: { quorum, servers, regions } }: { summary:
 function advice(hasOfflineVoters: boolean, regions: number): string {
   if (hasOfflineVoters) return 'Restore the offline servers before you restart another.';
   return regions < 3
-    ? 'To survive the loss of a region, run servers in three.'
+    ? 'It takes three regions to survive the loss of one.'
     : 'To survive the loss of any region, spread the voters evenly.';
 }

@@ -46,8 +46,8 @@ export default function RegionsPage() {
       }
     >
       {summary.problems.length > 0 && <Notice tone={summary.tone}>{summary.problems.join(' ')}</Notice>}
-      <div className={classes.overview}>
-        <Topology summary={summary} clusters={clusters} stale={stale} onSelect={select} />
+      <div className={classes.overview} data-stale={stale || undefined}>
+        <Topology summary={summary} clusters={clusters} onSelect={select} />
         <QuorumCard summary={summary} />
         <LeadersCard summary={summary} />
       </div>

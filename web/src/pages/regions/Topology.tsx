@@ -20,7 +20,6 @@ interface TopologyProps {
   summary: RegionsSummary;
   /** Unset if the user may not list them. */
   clusters?: Cluster[];
-  stale: boolean;
   onSelect: (selection: Selection) => void;
 }
 
@@ -30,7 +29,7 @@ function shorten(text: string, length: number): string {
 }
 
 /** The picture of the regions. The page's tables have the same content, for keyboards and screen readers. */
-export function Topology({ summary, clusters, stale, onSelect }: TopologyProps) {
+export function Topology({ summary, clusters, onSelect }: TopologyProps) {
   const { ref, width: availableWidth } = useElementSize();
   const [hovered, setHovered] = useState<string>();
   const { width, height, boxes, edges, hub } = layOut(summary.regions, availableWidth);
@@ -43,7 +42,7 @@ export function Topology({ summary, clusters, stale, onSelect }: TopologyProps) 
   const counts = `${plural(boxes.length, 'region')} with ${plural(summary.servers.length, 'server')}`;
   return (
     <div className={classes.topology}>
-      <div ref={ref} className={classes.canvas} data-stale={stale || undefined}>
+      <div ref={ref} className={classes.canvas}>
         <svg
           role="img"
           aria-label={`${counts}. ${summary.headline} The tables below have the details.`}

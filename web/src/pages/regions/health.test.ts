@@ -38,7 +38,7 @@ describe('summarizeRegions', () => {
     ['ap:v eu:Lv us:vv', 'The quorum survives the loss of any 2 servers or any 1 region.'],
     ['ap:v eu:Lvv us:v', 'The quorum survives the loss of any 2 servers, but not of region eu.'],
     ['ap:x eu:L us:v', 'The quorum survives no further failure.'],
-    ['ap:x eu:v us:x', 'Writes have stopped: they need 2 voters, and 1 can be reached.'],
+    ['ap:x eu:v us:x', 'This server accepts no writes: it reaches 1 voter and needs 2.'],
   ])('the headline of %s', (description, headline) => {
     expect(summarizeRegions(servers(description)).headline).toBe(headline);
   });

@@ -126,7 +126,8 @@ function quorumOf(regions: RegionHealth[]): Quorum {
 }
 
 function headlineOf({ held, online, needed, serverFailures, regionFailures, criticalRegions }: Quorum): string {
-  if (!held) return `Writes have stopped: they need ${plural(needed, 'voter')}, and ${online} can be reached.`;
+  // The server that answers may be the one that is cut off, while the others still accept writes.
+  if (!held) return `This server accepts no writes: it reaches ${plural(online, 'voter')} and needs ${needed}.`;
   if (serverFailures === 0) return 'The quorum survives no further failure.';
   const survives = `The quorum survives the loss of any ${plural(serverFailures, 'server')}`;
   return regionFailures > 0
