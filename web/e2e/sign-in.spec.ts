@@ -5,6 +5,7 @@ import { expect, hanse, LOFT, signIn, uniqueName } from './fixtures';
 import { startProvider, startSite } from './servers';
 
 const PASSWORD = 'correct horse battery';
+const SERVERS = '/apis/hanse.dev/v1/servers';
 
 const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
 const field = (page: Page, label: string) => page.getByLabel(label, { exact: true });
@@ -116,10 +117,11 @@ test.describe('without a session', () => {
     try {
       // The provider's own pages would load a font from the internet.
       await page.route('https://fonts.googleapis.com/**', (route) => route.abort());
-      await expect(async () => {
-        await page.goto('/ui/projects?q=x');
-        await page.getByRole('link', { name: `Continue with <b>${name}</b>` }).click({ timeout: 10_000 });
-      }).toPass();
+      for (const { spec } of (await api('GET', SERVERS)).items) {
+        await expect.poll(async () => (await page.request.get(`${spec.gateway}/auth/info`)).text()).toContain(name);
+      }
+      await page.goto('/ui/projects?q=x');
+      await page.getByRole('link', { name: `Continue with <b>${name}</b>` }).click();
       await page.getByPlaceholder('login').fill(name);
       await page.getByPlaceholder('password').fill('any');
       await button(page, 'Sign-in').click();
@@ -145,7 +147,7 @@ test.describe('with the session of a user', () => {
   });
 
   test('every server accepts the cookie, until the user signs out', async ({ page, api, request, account }) => {
-    const { items } = await api('GET', '/apis/hanse.dev/v1/servers');
+    const { items } = await api('GET', SERVERS);
     const headers = { ...UI_HEADER, Cookie: `${SESSION_COOKIE}=${(await sessionCookie(page.context()))?.value}` };
     const ask = async (server: { spec: { gateway: string } }) =>
       (await request.post(server.spec.gateway + SELVES, { data: {}, headers })).status();
