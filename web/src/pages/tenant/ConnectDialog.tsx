@@ -4,6 +4,7 @@ import { Download } from 'lucide-react';
 import { useState } from 'react';
 import { request } from '@/api/client';
 import { objectPath, TENANTS, type Tenant } from '@/api/resources';
+import { useSelf } from '@/api/session';
 import { ActionButton } from '@/components/actions';
 import { CodeBlock } from '@/components/CodeBlock';
 import { ErrorNotice } from '@/components/states';
@@ -21,13 +22,23 @@ const LIFETIMES = [3600, 8 * 3600, 86_400].map((seconds) => ({
 
 /** The ways to point kubectl at a tenant cluster. */
 export function ConnectDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
-  const commands = [command('hanse', 'login', location.origin), tenantCommand('connect', tenant)];
+  const { user } = useSelf();
+  const login = command(
+    'hanse',
+    'login',
+    location.origin,
+    ...(user ? ['--user', user.name] : ['--access-key-file', '-']),
+  );
   return (
     <Modal opened onClose={onClose} title={`Connect to ${tenant.metadata.name}`} size={560}>
       <Stack gap={8}>
         <Title order={3}>With the CLI</Title>
-        <Text c="dimmed">Adds a context to your kubeconfig and switches to it. You only need to log in once.</Text>
-        <CodeBlock label="connect command" code={commands.join('\n')} />
+        <Text c="dimmed">Adds a context to your kubeconfig and switches to it.</Text>
+        <CodeBlock label="connect command" code={tenantCommand('connect', tenant)} />
+        <Text c="dimmed">
+          If the CLI is not logged in yet, run this first.{user && ' For single sign-on, leave out --user.'}
+        </Text>
+        <CodeBlock label="login command" code={login} />
         <Divider my={8} />
         <Title order={3}>With a kubeconfig file</Title>
         <KubeconfigDownload tenant={tenant} />
@@ -60,6 +71,7 @@ function KubeconfigDownload({ tenant }: { tenant: Tenant }) {
           icon={Download}
           requires={tenantAction('use', tenant)}
           loading={mutation.isPending}
+          data-autofocus
           onClick={() => mutation.mutate()}
         >
           Download kubeconfig

@@ -62,7 +62,7 @@ function Comparison({ current, next }: { current: Parts; next?: Parts }) {
       <Stack key={label} gap={4} mb={4}>
         <Group gap="xs" mih={20}>
           <Title order={3}>{label}</Title>
-          {next && <Badge tone={isChanged ? 'info' : 'neutral'}>{isChanged ? 'Changes' : 'Unchanged'}</Badge>}
+          {next && <Badge tone={isChanged ? 'info' : 'neutral'}>{isChanged ? 'Will change' : 'Unchanged'}</Badge>}
         </Group>
         {(isChanged || !next) && (
           <YamlEditor

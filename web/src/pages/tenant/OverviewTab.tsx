@@ -31,6 +31,10 @@ function toneOf({ type = '', status, reason }: { type?: string; status?: string;
 export function OverviewTab({ tenant }: { tenant: Tenant }) {
   const outdated = outdatedReason(tenant);
   const deletion = findCondition(tenant, 'AutoDeletionScheduled');
+  // Four conditions of a sleeping tenant cluster repeat what the notice says.
+  const conditions = tenant.status?.conditions?.map((condition) =>
+    condition.reason === 'Sleeping' ? { ...condition, message: undefined } : condition,
+  );
   const review = (
     <LinkButton variant="default" to={tenantPath(tenant, 'upgrade')}>
       Review upgrade
@@ -52,7 +56,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
       )}
       <div className={classes.columns}>
         <Card title="Conditions" flush>
-          <Conditions conditions={tenant.status?.conditions} toneOf={toneOf} />
+          <Conditions conditions={conditions} toneOf={toneOf} />
         </Card>
         <Stack>
           <Card title="Details">

@@ -23,7 +23,7 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
     const description = value ? `${source} sets this.` : `${source} controls sleep, so this cannot be set.`;
     return { ...bound, value, disabled: true, description };
   };
-  const explain = (cron: string) => sentence(describeSchedule(cron) ?? CRON_HELP);
+  const explain = (cron: string) => `${sentence(describeSchedule(cron) ?? CRON_HELP)}.`;
   const cli = tenantCommand('auto-sleep', tenant, ...autoSleepFlags(editor.original, editor.draft));
   return (
     <>
@@ -31,11 +31,11 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
         <Facts inline facts={activity(tenant)} />
       </Card>
       <Card title="Automatic sleep" description="A sleeping tenant cluster keeps its data, and wakes within seconds.">
-        <ObjectForm editor={editor} cli={cli}>
+        <ObjectForm editor={editor} cli={cli} defaultView="CLI">
           <DurationSelect
             label="Sleep after inactivity"
             choices={LIMITS}
-            {...field('sleepAfter', () => 'Watches, health checks and this page do not count as activity')}
+            {...field('sleepAfter', () => 'Watches, health checks and this page do not count as activity.')}
           />
           <Autocomplete
             label="Sleep schedule"
@@ -54,7 +54,7 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
             placeholder="UTC"
             data={TIME_ZONES}
             limit={30}
-            {...field('timezone', () => 'Applies to both schedules')}
+            {...field('timezone', () => 'Applies to both schedules.')}
           />
         </ObjectForm>
       </Card>

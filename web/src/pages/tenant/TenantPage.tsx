@@ -96,7 +96,12 @@ function LinkIfAllowed({ to, requires, children }: { to: string; requires: Actio
 
 function TemplateFact({ tenant }: { tenant: Tenant }) {
   const name = tenant.spec?.templateRef?.name;
-  if (!name) return <Text c="dimmed">None</Text>;
+  if (!name)
+    return (
+      <Text c="dimmed" inherit>
+        None
+      </Text>
+    );
   const outdated = outdatedReason(tenant);
   return (
     <Group gap={6}>

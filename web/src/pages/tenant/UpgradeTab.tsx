@@ -1,8 +1,8 @@
-import { Checkbox, Group, Select, Stack, Title } from '@mantine/core';
+import { Button, Checkbox, Group, Select, Stack, Title } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
 import { CircleDashed } from 'lucide-react';
 import { request } from '@/api/client';
-import { apiPath, PROJECTS, TENANTS, type Cluster, type Tenant } from '@/api/resources';
+import { apiPath, PROJECTS, TENANTS, type Cluster, type Template, type Tenant } from '@/api/resources';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
 import { notifySuccess } from '@/components/notify';
@@ -11,7 +11,7 @@ import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { getIn } from '@/lib/json';
 import { findCondition, projectOf, tenantState } from '@/lib/tenant';
-import { parametersOf, versionChoices, versionsOf } from '../create-tenant/versions';
+import { parametersOf, resolveVersion, versionChoices, versionsOf } from '../create-tenant/versions';
 import { DefinitionPreview } from './DefinitionPreview';
 import { TemplateParameters, useTemplates } from './TemplateParameters';
 import { carryOver, changeCommands, KUBERNETES_VERSION, pinnedVersion, selectVersion, upgradeBlocker } from './upgrade';
@@ -180,6 +180,7 @@ function TemplateVersion({ tenant, editor }: FieldsProps) {
           onChange={(next) => next && choose(name, next)}
         />
       </Group>
+      {template && <NewerVersion template={template} version={version} onChoose={(next) => choose(name, next)} />}
       {status === 'False' && reason !== 'NewTemplateVersionAvailable' && (
         <Checkbox
           label="Apply the current content of the template"
@@ -189,4 +190,15 @@ function TemplateVersion({ tenant, editor }: FieldsProps) {
       )}
     </>
   );
+}
+
+function NewerVersion(props: { template: Template; version?: string; onChoose: (version: string) => void }) {
+  const [latest] = versionsOf(props.template);
+  if (!latest || latest === resolveVersion(props.template, props.version)) return null;
+  const action = (
+    <Button variant="default" onClick={() => props.onChoose(latest)}>
+      Preview {latest}
+    </Button>
+  );
+  return <Notice action={action}>A newer version of the template is available.</Notice>;
 }
