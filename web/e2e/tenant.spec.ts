@@ -163,7 +163,9 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   // The guest may not change the tenant cluster, so the button wakes it with a request.
   await openAs(context, page, guest, 'used');
   await button(page, 'Wake up').click();
-  await expect(status(page, 'Running')).toBeVisible({ timeout: 120_000 });
+  await expect.poll(async () => (await read()).status.phase, { timeout: 120_000 }).toBe('Ready');
+  await button(page, 'Refresh').click();
+  await expect(status(page, 'Running')).toBeVisible();
   await button(page, 'Connect').click();
   const dialog = page.getByRole('dialog');
   await expect(dialog.getByRole('group', { name: 'connect command' })).toHaveText(

@@ -24,6 +24,8 @@ export interface ListState<T> {
   error?: ApiError;
   /** True while the watch is interrupted, so that `items` may be out of date. */
   stale: boolean;
+  /** True if the API allows no watch, so that `items` change only through `refresh`. */
+  unwatched?: boolean;
 }
 
 /** The requests that fill a collection. */
@@ -188,7 +190,8 @@ export class Collection<T extends KubeObject> {
   private publish({ stale, error }: Partial<ListState<T>> = {}): void {
     clearTimeout(this.batch);
     this.batch = undefined;
-    this.state.set({ items: [...this.objects.values()], loading: false, stale: stale ?? false, error });
+    const unwatched = !this.watched || undefined;
+    this.state.set({ items: [...this.objects.values()], loading: false, stale: stale ?? false, error, unwatched });
   }
 }
 

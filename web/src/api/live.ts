@@ -123,6 +123,8 @@ export interface ObjectState<T> {
   loading: boolean;
   error?: ApiError;
   stale: boolean;
+  /** True if the user may get the object but not watch it. */
+  unwatched?: boolean;
 }
 
 /** Returns one object, and keeps it up to date. A missing or deleted object is an error with code 404. */
@@ -132,10 +134,10 @@ export function useObject<T extends KubeObject>(kind: Resource<T>, name: string,
   const source = enabled
     ? { path: apiPath(kind, { namespace }), query, objectPath: apiPath(kind, { namespace, name }) }
     : undefined;
-  const { items, loading, error, stale } = useCollection<T>(source);
+  const { items, loading, error, stale, unwatched } = useCollection<T>(source);
   return useMemo((): ObjectState<T> => {
     const data = items.find((item) => item.metadata.name === name);
-    if (data || loading || !enabled) return { data, loading, stale };
+    if (data || loading || !enabled) return { data, loading, stale, unwatched };
     return { loading, stale, error: error ?? new ApiError(404, `"${name}" does not exist, or you may not see it.`) };
-  }, [items, loading, error, stale, name, enabled]);
+  }, [items, loading, error, stale, unwatched, name, enabled]);
 }

@@ -23,8 +23,7 @@ const DURATIONS = [1, 2, 8, 24, 72].map((hours) => ({
 /** Wakes a tenant cluster with a request, which everyone who may use it can do. */
 async function wakeByRequest(tenant: Tenant): Promise<void> {
   const api = tenantApi(projectOf(tenant), tenant.metadata.name);
-  await send(`${api}/api`, { headers: { 'X-Hanse-No-Activity': 'false' } });
-  refresh();
+  await send(`${api}/api`, { headers: { 'X-Hanse-No-Activity': 'false' } }).finally(refresh);
 }
 
 /** The button that wakes a sleeping tenant cluster, or puts any other to sleep. */

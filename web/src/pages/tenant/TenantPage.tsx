@@ -1,7 +1,7 @@
-import { Group, Menu, Text } from '@mantine/core';
+import { Button, Group, Menu, Text } from '@mantine/core';
 import { CircleArrowUp, FileDown, Plug } from 'lucide-react';
 import { lazy } from 'react';
-import { useObject } from '@/api/live';
+import { refresh, useObject } from '@/api/live';
 import { CLUSTERS, TEMPLATES, TENANTS, toManifest, type Tenant } from '@/api/resources';
 import { useCan, type Action } from '@/api/session';
 import { ActionButton, ActionMenuItem, MoreMenu } from '@/components/actions';
@@ -10,6 +10,7 @@ import { AppLink } from '@/components/AppLink';
 import { Badge, TenantStatus } from '@/components/Badge';
 import { Owner } from '@/components/Owner';
 import { ObjectPage, Page, PageTabs, type Fact, type Tab } from '@/components/Page';
+import { Notice } from '@/components/states';
 import { download } from '@/lib/download';
 import { useGo, useRouteParams, useSearchParams } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
@@ -46,10 +47,25 @@ export default function TenantPage() {
           actions={<Actions tenant={tenant} />}
           facts={facts(tenant)}
         >
+          {state.unwatched && <NotLive />}
           <PageTabs base={tenantPath(tenant)} tabs={tabs(tenant)} />
         </Page>
       )}
     </ObjectPage>
+  );
+}
+
+/** Shown to those with whom the tenant cluster is shared outside its project. They may not watch it. */
+function NotLive() {
+  const action = (
+    <Button variant="default" onClick={refresh}>
+      Refresh
+    </Button>
+  );
+  return (
+    <Notice tone="neutral" action={action}>
+      This page does not update by itself, because you may not watch the tenant clusters of this project.
+    </Notice>
   );
 }
 
