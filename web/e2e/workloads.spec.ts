@@ -60,7 +60,7 @@ test('a deployment appears live, and can be inspected, scaled and deleted', asyn
     await page.getByRole('button', { name: 'token', exact: true }).click();
     await page.getByRole('tab', { name: 'YAML' }).click();
     await expect(page.getByRole('textbox', { name: 'YAML' })).toContainText('key: (hidden)');
-    await page.getByText('Show the values').click();
+    await page.getByRole('switch', { name: 'Show the values' }).check();
     await expect(page.getByRole('textbox', { name: 'YAML' })).toContainText('key: c2VjcmV0');
   } finally {
     await inDemo(page, 'DELETE', `/api/v1/namespaces/${namespace}`);
