@@ -44,6 +44,7 @@ export default function ReviewPage() {
   const [name] = useDebouncedValue(params.name, TYPING_PAUSE_MS);
   const [subresource] = useDebouncedValue(params.subresource, TYPING_PAUSE_MS);
   const check = parseCheck({ ...params, name, subresource }, defaultProject);
+  const whoCan = useCan({ verb: 'create', resource: WHO_CAN_REVIEWS });
   const self = useSelf().user?.name;
   const user = params.user === self ? undefined : params.user;
   return (
@@ -62,7 +63,10 @@ export default function ReviewPage() {
               />
             </Stack>
           </Card>
-          <WhoCan check={check} />
+          {whoCan.allowed && <WhoCan check={check} />}
+          {whoCan.reason && (
+            <Notice tone="neutral">You may not list who else can do this. Ask an administrator.</Notice>
+          )}
         </>
       )}
     </Page>

@@ -91,6 +91,8 @@ export function SubjectSelect({ value, onChange, project, only, exclude = [], ..
             // The options for the new text have not been rendered yet.
             setTimeout(combobox.selectFirstOption);
           }}
+          // Otherwise a search that matches nothing would submit the form with the previous value.
+          onKeyDown={(event) => event.key === 'Enter' && search !== undefined && event.preventDefault()}
           onFocus={({ currentTarget }) => currentTarget.select()}
           onClick={() => combobox.openDropdown()}
           onBlur={() => combobox.closeDropdown()}
