@@ -105,7 +105,7 @@ test('an administrator connects a cluster, and later revokes its agent and delet
     // Tenant clusters of other journeys must not be placed on it.
     await dialog.getByRole('switch', { name: 'Cordoned' }).check();
     await dialog.getByRole('button', { name: 'Create and continue' }).click();
-    await expect(nameField).toHaveAccessibleDescription(/Invalid value/);
+    await expect(nameField).toHaveAccessibleDescription(/RFC 1123 label/);
     await nameField.fill(name);
     await dialog.getByRole('button', { name: 'Create and continue' }).click();
 
