@@ -73,7 +73,7 @@ test('a quota is validated, and its usage follows the tenant clusters', async ({
   const limit = limits.getByRole('textbox', { name: 'Tenant clusters' });
   await limit.fill('many');
   await page.getByRole('button', { name: 'Save' }).click();
-  await expect(limit).toHaveAccessibleDescription(/must be a quantity/);
+  await expect(limit).toHaveAccessibleDescription(/Must be a quantity/);
   await limit.fill('4');
   await page.getByRole('button', { name: 'Save' }).click();
   const meter = page.getByRole('meter', { name: 'Tenant clusters' });
