@@ -101,6 +101,7 @@ const COLUMNS: Column<Row>[] = [
   {
     id: 'permissions',
     header: 'Permissions',
+    wideOnly: true,
     cell: ({ role, isOwner }) => (isOwner ? BUILT_IN_ROLES[0] : role)?.description,
   },
 ];

@@ -35,7 +35,7 @@ const COLUMNS: Column<Row>[] = [
   {
     id: 'name',
     header: 'Name',
-    width: 170,
+    width: 150,
     value: ({ project }) => project.metadata.name,
   },
   {
@@ -69,6 +69,7 @@ const COLUMNS: Column<Row>[] = [
   {
     id: 'members',
     header: 'Members',
+    wideOnly: true,
     width: 90,
     align: 'right',
     unsearchable: true,
@@ -77,7 +78,7 @@ const COLUMNS: Column<Row>[] = [
   {
     id: 'quota',
     header: 'Fullest quota',
-    width: 270,
+    width: 240,
     unsearchable: true,
     value: ({ fullest }) => fullest?.fraction,
     cell: ({ fullest }) => fullest && <QuotaMeter usage={fullest} named />,
