@@ -30,7 +30,7 @@ async function readableState(page: Page): Promise<string> {
   return JSON.stringify([origins, rest]);
 }
 
-test.describe('without a session', () => {
+test.describe('in a form', () => {
   test.use({ signedIn: false });
 
   test('an access key signs in, and neither it nor the session is left for scripts', async ({ page, account }) => {
@@ -89,6 +89,10 @@ test.describe('without a session', () => {
     await expectSignedIn(page, account.name);
     await expect(page).toHaveURL('/ui/');
   });
+});
+
+test.describe('with a link or a provider', () => {
+  test.use({ signedIn: false });
 
   test('the link of `hanse ui` works once, and leaves the history', async ({ page }) => {
     const link = (await hanse('ui', '--no-browser')).trim();

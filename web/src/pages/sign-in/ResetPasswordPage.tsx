@@ -36,9 +36,7 @@ function ResetForm({ linkCode }: { linkCode?: string }) {
     if (matches) reset.mutate({ code: linkCode ?? field('code'), password: field('password') });
     else reset.reset();
   };
-  const description = linkCode
-    ? 'Choose a password for your account.'
-    : 'You need a reset code from an administrator.';
+  const description = linkCode ? 'Choose a password for your account.' : 'You need a reset code from an administrator.';
   return (
     <Frame title="Set your password" description={description}>
       {linkCode && errors.code && <Notice tone="danger">{errors.code}</Notice>}
