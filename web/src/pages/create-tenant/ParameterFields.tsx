@@ -136,7 +136,7 @@ function Field({ parameter, value, onChange, error, disabled }: FieldProps) {
     );
   }
   if (type === 'multiline') {
-    const styles = { input: { fontFamily: 'var(--mantine-font-family-monospace)' } };
+    const styles = { input: { fontFamily: 'var(--mantine-font-family-monospace)', fontVariantLigatures: 'none' } };
     return (
       <Textarea {...input} className={classes.wide} rows={3} resize="vertical" styles={styles} onChange={onText} />
     );

@@ -13,7 +13,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
   const byName = new Map(clusters.map((cluster) => [cluster.metadata.name, cluster]));
   const hostOf = (tenant: Tenant) => byName.get(tenant.spec?.clusterRef?.cluster ?? '');
   return [
-    { id: 'name', header: 'Name', width: isWide ? 170 : undefined, value: (tenant) => tenant.metadata.name },
+    { id: 'name', header: 'Name', width: isWide ? 160 : undefined, value: (tenant) => tenant.metadata.name },
     {
       id: 'status',
       header: 'Status',
@@ -22,11 +22,11 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
       value: tenantState,
       cell: (tenant) => <TenantStatus tenant={tenant} />,
     },
-    { id: 'project', header: 'Project', width: isWide ? 112 : 94, facet: true, value: projectOf },
+    { id: 'project', header: 'Project', width: isWide ? 104 : 94, facet: true, value: projectOf },
     {
       id: 'owner',
       header: 'Owner',
-      width: isWide ? 108 : 92,
+      width: isWide ? 100 : 92,
       facet: true,
       value: ({ spec }) => spec?.owner?.user || spec?.owner?.team,
       cell: ({ spec }) => <Owner owner={spec?.owner} />,
@@ -43,7 +43,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
     {
       id: 'cluster',
       header: 'Placement',
-      width: isWide ? 116 : 88,
+      width: isWide ? 96 : 88,
       facet: true,
       value: ({ spec }) => spec?.clusterRef?.cluster || 'Not placed',
       cell: (tenant) => <PlacementCell tenant={tenant} host={hostOf(tenant)} />,
@@ -64,7 +64,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
     {
       id: 'age',
       header: 'Age',
-      width: 56,
+      width: 50,
       align: 'right',
       wideOnly: true,
       unsearchable: true,
