@@ -44,20 +44,26 @@ async function populate(api: Api): Promise<void> {
 
 /** Makes every page record the time from its navigation to the first paint of a table with all rows. */
 async function recordUsableTime(page: Page, rows: number): Promise<void> {
-  await page.addInitScript((selector) => {
-    const check = () => {
-      if (!document.querySelector(selector)) return requestAnimationFrame(check);
-      // A timer that is set during a frame runs after the frame is painted.
-      return setTimeout(() => performance.mark('usable'));
-    };
-    check();
-  }, `${TABLE}[aria-rowcount="${rows + 1}"] tr[data-row]`);
+  await page.addInitScript(
+    (selector) => {
+      const check = () => {
+        if (!document.querySelector(selector)) return requestAnimationFrame(check);
+        // A timer that is set during a frame runs after the frame is painted.
+        return setTimeout(() => performance.mark('usable'));
+      };
+      check();
+    },
+    `${TABLE}[aria-rowcount="${rows + 1}"] tr[data-row]`,
+  );
 }
 
 async function load(page: Page): Promise<number> {
   await page.goto('about:blank');
   await page.goto('/ui/tenants', { waitUntil: 'commit' });
-  const mark = await page.waitForFunction(() => performance.getEntriesByName('usable')[0]?.startTime, null, { polling: 250, timeout: 120_000 });
+  const mark = await page.waitForFunction(() => performance.getEntriesByName('usable')[0]?.startTime, null, {
+    polling: 250,
+    timeout: 120_000,
+  });
   return (await mark.jsonValue())!;
 }
 
@@ -97,7 +103,9 @@ test('time until the list is usable', async ({ page, context, api }) => {
   }
   await page.getByRole('searchbox').fill(`tenant-${TENANTS - 1}`);
   await expect(page.locator(`${TABLE} tr[data-row]`)).toHaveCount(1);
-  console.log(`${TENANTS} real, sleeping tenant clusters. From navigation until the table is painted (target: 1000 ms):`);
+  console.log(
+    `${TENANTS} real, sleeping tenant clusters. From navigation until the table is painted (target: 1000 ms):`,
+  );
   console.log(`  after clearing the cache: ${summary(cold)}\n  repeated visit:           ${summary(warm)}`);
 });
 
@@ -105,7 +113,10 @@ test('frame times while the table scrolls', async ({ page, api }) => {
   const list = await api('GET', LIST);
   const items = Array.from({ length: ROWS }, (_, index) => {
     const real = list.items[index % list.items.length];
-    return { ...real, metadata: { ...real.metadata, name: `copy-${index}`, uid: `copy-${index}`, managedFields: undefined } };
+    return {
+      ...real,
+      metadata: { ...real.metadata, name: `copy-${index}`, uid: `copy-${index}`, managedFields: undefined },
+    };
   });
   await page.route(
     (url) => url.pathname.endsWith(LIST) && !url.searchParams.has('watch'),
@@ -115,7 +126,11 @@ test('frame times while the table scrolls', async ({ page, api }) => {
   await load(page);
   console.log(`${ROWS} rows from a GENERATED response: renamed copies of the ${TENANTS} real tenant clusters.`);
   console.log('This measures the browser only, not the server. Intervals between frames (16.7 ms is 60 Hz):');
-  for (const [label, step] of [['wheel, 40 px', 40], ['fling, 200 px', 200], ['scroll bar, 2000 px', 2000]] as const) {
+  for (const [label, step] of [
+    ['wheel, 40 px', 40],
+    ['fling, 200 px', 200],
+    ['scroll bar, 2000 px', 2000],
+  ] as const) {
     const intervals = await scroll(page, step);
     const late = intervals.filter((interval) => interval > DROPPED_MS).length;
     console.log(`  ${label} per frame: ${summary(intervals)}, ${late} late`);

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { FullConfig } from '@playwright/test';
 
 /** Loopback address block of the temporary installation. No Rust test uses it. */
-const BLOCK = 190;
+const BLOCK = process.env.HANSE_ADDRESS_BLOCK ?? '190';
 export const REGIONS = ['eu', 'us', 'ap'];
 export const BASE_URL = process.env.HANSE_URL ?? `https://127.${BLOCK}.0.1:8443`;
 export const BINARY = process.env.HANSE_BIN ?? 'hanse';
@@ -36,8 +36,11 @@ function keepLogs(home: string, destination: string): void {
   }
 }
 
-/** Playwright's global setup: starts three regions with demo data, and returns the teardown. */
-export default async function start({ projects }: FullConfig): Promise<(() => Promise<void>) | undefined> {
+/** Playwright's global setup: starts three regions, by default with demo data, and returns the teardown. */
+export default async function start(
+  { projects }: FullConfig,
+  flags = ['--demo', '--exec-on-host'],
+): Promise<(() => Promise<void>) | undefined> {
   if (!IS_TEMPORARY) return undefined;
   const directory = mkdtempSync(join(tmpdir(), 'hanse-web-'));
   const home = join(directory, 'h');
@@ -57,8 +60,8 @@ export default async function start({ projects }: FullConfig): Promise<(() => Pr
       await remove();
     }
   };
-  console.log(`Starting a temporary installation with demo data at ${BASE_URL}`);
-  const args = ['up', '--demo', '--exec-on-host', `--address-block=${BLOCK}`, `--regions=${REGIONS.join(',')}`];
+  console.log(`Starting a temporary installation at ${BASE_URL}`);
+  const args = ['up', ...flags, `--address-block=${BLOCK}`, `--regions=${REGIONS.join(',')}`];
   try {
     // Standard output has a sign-in link, which does not belong in a log. Progress goes to standard error.
     await succeed(spawn(BINARY, args, { stdio: ['ignore', 'ignore', 'inherit'] }), 'hanse up');

@@ -2,7 +2,7 @@ import { useMediaQuery } from '@mantine/hooks';
 import { Boxes } from 'lucide-react';
 import { useMemo } from 'react';
 import { useList } from '@/api/live';
-import { CLUSTERS, objectKey, TENANTS, type Tenant } from '@/api/resources';
+import { CLUSTERS, objectKey, TENANTS } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { EmptyState } from '@/components/states';
 import { DataTable } from '@/components/table/DataTable';
@@ -17,15 +17,14 @@ import { matchesFilter, type TenantFilter } from './rows';
 export type { TenantFilter } from './rows';
 
 /** The live table of the tenant clusters that the user can see. A column that `filter` fixes is left out. */
-export function TenantTable({ filter }: { filter?: TenantFilter | ((tenant: Tenant) => boolean) }) {
-  const predicate = typeof filter === 'function' ? filter : undefined;
-  const { project, template, cluster }: TenantFilter = typeof filter === 'object' ? filter : {};
+export function TenantTable({ filter }: { filter?: TenantFilter }) {
+  const { project, template, cluster } = filter ?? {};
   const list = useList(TENANTS);
   const clusters = useList(CLUSTERS, { enabled: useCan({ verb: 'list', resource: CLUSTERS }).allowed }).items;
   const isWide = useMediaQuery('(min-width: 1200px)', true, { getInitialValueInEffect: false });
   const items = useMemo(
-    () => list.items.filter(predicate ?? ((tenant) => matchesFilter(tenant, { project, template, cluster }))),
-    [list.items, predicate, project, template, cluster],
+    () => list.items.filter((tenant) => matchesFilter(tenant, { project, template, cluster })),
+    [list.items, project, template, cluster],
   );
   const columns = useMemo(() => {
     const fixed = [project && 'project', cluster && 'cluster'];

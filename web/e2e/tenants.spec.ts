@@ -1,0 +1,106 @@
+import type { Page } from '@playwright/test';
+import { expect, hanse, LOFT, test, uniqueName } from './fixtures';
+
+let project: string;
+let tenants: string;
+
+test.beforeEach(async ({ api }) => {
+  project = uniqueName('tenants');
+  tenants = `${LOFT}/namespaces/p-${project}/virtualclusterinstances`;
+  // The project allows no cluster that exists, so none of its tenant clusters ever starts.
+  const spec = { allowedClusters: [{ name: 'nowhere' }], allowedTemplates: [{ name: 'standard' }] };
+  await api('POST', `${LOFT}/projects`, { metadata: { name: project }, spec });
+});
+
+test.afterEach(({ api }) => api('DELETE', `${LOFT}/projects/${project}`));
+
+const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
+const textbox = (page: Page, name: string) => page.getByRole('textbox', { name, exact: true });
+
+test('the table follows changes, and a bulk action applies to the selected rows only', async ({ page, api }) => {
+  const rows = page.getByRole('table', { name: 'Tenant clusters' }).getByRole('link');
+  const dialog = page.getByRole('dialog');
+  await page.goto(`/ui/tenants?project=${project}`);
+  await expect(page.getByText('Nothing matches')).toBeVisible();
+  for (const name of ['a', 'b', 'c']) {
+    const spec = { description: `<b>${name}</b>`, templateRef: { name: 'standard' } };
+    await api('POST', tenants, { metadata: { name }, spec });
+  }
+  await expect(rows).toHaveText(['a', 'b', 'c']);
+  await button(page, 'Name').click();
+  await expect(rows).toHaveText(['c', 'b', 'a']);
+
+  await page.getByRole('checkbox', { name: 'Select all' }).check();
+  await page.getByRole('checkbox', { name: 'Select b' }).uncheck();
+  await expect(button(page, 'Wake up')).toBeDisabled();
+  await button(page, 'Sleep').click();
+  await dialog.getByRole('button', { name: 'Sleep' }).click();
+  await page.getByRole('group', { name: 'Tenant clusters by state' }).getByText('Sleeping').click();
+  await expect(rows).toHaveText(['c', 'a']);
+  await page.reload();
+  await expect(rows).toHaveText(['c', 'a']);
+  await expect(page.getByText('<b>c</b>')).toBeVisible();
+
+  await page.getByRole('checkbox', { name: 'Select all' }).check();
+  await button(page, 'Delete').click();
+  await dialog.getByLabel('Type delete 2 to confirm').fill('delete 2');
+  await page.keyboard.press('Enter');
+  await expect(page.getByText('Nothing matches')).toBeVisible();
+  await expect.poll(async () => (await api('GET', tenants)).items).toMatchObject([{ metadata: { name: 'b' } }]);
+});
+
+test('the form and its command create the same tenant cluster', async ({ page, api }) => {
+  await page.goto(`/ui/tenants/new?project=${project}`);
+  await page.getByRole('combobox', { name: 'Version of Standard' }).click();
+  await page.getByRole('option', { name: 'Follow 1.x.x' }).click();
+  await button(page, 'Continue').click();
+  await textbox(page, 'Pods').fill('999999');
+  await expect(textbox(page, 'Pods')).toHaveAccessibleDescription(/Must be at most/);
+  await textbox(page, 'Pods').fill('42');
+  await button(page, 'Continue').click();
+  await textbox(page, 'Name').fill('twin');
+  await page.goBack();
+  await expect(textbox(page, 'Pods')).toHaveValue('42');
+  await page.goForward();
+  await expect(textbox(page, 'Name')).toHaveValue('twin');
+  await page.getByText('CLI', { exact: true }).click();
+  const command = await page.getByRole('group', { name: 'CLI equivalent' }).innerText();
+  await hanse(...command.split(/[\s\\]+/).slice(1), '--no-wait');
+
+  await button(page, 'Create tenant cluster').click();
+  await expect(textbox(page, 'Name')).toHaveAccessibleDescription(/This name is taken/);
+  await textbox(page, 'Name').fill('original');
+  await page.keyboard.press('Enter');
+  await expect(page.getByRole('list', { name: 'Progress' })).toContainText('Blocked: Choose a connected cluster');
+  const [original, twin] = (await api('GET', tenants)).items;
+  expect([original.spec.templateRef, twin.spec.templateRef]).toEqual(
+    Array(2).fill({ name: 'standard', version: '1.x.x' }),
+  );
+  expect(original.status.virtualCluster.helmRelease.values).toContain('count/pods: "42"');
+  expect(original.status.virtualCluster).toEqual(twin.status.virtualCluster);
+});
+
+test('a tenant cluster without a template is created, deleted and restored', async ({ page, api }) => {
+  const values = 'sleep:\n  auto:\n    afterInactivity: 3h\nunknown: 1\n';
+  await page.goto(`/ui/tenants/new?project=${project}`);
+  await page.getByRole('radio', { name: 'No template' }).click();
+  await button(page, 'Continue').click();
+  await textbox(page, 'Simulated nodes').fill('2');
+  await textbox(page, 'vcluster.yaml').fill(values);
+  await expect(page.getByText(/\[unknown\] is not supported/)).toBeVisible();
+  await button(page, 'Continue').click();
+  await textbox(page, 'Name').fill('own');
+  await button(page, 'Create tenant cluster').click();
+  await expect(page.getByRole('heading', { name: 'own is starting' })).toBeVisible();
+  const created = await api('GET', `${tenants}/own`);
+  expect(created.spec.template.helmRelease.values).toBe(values);
+  expect(created.metadata.annotations['hanse.dev/simulated-nodes']).toBe('2');
+
+  await api('DELETE', `${tenants}/own`);
+  await page.goto(`/ui/tenants?deleted=true&deleted-project=${project}`);
+  await button(page, 'Restore').click();
+  await textbox(page, 'Name').fill('back');
+  await page.keyboard.press('Enter');
+  await expect(page.getByText('Restored back.')).toBeVisible();
+  expect((await api('GET', `${tenants}/back`)).metadata.uid).toBe(created.metadata.uid);
+});
