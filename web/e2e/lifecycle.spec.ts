@@ -68,10 +68,10 @@ async function setUpProject(page: Page) {
   await open(page, 'Projects');
   await button(page, 'Create project').click();
   await textbox(page, 'Name').fill(project);
+  await page.getByRole('switch', { name: 'Require a template' }).check();
   await page.getByRole('switch', { name: 'Allow all templates' }).uncheck();
   await page.getByRole('combobox', { name: 'Allowed templates' }).fill(template);
   await page.keyboard.press('Enter');
-  await page.getByRole('switch', { name: 'Require a template' }).check();
   await press(page, 'Create');
   await expect(heading(page, project)).toBeVisible();
   await button(page, 'Add member').click();
@@ -90,7 +90,7 @@ async function signInAsUser(page: Page, link: string) {
   await page.getByLabel('Confirm password', { exact: true }).fill(PASSWORD);
   await button(page, 'Set password').click();
   await expect(button(page, `Sign in as ${user}`)).toBeVisible();
-  await page.goto('/ui/sign-in');
+  await page.goto('/ui/sign-in?next=/tenants');
   await page.getByLabel('User name or email').fill(user);
   await page.getByLabel('Password', { exact: true }).fill(PASSWORD);
   await page.keyboard.press('Enter');
@@ -98,7 +98,6 @@ async function signInAsUser(page: Page, link: string) {
 }
 
 async function createTenant(page: Page) {
-  await open(page, 'Tenant clusters');
   await expect(page.getByText('No tenant clusters yet')).toBeVisible();
   await button(page, 'Create tenant cluster').first().click();
   await expect(page.getByRole('radio', { name: template })).toBeChecked();
@@ -109,7 +108,7 @@ async function createTenant(page: Page) {
   await button(page, 'Continue').click();
   await expect(textbox(page, 'pods')).toHaveAccessibleDescription(/A value is required/);
   await textbox(page, 'pods').fill('17');
-  await page.keyboard.press('Enter');
+  await button(page, 'Continue').click();
 
   await textbox(page, 'Name').fill('Not-Valid');
   await expect(textbox(page, 'Name')).toHaveAttribute('aria-invalid', 'true');
@@ -124,6 +123,18 @@ async function createTenant(page: Page) {
   await expect(heading(page, 'dev is ready')).toBeVisible(START);
 }
 
+async function deleteAndRestore(page: Page) {
+  await button(page, 'Actions for dev').click();
+  await page.getByRole('menuitem', { name: 'Delete' }).click();
+  await page.getByLabel('Type dev to confirm').fill('dev');
+  await press(page, 'Delete');
+  await expect(page.getByText('No tenant clusters yet')).toBeVisible(START);
+  await button(page, 'Recently deleted').click();
+  await press(page, 'Restore');
+  await page.getByRole('dialog', { name: 'Restore dev?' }).getByRole('button', { name: 'Restore' }).click();
+  await expect(page.getByText('Restored dev.')).toBeVisible();
+}
+
 test('an administrator sets up a project, and its new member creates, uses, sleeps and wakes a tenant cluster', async ({
   page,
   api,
@@ -132,7 +143,7 @@ test('an administrator sets up a project, and its new member creates, uses, slee
   const phase = async () => (await api('GET', TENANT)).status.phase;
   const kubeconfig = test.info().outputPath('kubeconfig');
 
-  await page.goto('/ui/');
+  await page.goto('/ui/tenants');
   await test.step('write a template', () => writeTemplate(page));
   const link = await test.step('invite a user', () => inviteUser(page));
   await test.step('set up a project', () => setUpProject(page));
@@ -159,7 +170,7 @@ test('an administrator sets up a project, and its new member creates, uses, slee
     await press(page, 'Sleep');
     await expect(button(page, 'Wake up').first()).toBeVisible();
     await expect.poll(phase).toBe('Sleeping');
-    await expect(kubectl(kubeconfig, 'get', '--raw', '/api')).rejects.toThrow(/sleep/i);
+    await expect(kubectl(kubeconfig, 'get', 'configmap', 'note')).rejects.toThrow(/sleep/i);
   });
 
   await test.step('wake from the table', async () => {
@@ -171,4 +182,8 @@ test('an administrator sets up a project, and its new member creates, uses, slee
     await expect(row).toContainText('Running', START);
     expect(await kubectl(kubeconfig, 'get', 'configmap', 'note', '-o', 'jsonpath={.data.text}')).toBe('still here');
   });
+
+  const { uid } = (await api('GET', TENANT)).metadata;
+  await test.step('delete and restore', () => deleteAndRestore(page));
+  expect((await api('GET', TENANT)).metadata.uid).toBe(uid);
 });

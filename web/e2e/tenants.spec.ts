@@ -80,7 +80,7 @@ test('the form and its command create the same tenant cluster', async ({ page, a
   expect(original.status.virtualCluster).toEqual(twin.status.virtualCluster);
 });
 
-test('a tenant cluster without a template is created, deleted and restored', async ({ page, api }) => {
+test('a tenant cluster without a template is created from its own vcluster.yaml', async ({ page, api }) => {
   const values = 'sleep:\n  auto:\n    afterInactivity: 3h\nunknown: 1\n';
   await page.goto(`/ui/tenants/new?project=${project}`);
   await page.getByRole('radio', { name: 'No template' }).click();
@@ -95,12 +95,4 @@ test('a tenant cluster without a template is created, deleted and restored', asy
   const created = await api('GET', `${tenants}/own`);
   expect(created.spec.template.helmRelease.values).toBe(values);
   expect(created.metadata.annotations['hanse.dev/simulated-nodes']).toBe('2');
-
-  await api('DELETE', `${tenants}/own`);
-  await page.goto(`/ui/tenants?deleted=true&deleted-project=${project}`);
-  await button(page, 'Restore').click();
-  await textbox(page, 'Name').fill('back');
-  await page.keyboard.press('Enter');
-  await expect(page.getByText('Restored back.')).toBeVisible();
-  expect((await api('GET', `${tenants}/back`)).metadata.uid).toBe(created.metadata.uid);
 });
