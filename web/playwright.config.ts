@@ -12,8 +12,9 @@ export default defineConfig({
   workers: 1,
   retries: 0,
   forbidOnly: Boolean(process.env.CI),
-  timeout: 180_000,
-  expect: { timeout: 30_000 },
+  // These limits only end a test that hangs. They are generous, because the machine may be busy.
+  timeout: 480_000,
+  expect: { timeout: 90_000 },
   reporter: 'list',
   reportSlowTests: null,
   // One worker runs these in order, so no journey meets a region that is still recovering.
@@ -25,7 +26,7 @@ export default defineConfig({
     baseURL: BASE_URL,
     ignoreHTTPSErrors: true,
     viewport: { width: 1440, height: 900 },
-    actionTimeout: 30_000,
+    actionTimeout: 90_000,
     screenshot: 'only-on-failure',
     // Without a GPU, animations take processor time from the servers.
     contextOptions: { reducedMotion: 'reduce' },

@@ -3,9 +3,6 @@ import { expect, hanse, LOFT, test as base, uniqueName, type Api } from './fixtu
 import { IS_TEMPORARY, REGIONS } from './installation';
 import { connectionStatus, visit } from './visit';
 
-/** Time that an election and a reconnection may take on a slow machine. */
-const RECOVERY = { timeout: 90_000 };
-
 interface Regions {
   kill(region: string): Promise<void>;
   /** Starts the killed regions again. */
@@ -31,8 +28,6 @@ const test = base.extend<{ regions: Regions }>({
     { timeout: 300_000 },
   ],
 });
-
-test.describe.configure({ timeout: 300_000 });
 
 /** What the page said about its connection at one moment. */
 interface Claim {
@@ -71,7 +66,7 @@ async function openProjects(page: Page, api: Api) {
   expect(REGIONS).toContain(region);
   const change = { spec: { displayName: `${name} after` } };
   // A write fails until the remaining servers have elected a leader.
-  const rename = () => expect(() => api('PATCH', `${LOFT}/projects/${name}`, change)).toPass(RECOVERY);
+  const rename = () => expect(() => api('PATCH', `${LOFT}/projects/${name}`, change)).toPass({ timeout: 90_000 });
   return { server, region, rename, renamed: page.getByText(change.spec.displayName) };
 }
 
@@ -88,8 +83,8 @@ test('a page whose region is killed says so, and catches up through another', as
   expect(liveSince(await claims(), 'Reconnecting')).toEqual([]);
 
   await page.unrouteAll();
-  await expect(renamed).toBeVisible(RECOVERY);
-  await expect(connectionStatus(page)).toHaveText(new RegExp(`^Live\\s*via (?!${server})`), RECOVERY);
+  await expect(renamed).toBeVisible();
+  await expect(connectionStatus(page)).toHaveText(new RegExp(`^Live\\s*via (?!${server})`));
   await expect(page.getByRole('alert')).toBeHidden();
   expect(liveSince(await claims(), 'Reconnecting').filter(({ status }) => status.endsWith(`${server}`))).toEqual([]);
 });
@@ -99,7 +94,7 @@ test('a page whose server has lost its quorum is stale until the quorum returns'
   const claims = await recordClaims(page);
   for (const other of REGIONS) if (other !== region) await regions.kill(other);
   // The server stops serving after 30 seconds, and the page then says "Reconnecting". The record cannot miss a state.
-  await expect.poll(claims, RECOVERY).toContainEqual({
+  await expect.poll(claims).toContainEqual({
     status: expect.stringMatching(/^Stale/),
     banner: expect.stringMatching(`Server ${server} has no contact with a quorum.*shows data from`),
   });
@@ -109,7 +104,7 @@ test('a page whose server has lost its quorum is stale until the quorum returns'
 
   await regions.restore();
   await rename();
-  await expect(renamed).toBeVisible(RECOVERY);
-  await expect(connectionStatus(page)).toHaveText(/^Live/, RECOVERY);
+  await expect(renamed).toBeVisible();
+  await expect(connectionStatus(page)).toHaveText(/^Live/);
   await expect(page.getByRole('alert')).toBeHidden();
 });
