@@ -3,5 +3,6 @@ import journeys from './playwright.config';
 
 export default defineConfig({
   ...journeys,
+  globalSetup: './e2e/screenshots.setup.ts',
   projects: [{ testMatch: 'screenshots.ts', use: { locale: 'en-US', timezoneId: 'UTC' } }],
 });

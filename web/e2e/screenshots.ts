@@ -8,7 +8,7 @@ const IMAGES: Record<string, { path: string; theme?: Theme }> = {
   'tenants-light': { path: '/tenants' },
   'tenants-dark': { path: '/tenants', theme: 'dark' },
   overview: { path: '/' },
-  'create-tenant': { path: '/tenants/new?project=ml-research&template=ml-workspace' },
+  'create-tenant': { path: '/tenants/new?project=ml-research&template=ml-workspace&step=parameters' },
   tenant: { path: '/tenants/default/demo' },
   regions: { path: '/regions' },
   template: { path: '/templates/ml-workspace' },
