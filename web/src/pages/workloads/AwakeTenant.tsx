@@ -1,5 +1,5 @@
 import { CircleDashed, Lock, Moon, Sun } from 'lucide-react';
-import type { ReactNode } from 'react';
+import { useState, type ReactNode } from 'react';
 import type { Tenant } from '@/api/resources';
 import { useCan, type Action } from '@/api/session';
 import { ActionButton } from '@/components/actions';
@@ -24,8 +24,12 @@ interface Props {
 export function AwakeTenant({ tenant, subject, requires, beforeReady, children }: Props) {
   const permission = useCan(requires);
   const state = tenantState(tenant);
+  // A failed health check makes a running tenant cluster "Starting" for a moment. That must not end an open shell.
+  const [wasUp, setWasUp] = useState(false);
+  const isUp = state === 'Running' || (state === 'Starting' && wasUp);
+  if (isUp !== wasUp) setWasUp(isUp);
   if (permission.loading) return <Loading />;
-  if (permission.allowed && (state === 'Running' || (beforeReady && state !== 'Sleeping'))) return children;
+  if (permission.allowed && (isUp || (beforeReady && state !== 'Sleeping'))) return children;
   const wake = (
     <ActionButton
       variant="default"

@@ -9,7 +9,7 @@ import { EmptyState, Loading, Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { ContainerSelect, useContainer } from '../ContainerSelect';
 import { kubectl, type Subject } from '../subject';
-import { shellQuery, type Ending } from './protocol';
+import type { Ending } from './protocol';
 
 const ShellView = lazy(() => import('./ShellView'));
 
@@ -65,7 +65,8 @@ export function PodTerminal({ subject }: { subject: Subject }) {
         <Suspense fallback={<Loading />}>
           <ShellView
             key={session.id}
-            path={`${apiPath(resource, target)}?${shellQuery(session.container)}`}
+            path={apiPath(resource, target)}
+            container={session.container}
             onOpen={() => change({ open: true })}
             onEnd={(ending, wasOpen) => change({ ending: ending ?? { ok: false, message: wasOpen ? LOST : REFUSED } })}
           />

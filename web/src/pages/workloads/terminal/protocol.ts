@@ -14,12 +14,14 @@ const RESIZE = 4;
 const MAX_STATUS_BYTES = 16_384;
 
 /** Starts bash if the image has it, and sh otherwise. */
-const SHELL = ['sh', '-c', 'export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh'];
+const SHELL = 'export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh';
 
 /** Returns the query that opens a shell with a TTY in `container`. */
-export function shellQuery(container: string): string {
+export function shellQuery(container: string, columns: number, rows: number): string {
   const query = new URLSearchParams({ container, stdin: 'true', stdout: 'true', tty: 'true' });
-  for (const word of SHELL) query.append('command', word);
+  // The first resize message can arrive after the shell has read its size, and kwok does not signal the change.
+  const script = `stty cols ${columns} rows ${rows} 2>/dev/null; ${SHELL}`;
+  for (const word of ['sh', '-c', script]) query.append('command', word);
   return query.toString();
 }
 

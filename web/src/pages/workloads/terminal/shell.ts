@@ -3,7 +3,7 @@
 import '@xterm/xterm/css/xterm.css';
 import { FitAddon } from '@xterm/addon-fit';
 import { Terminal } from '@xterm/xterm';
-import { decodeFrame, inputFrame, resizeFrame, SUBPROTOCOLS, type Ending } from './protocol';
+import { decodeFrame, inputFrame, resizeFrame, shellQuery, SUBPROTOCOLS, type Ending } from './protocol';
 
 /** Most output that may wait to be drawn, in bytes. A browser cannot slow a WebSocket down, so more ends the session. */
 const MAX_PENDING_BYTES = 32 * 1024 * 1024;
@@ -12,7 +12,7 @@ const SCROLLBACK_LINES = 5000;
 const MAX_REPEAT = 1000;
 const FONT = "'JetBrains Mono Variable', ui-monospace, monospace";
 
-function createTerminal(container: HTMLElement): Terminal {
+function createTerminal(element: HTMLElement): Terminal {
   const terminal = new Terminal({
     fontFamily: FONT,
     fontSize: 13,
@@ -26,7 +26,7 @@ function createTerminal(container: HTMLElement): Terminal {
   for (const final of 'bILMSTZ') terminal.parser.registerCsiHandler({ final }, ([count]) => Number(count) > MAX_REPEAT);
   // Shift+Tab is left to the browser, so that the keyboard can leave the terminal.
   terminal.attachCustomKeyEventHandler((event) => !(event.key === 'Tab' && event.shiftKey));
-  terminal.open(container);
+  terminal.open(element);
   // Escape belongs to the shell, and must not close the drawer.
   terminal.textarea?.setAttribute('data-mantine-stop-propagation', 'true');
   return terminal;
@@ -38,15 +38,18 @@ export interface ShellEvents {
   onEnd: (ending: Ending | undefined, wasOpen: boolean) => void;
 }
 
-/** Shows a terminal in `container` and connects it to the `exec` request at `path`. Returns a function that ends it. */
-export function openShell(container: HTMLElement, path: string, events: ShellEvents): () => void {
-  const terminal = createTerminal(container);
+/** Shows a terminal in `element` with a shell in `container`. `path` is the pod's `exec`. The result ends it. */
+export function openShell(element: HTMLElement, path: string, container: string, events: ShellEvents): () => void {
+  const terminal = createTerminal(element);
   const fit = new FitAddon();
   terminal.loadAddon(fit);
-  const observer = new ResizeObserver(() => container.clientWidth > 0 && fit.fit());
-  observer.observe(container);
+  const resize = () => element.clientWidth > 0 && fit.fit();
+  const observer = new ResizeObserver(resize);
+  observer.observe(element);
+  resize();
 
-  const socket = new WebSocket(`wss://${location.host}${path}`, SUBPROTOCOLS);
+  const query = shellQuery(container, terminal.cols, terminal.rows);
+  const socket = new WebSocket(`wss://${location.host}${path}?${query}`, SUBPROTOCOLS);
   socket.binaryType = 'arraybuffer';
   const send = (frame: Uint8Array<ArrayBuffer>) => socket.readyState === WebSocket.OPEN && socket.send(frame);
   terminal.onData((data) => send(inputFrame(data)));
