@@ -26,7 +26,7 @@ function useAction({ requires, disabledReason, onClick }: Omit<ActionProps, 'chi
     setPending(true);
     result.catch((error) => notifyError('The action failed', error)).finally(() => setPending(false));
   };
-  // A natively disabled control gets neither focus nor hover, so nobody could read the reason.
+  // A natively disabled control gets neither focus nor hover, so the user could not read the reason.
   const props = { 'data-disabled': disabled || undefined, 'aria-disabled': disabled || undefined, onClick: run };
   return { props, pending, disabled, reason: permission.reason || disabledReason };
 }

@@ -60,8 +60,8 @@ export function isEqual(a: unknown, b: unknown): boolean {
 }
 
 /**
- * Returns the JSON Merge Patch (RFC 7386) that turns `from` into `to`. A removed map is patched key by key, so that keys
- * which someone else has added meanwhile remain.
+ * Returns the JSON Merge Patch (RFC 7386) that turns `from` into `to`. A removed map is patched key by key, so that
+ * keys which someone else has added meanwhile remain.
  */
 export function mergePatch(from: unknown, to: unknown, key = ''): unknown {
   const target = to === undefined && isKeyedMap(key) ? {} : to;

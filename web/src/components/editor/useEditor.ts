@@ -96,8 +96,8 @@ function withNameError(error: ApiError, isNew: boolean): ApiError {
 }
 
 /**
- * Returns the state of a form for `object`, which is created if it has no UID. Pass the live object: the form follows it
- * until the user changes something, and saves only what the user has changed.
+ * Returns the state of a form for `object`, which is created if it has no UID. Pass the live object: the form follows
+ * it until the user changes something, and saves only what the user has changed.
  */
 export function useEditor<T extends KubeObject>(resource: Resource<T>, object: T): Editor<T> {
   const [edit, setEdit] = useState<{ base: T; draft: T }>();

@@ -24,7 +24,7 @@ const COLUMNS: Record<string, (event: AuditEvent) => string | number | undefined
   request: (event) => event.status.auditID,
 };
 
-/** Quotes a field. Anybody can put a user name in the log, and a spreadsheet would run one that looks like a formula. */
+/** Quotes a field. Any caller can put a user name in the log, and a spreadsheet would run one as a formula. */
 function field(value: string | number | undefined): string {
   const text = String(value ?? '').replace(/^(?=\s*[=+@-])/, "'");
   return `"${text.replaceAll('"', '""')}"`;

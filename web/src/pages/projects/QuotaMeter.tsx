@@ -7,7 +7,7 @@ import type { QuotaUsage } from './quotas';
 export function QuotaMeter({ usage, named }: { usage: QuotaUsage; named?: boolean }) {
   const { label, used, limit, fraction, owner, project } = usage;
   return (
-    <div className={classes.cellMeter}>
+    <div className={classes.cellUsage}>
       <UsageBar ratio={fraction} label={`${label} of ${owner?.user ?? owner?.team ?? project}`} />
       <Text span truncate className={classes.amount}>
         {used} of {limit}{' '}

@@ -101,7 +101,7 @@ function Usage({ project }: { project: Project }) {
     <>
       {total.length > 0 && (
         <Card title="Whole project">
-          <div className={classes.meters}>
+          <div className={classes.usageBars}>
             {total.map((item) => (
               <Meter key={item.resource} usage={item} clusters={status.project?.clusters} />
             ))}

@@ -6,7 +6,7 @@ import { plural } from '@/lib/format';
 export const GROUPS = ['management', 'tenants'] as const;
 export type Group = (typeof GROUPS)[number];
 
-/** Lag in log entries from which a server counts as behind. Under load, a healthy one trails by a round trip. */
+/** Lag in log entries from which a server counts as behind. Under load, a healthy one lags by a round trip. */
 const LAG_LIMIT = 1000;
 
 export interface ServerHealth {
@@ -16,7 +16,7 @@ export interface ServerHealth {
   /** Role in the Raft membership. */
   role: 'Voter' | 'Promoting' | 'Learner' | 'None';
   leads: Group[];
-  /** Log entries by which the server trails the leader, in the group where it trails most. Unset if unknown. */
+  /** Log entries by which the server is behind the leader, in the group where it lags most. Unset if unknown. */
   lag?: number;
   server: Server;
 }

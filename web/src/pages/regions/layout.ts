@@ -120,7 +120,7 @@ function withLabels(lines: Omit<Edge, 'label'>[], boxes: Rectangle[]): Edge[] {
   });
 }
 
-/** Arranges the regions and their links. The result is wider than `availableWidth` if they need more room. */
+/** Arranges the regions and their links. The result is wider than `availableWidth` if they need more space. */
 export function layOut(regions: RegionHealth[], availableWidth: number): Layout {
   const mesh = MESHES[regions.length];
   const leading = regions.findIndex(({ leads }) => leads.includes('management'));
@@ -143,7 +143,7 @@ export function layOut(regions: RegionHealth[], availableWidth: number): Layout 
     const shown = from && to && (mesh || link.from === hub || link.to === hub);
     return shown ? [{ ...link, start: anchor(from, to), end: anchor(to, from) }] : [];
   });
-  // Moving the picture as a whole removes the room above a first row of short boxes.
+  // Moving the picture as a whole removes the space above a first row of short boxes.
   const top = Math.min(...boxes.map(({ y, height }) => y - height / 2), MARGIN + rowHeight) - MARGIN;
   for (const point of [...boxes, ...lines.flatMap(({ start, end }) => [start, end])]) point.y -= top;
   const bottom = Math.max(0, ...boxes.map(({ y, height }) => y + height / 2));

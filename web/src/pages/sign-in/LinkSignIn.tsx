@@ -12,7 +12,9 @@ interface LinkSignInProps {
   onCancel: () => void;
 }
 
-/** Signs in with a one-time link. Anyone can send a link to their own account, so it asks before replacing a session. */
+/**
+ * Signs in with a one-time link. Anyone can send a link to their own account, so it asks before replacing a session.
+ */
 export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
   const account = useAccountName();
   const { signIn, error, busy } = useSignIn(page);

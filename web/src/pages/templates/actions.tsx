@@ -22,7 +22,9 @@ export function changeTemplate({ metadata }: Template): Action {
   return { verb: 'patch', resource: TEMPLATES, name: metadata.name };
 }
 
-/** Returns the properties of a control that starts a tenant cluster, in a project where the user may use the template. */
+/**
+ * Returns the properties of a control that starts a tenant cluster, in a project where the user may use the template.
+ */
 export function useCreateFrom({ metadata: { name } }: Template) {
   const go = useGo();
   const projects = useList(PROJECTS);

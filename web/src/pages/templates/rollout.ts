@@ -20,7 +20,9 @@ export function processed({ total = 0, pending = 0, batch = [] }: Rollout): numb
   return Math.max(0, total - pending - batch.length);
 }
 
-/** Splits the affected tenant clusters by state. Those that slept, or could not prove the change, are `Not verified`. */
+/**
+ * Splits the affected tenant clusters by state. Those that slept, or could not prove the change, are `Not verified`.
+ */
 export function rolloutCounts(rollout: Rollout) {
   const { verified = 0, pending = 0, batch = [], failures = [], skipped = [] } = rollout;
   return {

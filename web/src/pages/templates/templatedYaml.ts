@@ -22,7 +22,7 @@ interface Masked {
 }
 
 /** The entries along a path, as far as they exist, each with the map that holds it. */
-interface Trail {
+interface Route {
   masked: Masked;
   steps: { map: YAMLMap.Parsed; entry: Entry }[];
   /** The map in which the path ends, if it ends early and the last entry is not empty. */
@@ -73,11 +73,11 @@ function entryEnd({ key, value }: Entry): number {
   return value && value.range[1] > value.range[0] ? value.range[1] : key.range[1] + 1;
 }
 
-function follow(source: string, path: readonly string[]): Trail | string {
+function follow(source: string, path: readonly string[]): Route | string {
   const masked = mask(source);
   const document = parseDocument(masked.text, { uniqueKeys: false });
   if (document.errors.length > 0 || masked.text.includes('{{')) return 'The text is not valid YAML before rendering.';
-  const steps: Trail['steps'] = [];
+  const steps: Route['steps'] = [];
   let node = document.contents;
   for (const name of path) {
     if (isEmpty(node)) break;
@@ -100,9 +100,9 @@ function follow(source: string, path: readonly string[]): Trail | string {
 
 /** Returns the setting at `path`. One that contains actions is returned as it is written. */
 export function readSetting(source: string, path: readonly string[]): Setting {
-  const trail = follow(source, path);
-  if (typeof trail === 'string') return { locked: trail };
-  const value = trail.steps[path.length - 1]?.entry.value;
+  const route = follow(source, path);
+  if (typeof route === 'string') return { locked: route };
+  const value = route.steps[path.length - 1]?.entry.value;
   if (!isScalar(value) || value.value === null) return { text: '' };
   const written = source.slice(value.range[0], value.range[1]);
   if (written.includes('\n')) return { locked: 'The value has several lines.' };
@@ -123,8 +123,8 @@ function insertLines(source: string, at: number, lines: string): string {
   return splice(source, [at, at], at > 0 && source[at - 1] !== '\n' ? `\n${lines}` : lines);
 }
 
-function insert(source: string, trail: Trail, path: readonly string[], value: string | boolean): string {
-  const { steps, rest, masked } = trail;
+function insert(source: string, route: Route, path: readonly string[], value: string | boolean): string {
+  const { steps, rest, masked } = route;
   const missing = path.slice(steps.length);
   const parent = steps.at(-1);
   const column = (entry: Entry) => entry.key.range[0] - lineStart(source, entry.key.range[0]);
@@ -151,8 +151,8 @@ function insert(source: string, trail: Trail, path: readonly string[], value: st
   return insertLines(source, at, blockLines(missing, value, column(last)));
 }
 
-/** Removes the last entry of `trail`, and the parents that would be left empty. Their comments stay. */
-function remove(source: string, { steps, masked }: Trail): string {
+/** Removes the last entry of `route`, and the parents that would be left empty. Their comments stay. */
+function remove(source: string, { steps, masked }: Route): string {
   const leaf = steps.at(-1);
   if (!leaf) return source;
   const end = entryEnd(leaf.entry);
@@ -171,16 +171,16 @@ function remove(source: string, { steps, masked }: Trail): string {
 }
 
 /**
- * Returns `source` with the setting at `path` replaced, or removed if `value` is empty. Returns undefined if the setting
- * is locked, or if it would not read back as `value`, as with an action that is not closed.
+ * Returns `source` with the setting at `path` replaced, or removed if `value` is empty. Returns undefined if the
+ * setting is locked, or if it would not read back as `value`, as with an action that is not closed.
  */
 export function writeSetting(source: string, path: readonly string[], value: string | boolean): string | undefined {
-  const trail = follow(source, path);
-  if (typeof trail === 'string') return undefined;
-  const step = trail.steps[path.length - 1];
+  const route = follow(source, path);
+  if (typeof route === 'string') return undefined;
+  const step = route.steps[path.length - 1];
   let result: string;
   if (value === '') {
-    result = step ? remove(source, trail) : source;
+    result = step ? remove(source, route) : source;
   } else if (step) {
     const { key, value: old } = step.entry;
     const text = format(value, step.map.flow === true);
@@ -189,7 +189,7 @@ export function writeSetting(source: string, path: readonly string[], value: str
         ? splice(source, [old.range[0], old.range[1]], text)
         : splice(source, [key.range[1], entryEnd(step.entry)], `: ${text}`);
   } else {
-    result = insert(source, trail, path, value);
+    result = insert(source, route, path, value);
   }
   const after = readSetting(result, path);
   return value === '' || after.text === String(value) ? result : undefined;

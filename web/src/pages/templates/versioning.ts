@@ -32,7 +32,9 @@ export function contentAt(template: Template, index: number): Content {
   return listVersions(template)[index] ?? { parameters: template.spec?.parameters, template: template.spec?.template };
 }
 
-/** Suggests the number of a version that follows `base`: the next minor version that is higher than all of its major. */
+/**
+ * Suggests the number of a version that follows `base`: the next minor version that is higher than all of its major.
+ */
 export function nextVersion(template: Template, base: string | undefined): string {
   if (!base) return '1.0.0';
   const major = base.replace(/^v/, '').split('.')[0];
@@ -54,7 +56,9 @@ export function tenantsOf(template: string, tenants: Tenant[]): Tenant[] {
   return tenants.filter(({ metadata, spec }) => spec?.templateRef?.name === template && !metadata.deletionTimestamp);
 }
 
-/** Returns the tenant clusters to which a rollout brings the content of `version`, or of a template without versions. */
+/**
+ * Returns the tenant clusters to which a rollout brings the content of `version`, or of a template without versions.
+ */
 export function followers(template: Template, version: string | undefined, tenants: Tenant[]): Tenant[] {
   return tenantsOf(template.metadata.name, tenants).filter(({ spec }) => {
     const pattern = spec?.templateRef?.version;

@@ -62,8 +62,8 @@ export function changeCommands(from: Tenant, to: Tenant): string | undefined {
 }
 
 /**
- * Returns the parameters for another version of a template: the `typed` ones that it declares, and the `stored` ones that
- * the choice of an earlier version dropped.
+ * Returns the parameters for another version of a template: the `typed` ones that it declares, and the `stored` ones
+ * that the choice of an earlier version dropped.
  */
 export function carryOver(stored: string, typed: string, declared: Parameter[]): string {
   const before = readValues(stored) ?? new Map<string, string>();

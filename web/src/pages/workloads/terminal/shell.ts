@@ -5,10 +5,14 @@ import { FitAddon } from '@xterm/addon-fit';
 import { Terminal } from '@xterm/xterm';
 import { decodeFrame, inputFrame, resizeFrame, shellQuery, SUBPROTOCOLS, type Ending } from './protocol';
 
-/** Most output that may wait to be drawn, in bytes. A browser cannot slow a WebSocket down, so more ends the session. */
+/**
+ * Most output that may wait to be drawn, in bytes. A browser cannot slow a WebSocket down, so more ends the session.
+ */
 const MAX_PENDING_BYTES = 32 * 1024 * 1024;
 const SCROLLBACK_LINES = 5000;
-/** Largest count in a control sequence that xterm runs as a loop. One with a count of two billion would hang the page. */
+/**
+ * Largest count in a control sequence that xterm runs as a loop. One with a count of two billion would hang the page.
+ */
 const MAX_REPEAT = 1000;
 const FONT = "'JetBrains Mono Variable', ui-monospace, monospace";
 
