@@ -22,9 +22,22 @@ export function sentence(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-/** Quotes an argument for a POSIX shell. Commands that users copy contain values that other users wrote. */
+/** Returns shell text, for use outside quotes, that stands for a quote, a backslash or control characters. */
+function shellEscape(text: string): string {
+  if (text === "'" || text === '\\') return `\\${text}`;
+  const octal = [...new TextEncoder().encode(text)].map((byte) => `\\${byte.toString(8).padStart(3, '0')}`);
+  return `"$(printf '${octal.join('')}')"`;
+}
+
+/**
+ * Quotes an argument for a POSIX shell. Commands that users copy contain values from other users and from links.
+ *
+ * Quotes alone are not enough. A terminal reads a pasted control character as a key, and Ctrl+U erases the opening
+ * quote. In fish, a backslash escapes the closing quote.
+ */
 export function shellQuote(value: string): string {
-  return /^[\w@%+=:,./-]+$/.test(value) ? value : `'${value.replaceAll("'", `'\\''`)}'`;
+  if (/^[\w@%+=:,./-]+$/.test(value)) return value;
+  return `'${value.replaceAll(/['\\]|[^\P{Cc}\n]+/gu, (text) => `'${shellEscape(text)}'`)}'`;
 }
 
 /** Joins the words of a shell command, quoting where needed and leaving out those that are false or undefined. */

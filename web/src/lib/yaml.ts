@@ -3,7 +3,10 @@ import { isObject } from './json';
 
 /** Formats a value as YAML 1.1, which Kubernetes tools read, so that strings such as `no` are quoted. */
 export function toYaml(value: unknown): string {
-  return stringify(value, { lineWidth: 0, aliasDuplicateObjects: false, compat: 'yaml-1.1' });
+  const text = stringify(value, { lineWidth: 0, aliasDuplicateObjects: false, compat: 'yaml-1.1' });
+  // The library puts these control characters in double quotes, but does not escape them. Pasted into a terminal, DEL
+  // erases the start of its line, which can end a here-document.
+  return text.replaceAll(/[\u007f-\u009f]/g, (character) => `\\x${character.charCodeAt(0).toString(16)}`);
 }
 
 /** Parses a YAML mapping. Empty text is an empty mapping. Throws an error that names the line. */
