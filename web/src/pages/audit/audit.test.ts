@@ -30,7 +30,7 @@ test.each<[AuditEvent['status'], string]>([
   [{ verb: 'list', objectRef: { resource: 'accesskeys' } }, 'ann listed access keys'],
   [{ verb: 'get', objectRef: { resource: 'users', subresource: 'x', name: 'b' } }, 'ann read the x of user b'],
   [{ verb: 'post', objectRef: undefined, requestURI: '/backup?a=b' }, 'ann requested /backup'],
-  [{ requestURI: '/x?dryRun=All' }, 'ann created tenant cluster dev in shop (dry run)'],
+  [{ requestURI: '/kubernetes/management/x?dryRun=All' }, 'ann created tenant cluster dev in shop (dry run)'],
   [{ verb: 'post', requestURI: '/auth/session' }, 'ann signed in'],
   [{ verb: 'delete', requestURI: '/auth/session' }, 'ann signed out'],
   [{ impersonatedUser: { username: 'bob' } }, 'ann (as bob) created tenant cluster dev in shop'],
@@ -54,7 +54,9 @@ test.each<[AuditEvent['status'], boolean]>([
   [{ objectRef: { resource: 'selfsubjectaccessreviews' } }, false],
   [{ user: { username: 'system:hanse:server:eu-1' } }, false],
   [{ requestURI: '/auth/session' }, false],
-  [{ requestURI: '/apis/x?dryRun=All' }, false],
+  [{ requestURI: '/kubernetes/management/x?a=b&dryRun=All' }, false],
+  [{ requestURI: '/kubernetes/management/x?fieldManager=?dryRun=All' }, true],
+  [{ verb: 'delete', requestURI: '/kubernetes/project/shop/virtualcluster/dev/x?dryRun=All' }, true],
   [{ responseStatus: undefined }, false],
 ])('recent activity has only changes by people: %j', (status, expected) => {
   expect(isChangeByPerson(event(status))).toBe(expected);

@@ -1,5 +1,6 @@
 /** Audit events, and how they read. */
 
+import { MANAGEMENT } from '@/api/client';
 import { paths } from '@/lib/paths';
 
 interface UserInfo {
@@ -36,7 +37,6 @@ export const RESULT_TONES = { Succeeded: 'success', Denied: 'danger', Failed: 'w
 
 export const annotation = (event: AuditEvent, name: string) => event.status.annotations?.[name] ?? '';
 export const userOf = (event: AuditEvent) => event.status.user?.username ?? '';
-const isDryRun = (event: AuditEvent) => /[?&]dryRun=All(&|$)/.test(event.status.requestURI ?? '');
 const slashed = (...parts: (string | undefined)[]) => parts.filter(Boolean).join('/');
 
 /** Returns the resource with its subresource, such as `pods/exec`. */
@@ -57,6 +57,20 @@ export function targetOf(event: AuditEvent): { project?: string; tenant?: string
   const [type, first, second] = annotation(event, 'hanse.dev/target').split('/');
   if (type === 'tenant') return { project: first, tenant: second };
   return type === 'cluster' ? { cluster: first } : {};
+}
+
+/**
+ * Returns true if the request certainly changed nothing. Only the management API is known to obey `dryRun`. Kubernetes
+ * ignores it for `exec` and for a deletion with a body, so that a user could disguise those.
+ */
+function isDryRun(event: AuditEvent): boolean {
+  const { verb = '', requestURI = '' } = event.status;
+  const [path = '', ...query] = requestURI.split('?');
+  return (
+    path.startsWith(`${MANAGEMENT}/`) &&
+    ['create', 'update', 'patch', 'delete', 'deletecollection'].includes(verb) &&
+    query.join('?').split('&').includes('dryRun=All')
+  );
 }
 
 /** Returns the project that the event concerns, or the empty string. */
