@@ -22,6 +22,14 @@ export function sentence(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
+/** Longest description that a row or a heading shows, in UTF-16 code units. */
+const MAX_EXCERPT_LENGTH = 500;
+
+/** Shortens a text that another user wrote. It can fill a whole object, and the browser lays out even what it clips. */
+export function excerpt(text: string | undefined): string | undefined {
+  return text && text.length > MAX_EXCERPT_LENGTH ? `${text.slice(0, MAX_EXCERPT_LENGTH)}…` : text;
+}
+
 /** Returns shell text, for use outside quotes, that stands for a quote, a backslash or control characters. */
 function shellEscape(text: string): string {
   if (text === "'" || text === '\\') return `\\${text}`;

@@ -12,6 +12,7 @@ import { Owner } from '@/components/Owner';
 import { ObjectPage, Page, PageTabs, type Fact, type Tab } from '@/components/Page';
 import { Notice } from '@/components/states';
 import { download } from '@/lib/download';
+import { excerpt } from '@/lib/format';
 import { useGo, useRouteParams, useSearchParams } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
 import { outdatedReason, projectNamespace, projectOf } from '@/lib/tenant';
@@ -43,7 +44,7 @@ export default function TenantPage() {
           title={name}
           breadcrumbs={breadcrumbs}
           badge={<TenantStatus tenant={tenant} />}
-          description={[tenant.spec?.displayName, tenant.spec?.description].filter(Boolean).join(' · ')}
+          description={excerpt([tenant.spec?.displayName, tenant.spec?.description].filter(Boolean).join(' · '))}
           actions={<Actions tenant={tenant} />}
           facts={facts(tenant)}
         >

@@ -30,3 +30,8 @@ test('a problem takes the place of the description, but sleep does not', () => {
   expect(details(tenant({ phase: 'Pending', message: 'no cluster fits' }))).toBe('No cluster fits');
   expect(details(tenant({ message: 'asleep', sleep: { sleepingSince: '2026-01-01T00:00:00Z' } }))).toBe('For tests');
 });
+
+test('a row shows only the start of a huge description', () => {
+  const huge = { ...tenant({ phase: 'Ready' }), spec: { description: 'x'.repeat(200_000) } };
+  expect(details(huge)).toBe(`${'x'.repeat(500)}…`);
+});

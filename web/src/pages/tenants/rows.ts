@@ -1,5 +1,5 @@
 import type { Tenant } from '@/api/resources';
-import { sentence } from '@/lib/format';
+import { excerpt, sentence } from '@/lib/format';
 import { outdatedReason, projectOf, tenantState, waitingFor } from '@/lib/tenant';
 
 /** Annotation that asks for a region, if no connected cluster is named. */
@@ -38,5 +38,5 @@ export function freshness(tenant: Tenant): 'Outdated' | 'Up to date' | undefined
 export function details(tenant: Tenant): string | undefined {
   const state = tenantState(tenant);
   const problem = state !== 'Running' && state !== 'Sleeping' && waitingFor(tenant);
-  return problem ? sentence(problem) : tenant.spec?.description || tenant.spec?.displayName;
+  return excerpt(problem ? sentence(problem) : tenant.spec?.description || tenant.spec?.displayName);
 }

@@ -12,7 +12,7 @@ import { Owner } from '@/components/Owner';
 import { Facts, type Fact } from '@/components/Page';
 import { EmptyState, Notice } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
-import { sentence } from '@/lib/format';
+import { excerpt, sentence } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
 import { toYaml } from '@/lib/yaml';
 import { ageColumn, CreateButton, Noted, useCreating } from '../parts';
@@ -34,7 +34,7 @@ function KeyStatus({ accessKey: key }: { accessKey: AccessKey }) {
 }
 
 function keyColumns(sessions: boolean, withOwner: boolean): Column<AccessKey>[] {
-  const note = ({ spec }: AccessKey) => (sessions && spec?.description) || spec?.displayName;
+  const note = ({ spec }: AccessKey) => excerpt((sessions && spec?.description) || spec?.displayName);
   return [
     {
       id: 'name',
