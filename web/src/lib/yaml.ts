@@ -1,5 +1,7 @@
 import { parse, stringify } from 'yaml';
-import { isObject } from './json';
+import type { KubeObject } from '@/api/resources';
+import { command } from './format';
+import { isObject, mergePatch } from './json';
 
 /** Formats a value as YAML 1.1, which Kubernetes tools read, so that strings such as `no` are quoted. */
 export function toYaml(value: unknown): string {
@@ -16,11 +18,24 @@ export function parseYamlMapping(text: string): Record<string, unknown> {
   return value;
 }
 
-/** Returns the shell command that applies a manifest to the management API. */
-export function kubectlApply(manifest: unknown): string {
-  const yaml = toYaml(manifest);
+/** Returns the shell commands that run kubectl against the management API, with `input` as YAML on its standard input. */
+function kubectl(words: string[], input: unknown): string {
+  const yaml = toYaml(input);
   let marker = 'EOF';
   while (yaml.split('\n').includes(marker)) marker += '_';
-  const apply = `kubectl --context hanse_management apply -f - <<'${marker}'`;
-  return `hanse connect --management --no-switch\n${apply}\n${yaml}${marker}`;
+  const run = command('kubectl', '--context', 'hanse_management', ...words);
+  return `hanse connect --management --no-switch\n${run} <<'${marker}'\n${yaml}${marker}`;
+}
+
+/** Returns the shell command that applies a manifest to the management API. */
+export function kubectlApply(manifest: unknown): string {
+  return kubectl(['apply', '-f', '-'], manifest);
+}
+
+/** Returns the shell command that makes an edit. `kubectl apply` would keep the fields that the edit removes. */
+export function kubectlPatch(from: KubeObject, to: KubeObject): string {
+  const { name, namespace } = from.metadata;
+  const type = `${from.kind?.toLowerCase()}.${from.apiVersion?.split('/')[0]}`;
+  const object = [...(namespace ? ['-n', namespace] : []), 'patch', type, name];
+  return kubectl([...object, '--type', 'merge', '--patch-file', '/dev/stdin'], mergePatch(from, to));
 }

@@ -5,7 +5,7 @@ import { toManifest, type KubeObject } from '@/api/resources';
 import { EditConflict } from '@/api/write';
 import { sentence } from '@/lib/format';
 import { applyPatch, isEqual, isObject, mergePatch } from '@/lib/json';
-import { kubectlApply, parseYamlMapping, toYaml } from '@/lib/yaml';
+import { kubectlApply, kubectlPatch, parseYamlMapping, toYaml } from '@/lib/yaml';
 import { ActionButton } from '../actions';
 import { CodeBlock } from '../CodeBlock';
 import { notifySuccess } from '../notify';
@@ -153,6 +153,8 @@ function Equivalents<T extends KubeObject>(props: ObjectFormProps<T> & { yaml: Y
   // After a conflict, the diff shows what overwriting would do to the latest object.
   const latest = editor.error instanceof EditConflict ? toManifest(editor.error.latest as T) : undefined;
   const after = () => (latest ? applyPatch(latest, mergePatch(editor.original, editor.draft)) : editor.draft);
+  const kubectl = () =>
+    editor.isNew ? kubectlApply(shown(editor.draft)) : kubectlPatch(shown(editor.original), shown(editor.draft));
   const tabs = [...Object.keys(views), ...(editor.isNew ? ['YAML', 'CLI'] : ['YAML', 'Changes', 'CLI'])];
   const tab = chosen ?? defaultView ?? tabs[0] ?? 'YAML';
   return (
@@ -180,9 +182,7 @@ function Equivalents<T extends KubeObject>(props: ObjectFormProps<T> & { yaml: Y
           value={toYaml(shown(after()))}
         />
       )}
-      {tab === 'CLI' && (
-        <CodeBlock label="CLI equivalent" code={cli ?? kubectlApply(shown(editor.draft))} maxHeight="60dvh" />
-      )}
+      {tab === 'CLI' && <CodeBlock label="CLI equivalent" code={cli ?? kubectl()} maxHeight="60dvh" />}
     </Stack>
   );
 }
