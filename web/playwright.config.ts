@@ -3,8 +3,10 @@ import { delimiter, join } from 'node:path';
 import { defineConfig } from '@playwright/test';
 import { BASE_URL, IS_TEMPORARY } from './e2e/installation';
 
-const candidates = (process.env.PATH ?? '').split(delimiter).map((directory) => join(directory, 'chromium'));
-const executablePath = process.env.CHROMIUM ?? candidates.find((path) => existsSync(path)) ?? '/usr/bin/chromium';
+// The full browser also renders its own windows when it is headless, which makes every test slower.
+const BROWSER = 'chromium-headless-shell';
+const candidates = (process.env.PATH ?? '').split(delimiter).map((directory) => join(directory, BROWSER));
+const executablePath = process.env.CHROMIUM ?? candidates.find((path) => existsSync(path)) ?? `/usr/bin/${BROWSER}`;
 
 export default defineConfig({
   testDir: 'e2e',

@@ -56,8 +56,8 @@ const BUILD_PACKAGES: &[Requirement] = &[
 const TEST_PACKAGES: &[Requirement] = &[
     Requirement {
         name: "Chromium",
-        package: "chromium",
-        present: || on_path("chromium").is_some(),
+        package: "chromium-headless-shell",
+        present: || on_path("chromium-headless-shell").is_some(),
     },
     NPM,
 ];
