@@ -87,15 +87,18 @@ export const test = base.extend<Fixtures>({
     await provide(problems);
     expect(problems, 'uncaught errors and CSP violations').toEqual([]);
   },
-  context: async ({ context, signedIn, problems }, provide) => {
+  context: async ({ context, request, signedIn, problems }, provide) => {
     await serveLocalBuild(context);
     await recordProblems(context, problems);
     if (signedIn) await signIn(context, { accessKey: adminKey() });
     await provide(context);
     await context.unrouteAll({ behavior: 'ignoreErrors' });
-    // Sessions count against their user's quota. Pages close first, or they would react to the sign-out.
-    await Promise.all(context.pages().map((page) => page.close()));
-    await context.request.delete('/auth/session', { headers: { 'X-Hanse-UI': '1' }, maxRetries: 2 });
+    // Sessions count against their user's quota. The context closes first, or its pages would react to the sign-out.
+    // Closing a page by itself can hang if it is navigating, as it does after a test has deleted its user.
+    const cookies = (await context.cookies()).map(({ name, value }) => `${name}=${value}`);
+    await context.close();
+    const headers = { 'X-Hanse-UI': '1', Cookie: cookies.join('; ') };
+    await request.delete('/auth/session', { headers, maxRetries: 2 });
   },
   api: async ({ request }, provide) => {
     await provide(async (method, path, data) => {
