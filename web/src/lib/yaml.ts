@@ -18,7 +18,9 @@ export function parseYamlMapping(text: string): Record<string, unknown> {
   return value;
 }
 
-/** Returns the shell commands that run kubectl against the management API, with `input` as YAML on its standard input. */
+/**
+ * Returns the shell commands that run kubectl against the management API, with `input` as YAML on its standard input.
+ */
 function kubectl(words: string[], input: unknown): string {
   const yaml = toYaml(input);
   let marker = 'EOF';
