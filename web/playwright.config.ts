@@ -32,6 +32,9 @@ export default defineConfig({
     screenshot: 'only-on-failure',
     // Without a GPU, animations take processor time from the servers.
     contextOptions: { reducedMotion: 'reduce' },
-    launchOptions: { executablePath, args: ['--no-sandbox', '--disable-gpu', '--disable-lcd-text'] },
+    launchOptions: {
+      executablePath,
+      args: ['--no-sandbox', '--disable-gpu', '--disable-lcd-text', '--font-render-hinting=none'],
+    },
   },
 });
