@@ -73,6 +73,7 @@ function Until({ end, onChange }: { end?: number; onChange: (until: string) => v
         </Text>
       }
       leftSectionWidth={44}
+      styles={{ input: { color: end === undefined ? 'var(--text-muted)' : undefined } }}
       max="9999-12-31T23:59"
       value={typed ?? (end === undefined ? '' : formatTime(end).replace(' ', 'T').slice(0, 16))}
       onBlur={() => setTyped(undefined)}

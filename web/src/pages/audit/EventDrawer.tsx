@@ -52,7 +52,7 @@ function factsOf(event: AuditEvent): Fact[] {
     [
       'Result',
       <>
-        <ResultBadge event={event} /> {status.responseStatus?.code}
+        <ResultBadge event={event} /> {status.responseStatus?.code ? `HTTP ${status.responseStatus.code}` : ''}
       </>,
     ],
     [

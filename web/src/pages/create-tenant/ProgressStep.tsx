@@ -89,7 +89,7 @@ function NextSteps({ tenant }: { tenant: Tenant }) {
           </LinkButton>
         )}
         <LinkButton to={tenantPath(tenant)} variant="default">
-          Open tenant cluster
+          Details
         </LinkButton>
         <LinkButton
           to={paths.newTenant({ project: projectOf(tenant), template: tenant.spec?.templateRef?.name })}

@@ -14,7 +14,7 @@ const STAGES = [
   ['VirtualClusterDeployed', 'Start the control plane'],
   ['VirtualClusterReady', 'Wait for the API server'],
   ['Ready', 'Connect it to the gateway'],
-  ['ObjectsSynced', 'Apply the objects of the template'],
+  ['ObjectsSynced', 'Apply the initial objects'],
 ] as const;
 
 /** Returns the stages of a tenant cluster's start, from its conditions. */

@@ -11,7 +11,7 @@ import { annotation, tenantCommand } from './tenant';
 
 const LIMITS = [10, 30, 60, 120, 240, 480, 1440, 4320].map((minutes) => minutes * 60);
 const TIME_ZONES = Intl.supportedValuesOf('timeZone');
-const CRON_HELP = 'A cron schedule: minute, hour, day of the month, month, day of the week';
+const CRON_HELP = 'Cron format: minute, hour, day, month, weekday';
 
 export function SleepTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(TENANTS, tenant);
@@ -105,9 +105,9 @@ function activity(tenant: Tenant): Fact[] {
     ],
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
     ['Last woken', woken],
-    ['Next scheduled sleep', <Age key="sleep" time={scheduledSleep} relative />],
-    ['Next scheduled wake', <Age key="wake" time={scheduledWakeup} relative />],
-    ['Asleep, last 7 days', `${sleptLastSevenDays}%`],
-    ['Asleep, last 30 days', `${sleptLastThirtyDays}%`],
+    ['Scheduled sleep', <Age key="sleep" time={scheduledSleep} relative />],
+    ['Scheduled wake', <Age key="wake" time={scheduledWakeup} relative />],
+    ['Asleep (7 days)', `${sleptLastSevenDays}%`],
+    ['Asleep (30 days)', `${sleptLastThirtyDays}%`],
   ];
 }
