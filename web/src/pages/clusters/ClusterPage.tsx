@@ -40,7 +40,7 @@ function headerFacts(cluster: Cluster): Fact[] {
     ['Region', region && <AppLink to={withSearch('/regions', { region })}>{region}</AppLink>],
     ['Kubernetes', cluster.status?.defaultKubernetesVersion],
     ['Agent version', cluster.status?.agentVersion],
-    ['Connected since', <Age key="since" time={connectedSince(cluster)} relative />],
+    ['Agent connected', <Age key="since" time={connectedSince(cluster)} relative />],
   ];
 }
 

@@ -17,10 +17,17 @@ export function EnrolDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
   const since = connectedSince(cluster);
   const hasConnected = since !== undefined && since !== connectedSince(before);
   return (
-    <Modal opened onClose={onClose} title={`Enrol the agent of ${name}`} size={720} closeOnClickOutside={false}>
+    <Modal
+      opened
+      onClose={onClose}
+      title={`Enrol the agent of ${name}`}
+      size={720}
+      yOffset={20}
+      closeOnClickOutside={false}
+    >
       <Stack>
         {['Connected', 'Offline'].includes(clusterState(before)) && (
-          <Notice tone="warning">This cluster already has an agent. One that enrols now replaces it.</Notice>
+          <Notice tone="warning">This cluster already has an agent. Enrolling a new agent replaces it.</Notice>
         )}
         <Steps>
           <Step title="Create an enrolment token" description={`Save it on the host as ${tokenFile(cluster)}.`}>

@@ -14,7 +14,7 @@ export function EditGuard({ requires, children }: { requires: Action; children: 
           {reason}
         </Notice>
       )}
-      <Fieldset variant="unstyled" disabled={!allowed} miw={0}>
+      <Fieldset variant="unstyled" disabled={!allowed} miw={0} m={0}>
         <Stack gap="sm">{children}</Stack>
       </Fieldset>
     </>

@@ -95,7 +95,7 @@ function Usage({ project }: { project: Project }) {
   const total = usage.filter(({ owner }) => !owner);
   const status = quotaStatus(project);
   const perOwner = sortedResources(status.user?.limit).map(
-    (name) => `${quotaLabel(name)}: ${status.user?.limit?.[name]}`,
+    (name) => `${quotaLabel(name)}: at most ${status.user?.limit?.[name]}`,
   );
   return (
     <>

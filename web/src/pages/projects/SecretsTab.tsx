@@ -25,13 +25,14 @@ import { decodeValue, encodeValue, redactSecret } from './secrets';
 const MASK = '••••••••••••';
 
 const COLUMNS: Column<ProjectSecret>[] = [
-  { id: 'name', header: 'Name', width: 190, value: ({ metadata }) => metadata.name },
+  { id: 'name', header: 'Name', width: 170, value: ({ metadata }) => metadata.name },
   { id: 'description', header: 'Description', value: ({ spec }) => spec?.description || spec?.displayName },
   { id: 'keys', header: 'Keys', value: ({ spec }) => Object.keys(spec?.data ?? {}).join(', ') },
   {
     id: 'owner',
     header: 'Owner',
     width: 120,
+    wideOnly: true,
     value: ({ spec }) => spec?.owner?.user ?? spec?.owner?.team,
     cell: ({ spec }) => <Owner owner={spec?.owner} />,
   },

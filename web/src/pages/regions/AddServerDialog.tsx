@@ -49,7 +49,7 @@ export function AddServerDialog({ summary, onClose }: { summary: RegionsSummary;
         </Step>
         <Step
           title="Join from the new machine"
-          description="Securely copy the token there, with the files tls.ca_key and tls.seal_key of a running server. Replace HOST with the address of the new machine."
+          description="Securely copy the token there, with the CA key and the seal key of a running server (tls.ca_key and tls.seal_key in its configuration). Replace HOST with the address of the new machine."
         >
           <CodeBlock label="join command" code={joinCommand(summary, region)} />
         </Step>

@@ -76,7 +76,7 @@ export function GuidedFields({ editor, path }: { editor: Editor<Template>; path:
       <Autocomplete
         className={classes.wide}
         label="Role inside the tenant cluster"
-        description="The ClusterRole of the owner, and of others with access whom no rule names."
+        description="The ClusterRole of the owner, and the default for others with access."
         placeholder="cluster-admin"
         data={['cluster-admin', 'admin', 'edit', 'view']}
         {...editor.text(`${path}.template.access.defaultClusterRole`)}

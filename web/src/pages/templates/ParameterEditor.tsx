@@ -106,7 +106,7 @@ function Summary({ parameter, isOpen, onClick }: { parameter: Parameter; isOpen:
       <Text span fw={500} truncate flex="none" maw="55%">
         {parameter.variable || 'New parameter'}
       </Text>
-      <Text span c="dimmed" truncate flex={1}>
+      <Text span c="dimmed" truncate flex={1} title={parameter.label}>
         {parameter.label}
       </Text>
       {parameter.required && <Badge tone="info">required</Badge>}

@@ -38,7 +38,7 @@ export function Preview({ content, given, onChange }: PreviewProps) {
       onKeyDown={(event) => event.key === 'Enter' && event.target instanceof HTMLInputElement && event.preventDefault()}
     >
       <Text size="xs" c="dimmed">
-        This is the form that users fill in. Try values to see the result for a tenant cluster named example.
+        This is the form that users fill in. Try values to see the result for a tenant cluster named “example”.
       </Text>
       <ParameterFields parameters={parameters} value={keepDeclared(given, parameters)} onChange={onChange} />
       <Rendered label="Rendered vcluster.yaml" source={String(getIn(content, VALUES) ?? '')} parameters={values} />

@@ -65,7 +65,7 @@ export function RolloutTab({ template }: { template: Template }) {
         ) : (
           <EmptyState icon={Waypoints} title="Nothing to roll out">
             Change a version that is in use, or publish one that tenant clusters follow. The change reaches them in
-            batches, and stops at the first failure.
+            batches, and by default stops at the first failure.
           </EmptyState>
         )}
       </Card>
@@ -202,7 +202,7 @@ export function PaceFields({ editor }: { editor: Editor<Template> }) {
       <TextInput
         label="Tolerated failures"
         placeholder="0"
-        description="One more pauses the rollout"
+        description="Any further failure pauses the rollout"
         {...field('max-failures')}
       />
       <TextInput

@@ -66,6 +66,7 @@ const COLUMNS: Column<Row>[] = [
     id: 'rollout',
     header: 'Rollout',
     width: 150,
+    wideOnly: true,
     value: ({ template }) => rolloutPhase(template),
     cell: ({ template }) => (rolloutPhase(template) ? <RolloutBadge template={template} /> : <None />),
   },

@@ -34,7 +34,10 @@ const COLUMNS: Column<Row>[] = [
     value: (row) => row.version,
     cell: ({ version, isLatest }) => (
       <>
-        {version} {isLatest && <Badge tone="info">Latest</Badge>}
+        <Text span inherit mr={4}>
+          {version}
+        </Text>{' '}
+        {isLatest && <Badge tone="info">Latest</Badge>}
       </>
     ),
   },
