@@ -149,9 +149,10 @@ fn compute_quota_behaves_like_a_resource_quota_and_notices_a_restore() -> Result
     ])?;
     installation.hanse(&["quota", "set", "--per-user", "requests.cpu=2"])?;
     let context = &installation.create_tenant("dev", "eu")?;
-    installation.wait_until("a pod", TIMEOUT, || {
-        create(&installation, context, &pod("web", "1500m")).map(drop)
-    })?;
+    // The pod must stay pending, because the API server rejects any resize of a pod that runs on a simulated node.
+    let mut web = pod("web", "1500m");
+    web["spec"]["schedulerName"] = "none".into();
+    installation.wait_until("a pod", TIMEOUT, || create(&installation, context, &web).map(drop))?;
     let expected = "(Forbidden): error when creating";
     ensure_fails(create(&installation, context, &pod("large", "1")), expected)?;
     ensure_fails(
