@@ -227,16 +227,6 @@ mod tests {
 
     #[tokio::test]
     async fn known_paths_are_routed() {
-        let management = |rest: &str| Route::Management { rest: rest.into() };
-        let cluster = |rest: &str| Route::Cluster {
-            name: "eu".into(),
-            rest: rest.into(),
-        };
-        let tenant = |rest: &str| Route::Tenant {
-            project: "p".into(),
-            name: "v".into(),
-            rest: rest.into(),
-        };
         for (path, want) in [
             ("/healthz", Route::Health),
             ("/backup", Route::Backup),
@@ -284,10 +274,28 @@ mod tests {
                 Route::Login(LoginRoute::Issuer(IssuerEndpoint::UserInfo)),
             ),
             ("/oidc/revoke", Route::Login(LoginRoute::Issuer(IssuerEndpoint::Revoke))),
+            ("/auth/device/login", Route::Login(LoginRoute::Start("device".into()))),
+        ] {
+            assert_eq!(resolve(path).await, want, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn kubernetes_paths_are_routed() {
+        let management = |rest: &str| Route::Management { rest: rest.into() };
+        let cluster = |rest: &str| Route::Cluster {
+            name: "eu".into(),
+            rest: rest.into(),
+        };
+        let tenant = |rest: &str| Route::Tenant {
+            project: "p".into(),
+            name: "v".into(),
+            rest: rest.into(),
+        };
+        for (path, want) in [
             ("/kubernetes/management", management("")),
             ("/kubernetes/management/", management("/")),
             ("/kubernetes/management//a%2Fb/%ff", management("//a%2Fb/%ff")),
-            ("/auth/device/login", Route::Login(LoginRoute::Start("device".into()))),
             ("/kubernetes/management/apis", management("/apis")),
             ("/kubernetes/cluster/eu", cluster("")),
             ("/kubernetes/cluster/eu/api/v1/pods", cluster("/api/v1/pods")),

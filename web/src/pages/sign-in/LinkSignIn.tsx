@@ -55,8 +55,8 @@ export function LinkSignIn({ code, page, onCancel }: LinkSignInProps) {
   if (!account.data) return <Loading />;
   const description = (
     <>
-      You are signed in as <strong>{account.data}</strong>. This link signs you in as whoever created it, so use it only
-      if that was you.
+      You are signed in as <strong>{account.data}</strong>. This link signs you in as its creator, so use it only if
+      that was you.
     </>
   );
   return (

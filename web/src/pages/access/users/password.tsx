@@ -49,7 +49,7 @@ export function PasswordLinkDialog({ user, close }: { user: string; close: () =>
       onSubmit={link.mutate}
       close={close}
     >
-      <Text>Whoever opens the link can choose a new password for {user}. The current password works until then.</Text>
+      <Text>The holder of the link can choose a new password for {user}. The current password works until then.</Text>
       <Select label="Valid for" data={LIFETIMES} value={String(ttl)} onChange={(value) => setTtl(Number(value))} />
       <ErrorNotice error={link.error} />
     </DialogForm>
