@@ -56,6 +56,9 @@ pub struct TenantIntent {
     pub simulated_nodes: u32,
     /// GPUs per simulated node.
     pub simulated_gpus: u32,
+    /// True if it has private nodes. The agent then watches their [intent](crate::nodes::intent), and reports them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub private_nodes: bool,
     /// Roles that its access rules refer to, in addition to those that every tenant cluster binds.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub roles: BTreeSet<String>,

@@ -119,6 +119,30 @@ pub const AGENT_KEYS: KindName = hanse("AgentKey", "agentkeys", false);
 pub const JOIN_TOKENS: KindName = hanse("JoinToken", "jointokens", false);
 /// Key hashes of removed servers, whose certificates are rejected. Never served.
 pub const REVOKED_KEYS: KindName = hanse("RevokedKey", "revokedkeys", false);
+/// Sources of machines.
+pub const NODE_PROVIDERS: KindName = loft("NodeProvider", "nodeproviders", false);
+/// Kinds of machines that providers offer.
+pub const NODE_TYPES: KindName = loft("NodeType", "nodetypes", false);
+/// Labels, annotations and taints for nodes.
+pub const NODE_PROFILES: KindName = loft("NodeProfile", "nodeprofiles", false);
+/// Requests for machines.
+pub const NODE_CLAIMS: KindName = loft("NodeClaim", "nodeclaims", true);
+/// Infrastructure that the machines of a tenant cluster share.
+pub const NODE_ENVIRONMENTS: KindName = loft("NodeEnvironment", "nodeenvironments", true);
+/// State of each tenant cluster's node pools.
+pub const NODE_POOL_SETS: KindName = hanse("NodePoolSet", "nodepoolsets", true);
+/// GPUs that are held for projects.
+pub const GPU_RESERVATIONS: KindName = hanse("GpuReservation", "gpureservations", false);
+/// Latest report about each tenant cluster's nodes and pending pods. Never served.
+pub const NODE_OBSERVATIONS: KindName = hanse("NodeObservation", "nodeobservations", true);
+/// The one object that orders all allocations of machines. Never served.
+pub const NODE_LEDGERS: KindName = hanse("NodeLedger", "nodeledgers", false);
+/// Provisioning log of each claim and environment, by its UID. Served only as a subresource.
+pub const NODE_LOGS: KindName = hanse("NodeLog", "nodelogs", true);
+/// Sealed data of node providers, such as OpenTofu state. Never served.
+pub const PROVIDER_RECORDS: KindName = hanse("ProviderRecord", "providerrecords", false);
+/// Join token and registered key of each real node, by the UID of its claim. Never served.
+pub const NODE_CREDENTIALS: KindName = hanse("NodeCredential", "nodecredentials", false);
 /// Leases of regions (coordinator election). Never served.
 pub const REGION_LEASES: KindName = hanse("RegionLease", "regionleases", false);
 

@@ -12,6 +12,7 @@
 //! - [`sleep`], [`kubernetes_version`]: rules for sleep and for upgrades.
 //! - [`deletion`]: rules for automatic deletion, deletion protection and restores.
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
+//! - [`nodes`]: node pools, and what servers and agents exchange about them.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
@@ -24,6 +25,7 @@ pub mod kinds;
 pub mod kubernetes_version;
 pub mod limits;
 pub mod meta;
+pub mod nodes;
 pub mod ownership;
 pub mod placement;
 pub mod quantity;

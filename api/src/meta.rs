@@ -97,3 +97,7 @@ fn preserved_field_schema(name: &str) -> Value {
 pub(crate) const fn is_zero(number: &i64) -> bool {
     *number == 0
 }
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -55,6 +55,8 @@ pub struct TenantConfig {
     pub limit_range: String,
     /// Limits of `policies.resourceQuota`, by resource name. They apply to the whole tenant cluster.
     pub resource_quota: BTreeMap<String, String>,
+    /// Private nodes and their pools. `None` unless `privateNodes.enabled` is true.
+    pub private_nodes: Option<crate::nodes::pool::PrivateNodes>,
     /// Automatic sleep.
     pub sleep: AutoSleep,
     /// True if `deletion.prevent` protects the tenant cluster from deletion.

@@ -4,10 +4,17 @@ pub mod access_key;
 pub mod cluster;
 pub mod cluster_access;
 pub mod deletion;
+pub mod gpu_reservation;
 pub mod identity;
 pub mod identity_provider;
 pub mod instance_metadata;
 pub mod internal;
+pub mod node_claim;
+pub mod node_environment;
+pub mod node_pool;
+pub mod node_profile;
+pub mod node_provider;
+pub mod node_type;
 pub mod oidc;
 pub mod project;
 pub mod region;
@@ -26,6 +33,7 @@ pub use access_key::{
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
 pub use deletion::{DeletedVirtualCluster, DeletedVirtualClusterSpec};
+pub use gpu_reservation::GpuReservation;
 pub use hanse_meta::{GroupProgress, StoreLimits};
 pub use identity::{
     Identity, IdentitySpec, LoginGrant, LoginGrantSpec, LoginSession, LoginSessionSpec, Password, PasswordSpec,
@@ -36,6 +44,12 @@ pub use internal::{
     AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
     RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,
 };
+pub use node_claim::NodeClaim;
+pub use node_environment::NodeEnvironment;
+pub use node_pool::NodePoolSet;
+pub use node_profile::NodeProfile;
+pub use node_provider::NodeProvider;
+pub use node_type::NodeType;
 pub use oidc::{OidcClient, OidcClientSpec, OidcGrant, OidcGrantSpec, OidcKey, OidcKeySpec};
 pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};

@@ -315,6 +315,7 @@ pub(crate) fn tenant_intent(
 ) -> TenantIntent {
     let config = cache.config(object_ref);
     let intent = TenantIntent {
+        private_nodes: config.private_nodes.is_some(),
         tenant: store.spec.tenant.clone(),
         project: project_of_namespace(&object_ref.namespace)
             .unwrap_or_default()

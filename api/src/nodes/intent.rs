@@ -1,0 +1,104 @@
+//! The desired nodes of one tenant cluster, which a server streams to its agent.
+
+use super::pool::Addons;
+use super::scheduling::Taint;
+use super::{Labels, ResourceList};
+use crate::meta::is_default;
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Path of the long-running store call whose response has one [`NodesIntent`] per line.
+pub const WATCH_PATH: &str = "/hanse.Nodes/Watch";
+
+/// The desired nodes of a tenant cluster. It has no `Debug`, because it contains bootstrap tokens.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodesIntent {
+    /// Revision of the management group. An agent ignores an intent that is older than its latest.
+    #[serde(skip_serializing_if = "is_default")]
+    pub revision: i64,
+    /// One entry per claim. A node of a claim that is not listed is deleted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nodes: Vec<NodeIntent>,
+    /// What to tell pending pods in events.
+    #[serde(skip_serializing_if = "is_default")]
+    pub notices: Vec<PodNotice>,
+    /// What to install once there is a real node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub addons: Addons,
+}
+
+/// The node of one claim.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeIntent {
+    /// Name of the claim and of its node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// UID of the claim.
+    #[serde(skip_serializing_if = "is_default")]
+    pub claim_uid: String,
+    /// Labels that the node must have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: Labels,
+    /// Annotations that the node must have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub annotations: Labels,
+    /// Taints that the node must have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub taints: Vec<Taint>,
+    /// Taints that the node registers with. Something inside the tenant cluster removes them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub startup_taints: Vec<Taint>,
+    /// Set if the agent creates the node, for kwok to run.
+    #[serde(skip_serializing_if = "is_default")]
+    pub simulated: Option<SimulatedNode>,
+    /// Token (`id.secret`) with which a real node's kubelet gets its certificate. Empty once it has joined.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bootstrap_token: String,
+    /// Set if the node is to be cordoned and drained.
+    #[serde(skip_serializing_if = "is_default")]
+    pub drain: Option<Drain>,
+}
+
+/// A node without a machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SimulatedNode {
+    /// Its capacity.
+    #[serde(skip_serializing_if = "is_default")]
+    pub capacity: ResourceList,
+    /// Its allocatable resources.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allocatable: ResourceList,
+    /// Time before which it advertises no extended resources, like a node whose device plugin is starting.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extended_resources_at: Option<Timestamp>,
+}
+
+/// A request to evict the pods of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Drain {
+    /// Time after which pods are deleted despite disruption budgets and annotations.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deadline: Option<Timestamp>,
+}
+
+/// An event for the pending pods of one shape.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PodNotice {
+    /// ID of the shape in the agent's report.
+    #[serde(skip_serializing_if = "is_default")]
+    pub shape: String,
+    /// True if the pods keep waiting unless something changes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_warning: bool,
+    /// Reason of the event, such as `NoNodeTypeFits`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// Why they wait, and what would help.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+}

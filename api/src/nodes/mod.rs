@@ -1,0 +1,28 @@
+//! Private nodes and node pools (docs/design/0042-node-pools.md): the types that their kinds, controllers and agents
+//! share.
+//!
+//! - [`labels`]: well-known labels, annotations and resource names.
+//! - [`scheduling`]: requirements, taints and tolerations.
+//! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
+//! - [`intent`], [`report`]: messages between servers and agents.
+
+pub mod intent;
+pub mod labels;
+pub mod pool;
+pub mod report;
+pub mod scheduling;
+
+use crate::quantity::Quantity;
+use std::collections::BTreeMap;
+
+/// Labels or annotations.
+pub type Labels = BTreeMap<String, String>;
+/// Kubernetes quantities as they are written, such as `64Gi`, by resource name.
+pub type ResourceList = BTreeMap<String, String>;
+
+/// Returns the amount of `resource` in `list`. A missing or malformed quantity is zero.
+pub fn amount(list: &ResourceList, resource: &str) -> Quantity {
+    list.get(resource)
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(Quantity::ZERO)
+}

@@ -1,0 +1,126 @@
+//! The `privateNodes` section of `vcluster.yaml`, as parsed. Defaults are already applied.
+
+use super::scheduling::{Requirement, Taint};
+use super::{Labels, ResourceList};
+use crate::meta::is_default;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of pools of one tenant cluster.
+pub const MAX_POOLS: usize = 32;
+/// Maximum number of node claims of one tenant cluster.
+pub const MAX_NODES: usize = 1000;
+
+/// Settings of a tenant cluster that has private nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PrivateNodes {
+    /// The pools of all entries of `autoNodes`. Their names are unique.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pools: Vec<Pool>,
+    /// What is installed for real nodes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub addons: Addons,
+}
+
+/// The add-ons that real nodes need. `None` disables one, and an empty image selects the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Addons {
+    /// Image of kube-proxy (`deploy.kubeProxy`).
+    #[serde(skip_serializing_if = "is_default")]
+    pub kube_proxy_image: Option<String>,
+    /// Image of Flannel (`deploy.cni.flannel`).
+    #[serde(skip_serializing_if = "is_default")]
+    pub cni_image: Option<String>,
+    /// Image that installs Flannel's CNI plugin (`deploy.cni.flannel.initImage`).
+    #[serde(skip_serializing_if = "is_default")]
+    pub cni_plugin_image: Option<String>,
+    /// Image of CoreDNS (`controlPlane.coredns`).
+    #[serde(skip_serializing_if = "is_default")]
+    pub dns_image: Option<String>,
+}
+
+/// A static or autoscaled set of nodes from one provider.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Pool {
+    /// Name, a DNS label.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// Name of the NodeProvider.
+    #[serde(skip_serializing_if = "is_default")]
+    pub provider: String,
+    /// Properties that are passed to the provider.
+    #[serde(skip_serializing_if = "is_default")]
+    pub properties: Labels,
+    /// Number of nodes of a static pool. `None` for a dynamic pool.
+    #[serde(skip_serializing_if = "is_default")]
+    pub quantity: Option<u32>,
+    /// Requirements that a node type must meet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_type_selector: Vec<Requirement>,
+    /// Name of the NodeProfile. Empty for the project's default.
+    #[serde(skip_serializing_if = "is_default")]
+    pub profile: String,
+    /// Labels of its nodes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_labels: Labels,
+    /// Taints of its nodes.
+    #[serde(skip_serializing_if = "is_default")]
+    pub taints: Vec<Taint>,
+    /// Limits on the total capacity of a dynamic pool. `nodes` limits their number.
+    #[serde(skip_serializing_if = "is_default")]
+    pub limits: ResourceList,
+    /// When nodes are removed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disruption: Disruption,
+}
+
+/// Which nodes of a dynamic pool are removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConsolidationPolicy {
+    /// Nodes that run nothing but DaemonSets. It never interrupts a job.
+    #[default]
+    WhenEmpty,
+    /// Also nodes whose pods fit on other nodes.
+    WhenEmptyOrUnderutilized,
+}
+
+/// Rules for the voluntary removal of a pool's nodes, as in Karpenter.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Disruption {
+    /// Which nodes are removed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub consolidation_policy: ConsolidationPolicy,
+    /// Time for which a node's pods must be unchanged first. `None` means never. The default is 30.
+    #[serde(skip_serializing_if = "is_default")]
+    pub consolidate_after_seconds: Option<u64>,
+    /// Limits on concurrent removals. The most restrictive active one applies. The default is 10 %.
+    #[serde(skip_serializing_if = "is_default")]
+    pub budgets: Vec<Budget>,
+    /// Time after which a drain deletes the pods that it could not evict. `None` waits.
+    #[serde(skip_serializing_if = "is_default")]
+    pub termination_grace_period_seconds: Option<u64>,
+}
+
+/// A limit on the nodes of a pool that are removed at the same time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Budget {
+    /// The limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nodes: u32,
+    /// True if `nodes` is a percentage of the pool, which is rounded up.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_percentage: bool,
+    /// The reasons that it applies to: `Empty`, `Underutilized` or `Drifted`. Empty for all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reasons: Vec<String>,
+    /// Cron schedule, in UTC, at which it becomes active. Empty if it always is.
+    #[serde(skip_serializing_if = "is_default")]
+    pub schedule: String,
+    /// Time for which it then stays active.
+    #[serde(skip_serializing_if = "is_default")]
+    pub duration_seconds: u64,
+}

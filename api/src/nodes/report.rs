@@ -1,0 +1,159 @@
+//! The nodes and pending pods of one tenant cluster, as its agent reports them. The tenant's administrator controls all
+//! of it, so it may only affect that tenant's own claims.
+
+use super::scheduling::{Requirement, Taint, Toleration};
+use super::{Labels, ResourceList};
+use crate::meta::{Object, is_default};
+use crate::time::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Path of the store call whose request is a [`NodesReport`].
+pub const REPORT_PATH: &str = "/hanse.Nodes/Report";
+/// Maximum size of a report in bytes.
+pub const MAX_REPORT_BYTES: usize = 1 << 20;
+/// Maximum number of shapes in a report. Pods of further shapes wait for a later one.
+pub const MAX_SHAPES: usize = 1000;
+
+/// The latest report of a tenant cluster, under the tenant cluster's name. It is never served.
+pub type NodeObservation = Object<NodesReport, ()>;
+
+/// The complete observed state. It has no time of its own, so that an unchanged state causes no write.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodesReport {
+    /// ID of the tenant's key space. The server sets it from the call.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tenant: String,
+    /// Host epoch. The server sets it from the call.
+    #[serde(skip_serializing_if = "is_default")]
+    pub epoch: u64,
+    /// Revision of the intent that the agent has applied.
+    #[serde(skip_serializing_if = "is_default")]
+    pub intent_revision: i64,
+    /// The shapes that the other fields refer to, by a digest of their content.
+    #[serde(skip_serializing_if = "is_default")]
+    pub shapes: BTreeMap<String, PodShape>,
+    /// Unschedulable pods, by shape.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pending: BTreeMap<String, PendingPods>,
+    /// The shape of each DaemonSet's pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub daemon_sets: Vec<String>,
+    /// The nodes of claims, sorted by name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nodes: Vec<NodeReport>,
+}
+
+/// What decides where a pod can run. Pods of one shape are interchangeable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PodShape {
+    /// Effective requests, including init containers and overhead, and `pods: 1`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requests: ResourceList,
+    /// Node selector and required node affinity: a node must meet all requirements of any one term. Empty if there are
+    /// none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub terms: Vec<Vec<Requirement>>,
+    /// Tolerations.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tolerations: Vec<Toleration>,
+    /// Keys that at most one pod per node can have: host ports, and required anti-affinity to its own kind by hostname.
+    #[serde(skip_serializing_if = "is_default")]
+    pub exclusive: Vec<String>,
+    /// Its gang.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gang: Option<Gang>,
+    /// Why no node can be planned for it, such as required pod affinity or an invalid gang annotation. Usually empty.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unsupported: String,
+}
+
+/// Pods that get all of their nodes, or none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Gang {
+    /// Namespace and name, as `namespace/name`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// Number of its pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub size: u32,
+    /// The node label whose value all of its nodes share.
+    #[serde(skip_serializing_if = "is_default")]
+    pub topology_key: String,
+}
+
+/// The unschedulable pods of one shape.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PendingPods {
+    /// Their number.
+    #[serde(skip_serializing_if = "is_default")]
+    pub count: u32,
+    /// Creation time of the oldest.
+    #[serde(skip_serializing_if = "is_default")]
+    pub since: Option<Timestamp>,
+    /// The oldest, as `namespace/name`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub example: String,
+}
+
+/// The observed state of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeReport {
+    /// Name of the node and of its claim.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// True if its condition `Ready` is true.
+    #[serde(skip_serializing_if = "is_default")]
+    pub ready: bool,
+    /// True if it is cordoned.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unschedulable: bool,
+    /// Those of its labels that differ from the intent or that it lacks, if any shape refers to them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: Labels,
+    /// Its taints.
+    #[serde(skip_serializing_if = "is_default")]
+    pub taints: Vec<Taint>,
+    /// Its allocatable resources.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allocatable: ResourceList,
+    /// Total requests of its pods that have not finished, including those of DaemonSets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested: ResourceList,
+    /// Number of its unfinished pods by shape, without DaemonSets and static pods.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pods: BTreeMap<String, u32>,
+    /// Time at which `pods` last changed, or at which the agent first saw the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pods_changed_at: Option<Timestamp>,
+    /// Why it must not be removed voluntarily or cannot be drained: an annotation, a PodDisruptionBudget, or a pod
+    /// without a controller. Usually empty.
+    #[serde(skip_serializing_if = "is_default")]
+    pub blocked: String,
+    /// Its conditions that indicate a fault.
+    #[serde(skip_serializing_if = "is_default")]
+    pub problems: Vec<NodeProblem>,
+    /// True if it is cordoned for the intent's drain, and has no pod left to evict.
+    #[serde(skip_serializing_if = "is_default")]
+    pub drained: bool,
+}
+
+/// A condition of a node that indicates a fault, such as `Ready=Unknown`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeProblem {
+    /// Type of the condition.
+    #[serde(skip_serializing_if = "is_default")]
+    pub condition: String,
+    /// Its reason and message, shortened.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+    /// Time of its last transition.
+    #[serde(skip_serializing_if = "is_default")]
+    pub since: Option<Timestamp>,
+}

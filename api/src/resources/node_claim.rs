@@ -1,0 +1,160 @@
+//! `management.loft.sh/v1` NodeClaim: a request for one machine, and the record that it exists.
+
+use crate::meta::{Condition, Object, is_default};
+use crate::nodes::scheduling::{Requirement, Taint};
+use crate::nodes::{Labels, ResourceList};
+use crate::time::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A node claim, in its project's namespace. Its node has the same name. Deleting it drains the node and releases the
+/// machine.
+pub type NodeClaim = Object<NodeClaimSpec, NodeClaimStatus>;
+
+/// Finalizer that keeps a claim or an environment until its provider has released everything.
+pub const FINALIZER: &str = "hanse.dev/machine";
+/// Condition: the claim has a node type, within all quotas and reservations.
+pub const SCHEDULED: &str = "Scheduled";
+/// Condition: the provider has created the machine.
+pub const LAUNCHED: &str = "Launched";
+/// Condition: the node exists in the tenant cluster.
+pub const REGISTERED: &str = "Registered";
+/// Condition: the node is ready, advertises all of its resources, and has no startup taints.
+pub const INITIALIZED: &str = "Initialized";
+/// Condition: the node reports no fault.
+pub const HEALTHY: &str = "Healthy";
+/// Condition of a deleted claim: its node has no pods left to evict.
+pub const DRAINED: &str = "Drained";
+/// Condition of a deleted claim: the provider is releasing the machine.
+pub const TERMINATING: &str = "InstanceTerminating";
+
+/// The request. It cannot be changed, except for `displayName`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeClaimSpec {
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub display_name: String,
+    /// Name of the NodeProvider. Empty for a machine of the user's own, which joins with a token.
+    #[serde(skip_serializing_if = "is_default")]
+    pub provider_ref: String,
+    /// Name of the NodeType. If it is empty, the cheapest type that meets the requirements is chosen.
+    #[serde(skip_serializing_if = "is_default")]
+    pub type_ref: String,
+    /// Requirements on the properties of the node type.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requirements: Vec<Requirement>,
+    /// Resources that the machine must have at least.
+    #[serde(skip_serializing_if = "is_default")]
+    pub desired_capacity: ResourceList,
+    /// Name of the tenant cluster that the machine joins. Empty for a standalone machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub v_cluster_ref: String,
+    /// Name of the NodeProfile.
+    #[serde(skip_serializing_if = "is_default")]
+    pub profile_ref: String,
+    /// Properties that are passed to the provider as data.
+    #[serde(skip_serializing_if = "is_default")]
+    pub properties: Labels,
+    /// Labels of the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_labels: Labels,
+    /// Taints of the node.
+    #[serde(skip_serializing_if = "is_default")]
+    pub taints: Vec<Taint>,
+    /// Taints that the node registers with.
+    #[serde(skip_serializing_if = "is_default")]
+    pub startup_taints: Vec<Taint>,
+}
+
+/// Observed state of a node claim. Only controllers write it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeClaimStatus {
+    /// `Pending`, `Provisioning`, `Joining`, `Available`, `Draining`, `Releasing` or `Failed`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub phase: String,
+    /// What the claim waits for or why it failed, and what would help.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+    /// UID of the tenant cluster. A claim never joins another one of the same name.
+    #[serde(rename = "tenantUID", skip_serializing_if = "is_default")]
+    pub tenant_uid: String,
+    /// Name of the pool that created the claim. Empty if a user did.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pool: String,
+    /// The gang that it was created for, as `namespace/name`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gang: String,
+    /// What it holds. Quotas and reservations count it until the claim is gone.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allocation: Option<Allocation>,
+    /// The provider's ID of the machine.
+    #[serde(rename = "providerID", skip_serializing_if = "is_default")]
+    pub provider_id: String,
+    /// Addresses of the machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub addresses: Vec<String>,
+    /// Number of times that the current operation of the provider has failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub attempts: u32,
+    /// Time of the next attempt.
+    #[serde(skip_serializing_if = "is_default")]
+    pub retry_at: Option<Timestamp>,
+    /// Why a controller deleted the claim.
+    #[serde(skip_serializing_if = "is_default")]
+    pub release: Option<Release>,
+    /// GPUs that the pods on its node request.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested: ResourceList,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+/// A copy of a node type from the time at which a claim was scheduled.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Allocation {
+    /// Name of the NodeType.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_type: String,
+    /// Its properties.
+    #[serde(skip_serializing_if = "is_default")]
+    pub properties: Labels,
+    /// Capacity of the machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub resources: ResourceList,
+    /// Capacity without the overhead.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allocatable: ResourceList,
+    /// Cost of the machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cost: u64,
+    /// Region of the machine: that of its type, or else that of its tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub region: String,
+    /// Model of its GPUs. Empty if it has none.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpu_model: String,
+    /// Number of its GPUs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpus: u32,
+}
+
+/// The reason for the deletion of a claim.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Release {
+    /// `Empty`, `Underutilized`, `Drifted`, `ScaledDown`, `Unhealthy`, `GangTimeout`, `Reserved`, `NoCapacity`,
+    /// `Interrupted`, `NotJoined`, `TenantAsleep` or `TenantDeleted`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// Human-readable explanation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+    /// Time after which pods are deleted despite disruption budgets and annotations.
+    #[serde(skip_serializing_if = "is_default")]
+    pub deadline: Option<Timestamp>,
+}

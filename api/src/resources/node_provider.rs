@@ -1,0 +1,245 @@
+//! `management.loft.sh/v1` NodeProvider: a source of machines, and the node types that it offers.
+
+use crate::meta::{Condition, Object, is_default};
+use crate::nodes::{Labels, ResourceList};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// A node provider.
+pub type NodeProvider = Object<NodeProviderSpec, NodeProviderStatus>;
+
+/// Desired state of a node provider. Exactly one kind of provider is set, and it cannot be changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeProviderSpec {
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub display_name: String,
+    /// Properties that all of its node types inherit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub properties: Labels,
+    /// Nodes without machines, which kwok runs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub simulated: Option<SimulatedProvider>,
+    /// Machines that an OpenTofu module creates.
+    #[serde(skip_serializing_if = "is_default")]
+    pub terraform: Option<TerraformProvider>,
+    /// KubeVirt virtual machines in a connected cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kube_virt: Option<KubeVirtProvider>,
+    /// Metal3 hosts in a connected cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub metal3: Option<Metal3Provider>,
+}
+
+impl NodeProviderSpec {
+    /// Returns the node types that the provider declares.
+    pub fn node_types(&self) -> &[ProviderNodeType] {
+        let types = (self.simulated.as_ref().map(|provider| &provider.node_types))
+            .or(self.terraform.as_ref().map(|provider| &provider.node_types))
+            .or(self.kube_virt.as_ref().map(|provider| &provider.node_types))
+            .or(self.metal3.as_ref().map(|provider| &provider.node_types));
+        types.map_or(&[], Vec::as_slice)
+    }
+}
+
+/// A node type as its provider declares it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProviderNodeType {
+    /// Name within the provider. The NodeType is named `<provider>.<name>`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// Human-readable name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub display_name: String,
+    /// Properties that selectors match. Nodes get them as labels.
+    #[serde(skip_serializing_if = "is_default")]
+    pub properties: Labels,
+    /// Capacity of one machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub resources: ResourceList,
+    /// Resources that pods cannot use.
+    #[serde(skip_serializing_if = "is_default")]
+    pub overhead: Overhead,
+    /// Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+    /// per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cost: Option<u64>,
+    /// Maximum number of machines. Unset means no limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_capacity: Option<u32>,
+    /// For `terraform`: replaces the provider's module.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_template: Option<TerraformTemplate>,
+    /// For `kubeVirt`: replaces the provider's template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub virtual_machine_template: Option<Value>,
+    /// For `kubeVirt`: a JSON merge patch for the provider's template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub merge_virtual_machine_template: Option<Value>,
+    /// For `metal3`: the hosts of this type.
+    #[serde(skip_serializing_if = "is_default")]
+    pub bare_metal_hosts: Option<BareMetalHosts>,
+}
+
+/// Resources of a machine that pods cannot use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Overhead {
+    /// Resources that are reserved for the kubelet and the container runtime.
+    #[serde(skip_serializing_if = "is_default")]
+    pub kube_reserved: ResourceList,
+}
+
+/// A provider of simulated nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SimulatedProvider {
+    /// Its node types.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_types: Vec<ProviderNodeType>,
+    /// Time that it takes to create a machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub provisioning_seconds: u32,
+    /// Time between a node's registration and the appearance of its GPUs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpu_startup_seconds: u32,
+    /// Names of the types for which it reports that it has no capacity.
+    #[serde(skip_serializing_if = "is_default")]
+    pub exhausted_node_types: Vec<String>,
+}
+
+/// A provider that runs OpenTofu.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TerraformProvider {
+    /// Its node types.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_types: Vec<ProviderNodeType>,
+    /// The module that creates one machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_template: Option<TerraformTemplate>,
+    /// Modules for what the machines of one tenant cluster share.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_environment_template: Option<EnvironmentTemplate>,
+    /// Name of a SharedSecret whose keys become environment variables of OpenTofu.
+    #[serde(skip_serializing_if = "is_default")]
+    pub credentials_secret: String,
+}
+
+/// The modules of a node environment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct EnvironmentTemplate {
+    /// The module that creates shared infrastructure, such as a network.
+    #[serde(skip_serializing_if = "is_default")]
+    pub infrastructure: Option<TerraformTemplate>,
+}
+
+/// An OpenTofu module. Either `inline` or `git` is set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TerraformTemplate {
+    /// Source of the module.
+    #[serde(skip_serializing_if = "is_default")]
+    pub inline: String,
+    /// Location of the module.
+    #[serde(skip_serializing_if = "is_default")]
+    pub git: Option<GitSource>,
+    /// Time limit of one run, such as `30m`. The default is `60m`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub timeout: String,
+}
+
+/// A directory in a Git repository. At most one of `branch`, `tag` and `commit` is set.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GitSource {
+    /// URL of the repository.
+    #[serde(skip_serializing_if = "is_default")]
+    pub repository: String,
+    /// Branch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub branch: String,
+    /// Tag.
+    #[serde(skip_serializing_if = "is_default")]
+    pub tag: String,
+    /// Commit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub commit: String,
+    /// Directory of the module.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sub_path: String,
+}
+
+/// A namespace of a connected cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProviderClusterRef {
+    /// Name of the connected cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster: String,
+    /// Namespace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub namespace: String,
+}
+
+/// A provider of KubeVirt virtual machines.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KubeVirtProvider {
+    /// Its node types.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_types: Vec<ProviderNodeType>,
+    /// Where the virtual machines are created. It cannot be changed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_ref: ProviderClusterRef,
+    /// The `metadata` and `spec` of each VirtualMachine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub virtual_machine_template: Option<Value>,
+}
+
+/// A provider of Metal3 hosts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Metal3Provider {
+    /// Its node types.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node_types: Vec<ProviderNodeType>,
+    /// Where the BareMetalHosts are. It cannot be changed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_ref: ProviderClusterRef,
+}
+
+/// The hosts of a node type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BareMetalHosts {
+    /// Selects BareMetalHosts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub selector: HostSelector,
+}
+
+/// A label selector.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HostSelector {
+    /// Labels that a host must have.
+    #[serde(skip_serializing_if = "is_default")]
+    pub match_labels: Labels,
+}
+
+/// Observed state of a node provider.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodeProviderStatus {
+    /// `Pending`, `Available` or `Failed`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub phase: String,
+    /// Conditions that describe the current state.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
