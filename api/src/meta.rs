@@ -87,9 +87,7 @@ fn preserved_field_schema(name: &str) -> Value {
             scalar("boolean", "")
         }
         "priority" | "ttl" => scalar("integer", ""),
-        "allowedNodeProfiles" | "allowedNodeTypes" | "allowedRunners" | "clusters" | "imagePullSecrets" => {
-            list(json!({ PRESERVE_UNKNOWN: true }), "")
-        }
+        "allowedRunners" | "clusters" | "imagePullSecrets" => list(json!({ PRESERVE_UNKNOWN: true }), ""),
         _ => json!({ "type": "object", PRESERVE_UNKNOWN: true }),
     }
 }

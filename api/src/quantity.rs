@@ -52,6 +52,16 @@ impl Quantity {
         Self(u128::from(units) * UNIT).min(Self::SATURATED)
     }
 
+    /// Returns the thousandths of a unit, rounded up. The result saturates.
+    pub fn as_millis(self) -> u64 {
+        u64::try_from(self.0.div_ceil(UNIT / 1000)).unwrap_or(u64::MAX)
+    }
+
+    /// Returns a number of thousandths of a unit.
+    pub fn from_millis(millis: u64) -> Self {
+        Self(u128::from(millis) * (UNIT / 1000))
+    }
+
     /// Returns true if the quantity has no fraction.
     pub const fn is_whole(self) -> bool {
         self.0.is_multiple_of(UNIT)

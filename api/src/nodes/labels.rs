@@ -34,5 +34,7 @@ pub const GANG_SIZE: &str = "hanse.dev/gang-size";
 pub const GANG_TOPOLOGY: &str = "hanse.dev/gang-topology";
 /// Prefix of a project's limit on the GPUs of one model, as in `gpu.hanse.dev/h100`.
 pub const GPU_QUOTA_PREFIX: &str = "gpu.hanse.dev/";
+/// Name of a project's limit on the number of claims that hold a provider's machine.
+pub const CLAIM_QUOTA: &str = "nodeclaims";
 /// Extended resources that are whole GPUs.
 pub const GPU_RESOURCES: [&str; 2] = ["nvidia.com/gpu", "amd.com/gpu"];

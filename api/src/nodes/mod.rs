@@ -4,8 +4,10 @@
 //! - [`labels`]: well-known labels, annotations and resource names.
 //! - [`scheduling`]: requirements, taints and tolerations.
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
+//! - [`capacity`]: the GPU capacity report.
 //! - [`intent`], [`report`]: messages between servers and agents.
 
+pub mod capacity;
 pub mod intent;
 pub mod labels;
 pub mod pool;

@@ -6,6 +6,7 @@ use crate::nodes::{Labels, ResourceList};
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A node claim, in its project's namespace. Its node has the same name. Deleting it drains the node and releases the
 /// machine.
@@ -86,6 +87,9 @@ pub struct NodeClaimStatus {
     /// The gang that it was created for, as `namespace/name`.
     #[serde(skip_serializing_if = "is_default")]
     pub gang: String,
+    /// Number of the pending pods that it was created for, by the ID of their shape.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nominated: BTreeMap<String, u32>,
     /// What it holds. Quotas and reservations count it until the claim is gone.
     #[serde(skip_serializing_if = "is_default")]
     pub allocation: Option<Allocation>,
@@ -148,7 +152,7 @@ pub struct Allocation {
 #[serde(rename_all = "camelCase", default)]
 pub struct Release {
     /// `Empty`, `Underutilized`, `Drifted`, `ScaledDown`, `Unhealthy`, `GangTimeout`, `Reserved`, `NoCapacity`,
-    /// `Interrupted`, `NotJoined`, `TenantAsleep` or `TenantDeleted`.
+    /// `Interrupted`, `LaunchFailed`, `NotJoined`, `TenantAsleep` or `TenantDeleted`.
     #[serde(skip_serializing_if = "is_default")]
     pub reason: String,
     /// Human-readable explanation.

@@ -59,6 +59,13 @@ impl Schedule<'_> {
     }
 }
 
+/// Returns the last time up to and including `time` at which a cron expression fires in UTC. Returns `None` if it is
+/// invalid or never fires.
+pub fn last_occurrence(expression: &str, time: Timestamp) -> Option<Timestamp> {
+    let zone = &TimeZone::UTC;
+    Schedule { expression, zone }.last_until(time)
+}
+
 /// Returns an error unless `expression` is a cron expression that fires in `zone`.
 pub(super) fn validate(expression: &str, zone: &TimeZone) -> Result<(), String> {
     Schedule { expression, zone }.next_after(VALIDATION_START).map(drop)
