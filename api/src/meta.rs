@@ -72,8 +72,7 @@ fn preserved_field_schema(name: &str) -> Value {
         "metadata" => object(json!({
             "labels": { "type": "object", "additionalProperties": text("Value of the label."), "description": "Labels." },
         })),
-        "defaultNodeProfile"
-        | "deployHash"
+        "deployHash"
         | "description"
         | "displayName"
         | "group"

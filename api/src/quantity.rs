@@ -79,6 +79,18 @@ impl Quantity {
         Self(self.0.saturating_sub(other.0))
     }
 
+    /// Returns the product.
+    #[must_use]
+    pub fn times(self, factor: u64) -> Self {
+        Self(self.0.saturating_mul(factor.into())).min(Self::SATURATED)
+    }
+
+    /// Returns how many times `unit` fits into the quantity. It saturates, also if `unit` is zero.
+    pub fn in_units_of(self, unit: Self) -> u64 {
+        let units = self.0.checked_div(unit.0);
+        units.and_then(|units| units.try_into().ok()).unwrap_or(u64::MAX)
+    }
+
     /// Formats a number of bytes with the suffix that makes it shortest.
     pub fn to_bytes_string(self) -> String {
         let binary = BINARY_SUFFIXES

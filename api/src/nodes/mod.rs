@@ -2,15 +2,18 @@
 //! share.
 //!
 //! - [`labels`]: well-known labels, annotations and resource names.
+//! - [`catalog`], [`properties`]: the node types of a provider, and the keys that only a provider may set.
 //! - [`scheduling`]: requirements, taints and tolerations.
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
 //! - [`capacity`]: the GPU capacity report.
 //! - [`intent`], [`report`]: messages between servers and agents.
 
 pub mod capacity;
+pub mod catalog;
 pub mod intent;
 pub mod labels;
 pub mod pool;
+pub mod properties;
 pub mod report;
 pub mod scheduling;
 

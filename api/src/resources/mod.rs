@@ -11,6 +11,8 @@ pub mod instance_metadata;
 pub mod internal;
 pub mod node_claim;
 pub mod node_environment;
+pub mod node_ledger;
+pub mod node_log;
 pub mod node_pool;
 pub mod node_profile;
 pub mod node_provider;
@@ -46,6 +48,8 @@ pub use internal::{
 };
 pub use node_claim::NodeClaim;
 pub use node_environment::NodeEnvironment;
+pub use node_ledger::NodeLedger;
+pub use node_log::NodeLog;
 pub use node_pool::NodePoolSet;
 pub use node_profile::NodeProfile;
 pub use node_provider::NodeProvider;

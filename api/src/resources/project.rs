@@ -8,7 +8,7 @@ use crate::name;
 use crate::quota::Quotas;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -72,6 +72,37 @@ impl AllowedTemplate {
     }
 }
 
+/// Node types or node profiles that a project may use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AllowedName {
+    /// An exact name, or a prefix that ends in `.*`, as in `aws.*`.
+    pub name: String,
+}
+
+impl AllowedName {
+    fn matches(&self, name: &str) -> bool {
+        match self.name.strip_suffix(".*") {
+            Some(prefix) => name.strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.')),
+            None => self.name == name,
+        }
+    }
+}
+
+fn is_allowed(entries: Option<&[AllowedName]>, name: &str) -> bool {
+    entries.is_none_or(|entries| entries.iter().any(|entry| entry.matches(name)))
+}
+
+/// Decodes a list of any shape. Earlier versions stored it unchecked, and such a project must remain decodable. An
+/// entry without a name allows nothing.
+fn any_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<AllowedName>>, D::Error> {
+    let value = Value::deserialize(deserializer)?;
+    let entry = |entry: &Value| AllowedName {
+        name: entry["name"].as_str().unwrap_or_default().to_owned(),
+    };
+    Ok((!value.is_null()).then(|| value.as_array().into_iter().flatten().map(entry).collect()))
+}
+
 /// Desired state of a project. vCluster Platform fields that this version does not implement are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -94,6 +125,15 @@ pub struct ProjectSpec {
     pub allowed_node_types: Option<Vec<AllowedName>>,
     /// Node profiles that the project may use. Unset allows all, and an empty list allows none.
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub allowed_node_profiles: Option<Vec<AllowedName>>,
+    /// Node profile of the pools and claims that name none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_node_profile: String,
+    /// Node types that the project may use. If the list is absent, it may use all. An empty list allows none.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "any_names")]
+    pub allowed_node_types: Option<Vec<AllowedName>>,
+    /// Node profiles that the project may use. If the list is absent, it may use all. An empty list allows none.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "any_names")]
     pub allowed_node_profiles: Option<Vec<AllowedName>>,
     /// Node profile of the pools and claims that name none.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -140,6 +180,22 @@ impl ProjectSpec {
         allows_name(self.allowed_node_profiles.as_deref(), name)
     }
 
+    /// Returns true if the project may use the NodeType `name`, which is `<provider>.<type>`.
+    pub fn allows_node_type(&self, name: &str) -> bool {
+        is_allowed(self.allowed_node_types.as_deref(), name)
+    }
+
+    /// Returns true if the project may use the NodeProfile `name`.
+    pub fn allows_node_profile(&self, name: &str) -> bool {
+        is_allowed(self.allowed_node_profiles.as_deref(), name)
+    }
+
+    /// Returns the profile of a pool or claim that asks for `requested`: that one, or else the project's default.
+    pub fn node_profile<'a>(&'a self, requested: &'a str) -> Option<&'a str> {
+        let names = [requested, self.default_node_profile.as_str()];
+        names.into_iter().find(|name| !name.is_empty())
+    }
+
     /// Returns the name of the default template of tenant clusters.
     pub fn default_template(&self) -> Option<&str> {
         let mut entries = self.allowed_templates.iter();
@@ -183,6 +239,30 @@ pub fn validate(project: &Project) -> Vec<Cause> {
     }
     errors.extend(project.spec.quotas.validate());
     errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
+    errors.extend(validate_node_restrictions(&project.spec));
+    errors
+}
+
+fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {
+    let mut errors = Vec::new();
+    for (field, entries) in [
+        ("allowedNodeTypes", &spec.allowed_node_types),
+        ("allowedNodeProfiles", &spec.allowed_node_profiles),
+    ] {
+        for (i, AllowedName { name }) in entries.iter().flatten().enumerate() {
+            if name::check_subdomain(name.strip_suffix(".*").unwrap_or(name)).is_err() {
+                let message = format!(
+                    "Invalid value: {name:?}: must be a name, or a prefix such as aws.*; to allow all, remove the list"
+                );
+                errors.push(invalid(&format!("spec.{field}[{i}].name"), message));
+            }
+        }
+    }
+    let default = &spec.default_node_profile;
+    if !default.is_empty() && (name::check_subdomain(default).is_err() || !spec.allows_node_profile(default)) {
+        let message = format!("Invalid value: {default:?}: must name a profile that spec.allowedNodeProfiles allows");
+        errors.push(invalid("spec.defaultNodeProfile", message));
+    }
     errors
 }
 
@@ -251,4 +331,34 @@ fn extend_status_schema(schema: &mut Schema) {
         schema,
         &[("quotas", "Limits and usage of the quotas. Computed on get and list.")],
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn absent_list_allows_all_node_types_and_empty_list_none() {
+        for (list, name, expected) in [
+            (json!(null), "aws.large", true),
+            (json!([]), "aws.large", false),
+            (json!([{ "name": "aws.large" }]), "aws.large", true),
+            (json!([{ "name": "aws.large" }]), "aws.larger", false),
+            (json!([{ "name": "aws.*" }]), "aws.large", true),
+            (json!([{ "name": "aws.*" }]), "awsx.large", false),
+            (json!([{ "name": "aws*" }]), "aws.large", false),
+            (json!(["aws.large"]), "aws.large", false),
+        ] {
+            let spec: ProjectSpec = crate::json::decode(&json!({ "allowedNodeTypes": list })).unwrap();
+            assert_eq!(spec.allows_node_type(name), expected, "{list} {name}");
+        }
+    }
+
+    #[test]
+    fn default_node_profile_must_be_allowed() {
+        let spec = json!({ "allowedNodeProfiles": [], "defaultNodeProfile": "gpu" });
+        let errors = validate_node_restrictions(&serde_json::from_value(spec).unwrap());
+        assert_eq!(errors[0].field, "spec.defaultNodeProfile");
+    }
 }
