@@ -10,7 +10,9 @@ mod names;
 mod status;
 
 pub use check::{Exceeded, Holder, Holding, Scope, check, check_tenant};
-pub use names::{COUNTED_RESOURCES, CountedResource, format_amount, instance_amounts};
+pub use names::{
+    COUNTED_RESOURCES, CountedResource, NODE_CLAIMS, format_amount, gpu_limit_name, instance_amounts, node_amounts,
+};
 pub use status::{OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
 
 use crate::access::Owner;
@@ -33,7 +35,8 @@ pub type Amounts = BTreeMap<String, Quantity>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Quotas {
-    /// Limits for all tenant clusters of the project together, such as `virtualclusterinstances` or `requests.cpu`.
+    /// Limits for all tenant clusters of the project together, such as `virtualclusterinstances`, `requests.cpu`,
+    /// `nodeclaims` or `gpu.hanse.dev/h100`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "any_limits")]
     pub project: BTreeMap<String, String>,
     /// Limits for the tenant clusters of each owner, which is a user or a team.
@@ -58,8 +61,8 @@ impl Quotas {
 
     /// Validates `spec.quotas` and returns all errors.
     pub fn validate(&self) -> Vec<Cause> {
-        let mut errors = validate("spec.quotas.project", &self.project, true);
-        errors.extend(validate("spec.quotas.user", &self.user, true));
+        let mut errors = validate("spec.quotas.project", &self.project, Level::Project);
+        errors.extend(validate("spec.quotas.user", &self.user, Level::User));
         errors
     }
 
@@ -71,6 +74,11 @@ impl Quotas {
     /// Returns the limits on what is inside the tenant clusters.
     pub fn compute_limits(&self) -> Limits {
         self.limits(is_compute)
+    }
+
+    /// Returns the project's limits on node claims and on GPUs by model, under the names of [`node_amounts`].
+    pub fn node_limits(&self) -> Amounts {
+        parse(&self.project, names::is_node_limit)
     }
 
     fn limits(&self, include: fn(&str) -> bool) -> Limits {
@@ -120,20 +128,36 @@ pub fn parse_compute_limits(limits: &BTreeMap<String, String>) -> Amounts {
 
 /// Validates the limits of a compute quota, by resource name. `field` is the path of the map, for the errors.
 pub fn validate_compute_limits(field: &str, limits: &BTreeMap<String, String>) -> Vec<Cause> {
-    validate(field, limits, false)
+    validate(field, limits, Level::Tenant)
 }
 
-fn validate(field: &str, limits: &BTreeMap<String, String>, with_instances: bool) -> Vec<Cause> {
+/// What a quota applies to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Level {
+    Project,
+    User,
+    Tenant,
+}
+
+fn validate(field: &str, limits: &BTreeMap<String, String>, level: Level) -> Vec<Cause> {
     if limits.len() > MAX_LIMITS {
         let message = format!("Too many: {}: must have at most {MAX_LIMITS} limits", limits.len());
         return vec![invalid(field, message)];
     }
     let error = |(name, text): (&String, &String)| {
-        let message = if is_compute(name) || (with_instances && names::is_instance_count(name)) {
+        let is_enforced = is_compute(name)
+            || (level != Level::Tenant && names::is_instance_count(name))
+            || (level == Level::Project && names::is_node_limit(name));
+        let message = if is_enforced {
             format!("Invalid value: {text:?}: {}", check_limit(name, text).err()?)
+        } else if names::is_node_limit(name) {
+            format!("Invalid value: {name:?}: machines are limited per project; set it in spec.quotas.project")
         } else {
-            let instances = "virtualclusterinstances[.active][.template=NAME], ";
-            let instances = if with_instances { instances } else { "" };
+            let instances = match level {
+                Level::Project => "virtualclusterinstances[.active][.template=NAME], nodeclaims, gpu.hanse.dev/MODEL, ",
+                Level::User => "virtualclusterinstances[.active][.template=NAME], ",
+                Level::Tenant => "",
+            };
             format!(
                 "Invalid value: {name:?}: cannot be enforced; use {instances}{}",
                 names::COMPUTE_EXAMPLES
@@ -234,7 +258,6 @@ mod tests {
             ("virtualclusterinstances.active.template=a.b", "3"),
             ("virtualclusterinstances.template=small.active", "3"),
             ("spaceinstances.active", "3"),
-            ("nodeclaims.provider=aws", "3"),
             ("cpu", "500m"),
             ("limits.ephemeral-storage", "1Gi"),
             ("requests.hugepages-2Mi", "1Gi"),
@@ -255,6 +278,8 @@ mod tests {
             ("pods", "1.5", "whole number"),
             ("requests.nvidia.com/gpu", "500m", "whole number"),
             ("memory", "1e30", "at most"),
+            ("nodeclaims", "1", "limited per project"),
+            ("gpu.hanse.dev/h100", "1", "limited per project"),
             ("pod", "1", "cannot be enforced"),
             ("nvidia.com/gpu", "1", "cannot be enforced"),
             ("requests.gpu", "1", "cannot be enforced"),
@@ -269,6 +294,16 @@ mod tests {
         }
         let instances = [("virtualclusterinstances".to_owned(), "1".to_owned())].into();
         assert_eq!(validate_compute_limits("quota", &instances).len(), 1);
+    }
+
+    #[test]
+    fn claim_counts_for_every_node_limit_that_applies_to_it() {
+        let limits = json!({ "nodeclaims": "9", "nodeclaims.provider=aws": "3", "gpu.hanse.dev/h100": "16" });
+        let quotas: Quotas = serde_json::from_value(json!({ "project": limits })).unwrap();
+        assert_eq!(quotas.validate(), []);
+        let amounts = node_amounts("aws", "h100", 8);
+        let used: Vec<Quantity> = quotas.node_limits().keys().map(|name| amount(&amounts, name)).collect();
+        assert_eq!(used, [8, 1, 1].map(Quantity::whole));
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! The names that a quota may limit. Those of compute resources are the names of a Kubernetes ResourceQuota.
 
 use super::Amounts;
-use crate::name::{check_subdomain, qualified_name_errors};
+use crate::name::{check_subdomain, label_value_errors, qualified_name_errors};
+use crate::nodes::labels::GPU_QUOTA_PREFIX;
 use crate::quantity::Quantity;
 
 const INSTANCES: &str = "virtualclusterinstances";
+/// Name of the limit on the number of a project's node claims.
+pub const NODE_CLAIMS: &str = "nodeclaims";
 /// Names for error messages.
 pub(super) const COMPUTE_EXAMPLES: &str =
     "a name such as pods, requests.cpu, limits.memory, requests.nvidia.com/gpu, requests.storage or count/secrets";
@@ -110,24 +113,49 @@ pub fn format_amount(name: &str, amount: Quantity) -> String {
     }
 }
 
-/// Returns true if `name` limits a number of management objects. Hanse has no spaces and node claims, so their numbers
-/// are always zero.
+/// Returns true if `name` is `kind[.active][<selector>NAME]`.
+fn is_count(name: &str, kind: &str, selector: &str) -> bool {
+    let Some(rest) = name.strip_prefix(kind) else {
+        return false;
+    };
+    let rest = rest.strip_prefix(".active").unwrap_or(rest);
+    rest.is_empty()
+        || rest
+            .strip_prefix(selector)
+            .is_some_and(|name| check_subdomain(name).is_ok())
+}
+
+/// Returns true if `name` limits a number of tenant clusters or spaces. Hanse has no spaces, so their number is zero.
 pub(super) fn is_instance_count(name: &str) -> bool {
-    let kinds = [
-        (INSTANCES, ".template="),
-        ("spaceinstances", ".template="),
-        ("nodeclaims", ".provider="),
-    ];
-    kinds.into_iter().any(|(kind, selector)| {
-        let Some(rest) = name.strip_prefix(kind) else {
-            return false;
-        };
-        let rest = rest.strip_prefix(".active").unwrap_or(rest);
-        rest.is_empty()
-            || rest
-                .strip_prefix(selector)
-                .is_some_and(|name| check_subdomain(name).is_ok())
-    })
+    is_count(name, INSTANCES, ".template=") || is_count(name, "spaceinstances", ".template=")
+}
+
+/// Returns true if `name` limits node claims or their GPUs.
+pub(super) fn is_node_limit(name: &str) -> bool {
+    let model = name.strip_prefix(GPU_QUOTA_PREFIX);
+    is_count(name, NODE_CLAIMS, ".provider=")
+        || model.is_some_and(|model| !model.is_empty() && label_value_errors(model).is_empty())
+}
+
+/// Returns the name of the limit on GPUs of `model`.
+pub fn gpu_limit_name(model: &str) -> String {
+    format!("{GPU_QUOTA_PREFIX}{model}")
+}
+
+/// Returns what one node claim counts for in a project's quota. `provider` is empty for a machine of the user's own.
+/// Claims never sleep, so each of them is active.
+pub fn node_amounts(provider: &str, gpu_model: &str, gpus: u32) -> Amounts {
+    let mut amounts = Amounts::new();
+    for kind in [NODE_CLAIMS.to_owned(), format!("{NODE_CLAIMS}.active")] {
+        if !provider.is_empty() {
+            amounts.insert(format!("{kind}.provider={provider}"), Quantity::ONE);
+        }
+        amounts.insert(kind, Quantity::ONE);
+    }
+    if gpus > 0 {
+        amounts.insert(gpu_limit_name(gpu_model), Quantity::whole(gpus.into()));
+    }
+    amounts
 }
 
 /// Returns what one tenant cluster counts for in instance quotas.
