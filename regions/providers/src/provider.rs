@@ -1,6 +1,7 @@
 //! The interface between the controllers and a provider.
 
 use async_trait::async_trait;
+use hanse_api::resources::node_provider::ProviderNodeType;
 use hanse_api::resources::{NodeClaim, NodeEnvironment};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -70,6 +71,21 @@ pub struct MachineRequest {
     pub environment_uid: Option<String>,
 }
 
+impl MachineRequest {
+    /// Returns the requested type among those that a provider declares.
+    pub(crate) fn declared_type<'a>(
+        &self,
+        types: &'a [ProviderNodeType],
+    ) -> Result<&'a ProviderNodeType, ProviderError> {
+        let name = &self.node_type;
+        types.iter().find(|declared| declared.name == *name).ok_or_else(|| {
+            ProviderError::Invalid(format!(
+                "the provider has no node type {name:?}; add it to its nodeTypes"
+            ))
+        })
+    }
+}
+
 /// A request for an environment.
 #[derive(Clone, Debug, Default)]
 pub struct EnvironmentRequest {
@@ -114,6 +130,24 @@ pub struct Operation {
     pub cancel: CancellationToken,
     /// Receives progress for the provisioning log.
     pub log: Arc<dyn OperationLog>,
+}
+
+impl Operation {
+    /// Returns `Cancelled` if the operation is cancelled.
+    pub(crate) fn check(&self) -> Result<(), ProviderError> {
+        if self.cancel.is_cancelled() {
+            return Err(ProviderError::Cancelled);
+        }
+        Ok(())
+    }
+
+    /// Runs `future` until the operation is cancelled.
+    pub(crate) async fn run<F: Future>(&self, future: F) -> Result<F::Output, ProviderError> {
+        self.cancel
+            .run_until_cancelled(future)
+            .await
+            .ok_or(ProviderError::Cancelled)
+    }
 }
 
 /// A provisioning log, which project members can read.

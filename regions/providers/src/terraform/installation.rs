@@ -1,0 +1,132 @@
+//! The OpenTofu program of a server, its working directory, and the limit on concurrent runs.
+
+use crate::provider::{Operation, ProviderError};
+use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+
+/// Maximum number of concurrent runs on one server. A run with a cloud's plugin needs several hundred MiB of memory.
+/// Further runs wait in order.
+const MAX_RUNS: usize = 16;
+
+/// A server's OpenTofu installation. Create one per server.
+pub struct Tofu {
+    program: PathBuf,
+    dir: PathBuf,
+    search_path: OsString,
+    slots: Semaphore,
+    cleaned: OnceCell<()>,
+    running: IntGauge,
+    waiting: IntGauge,
+    commands: IntCounterVec,
+}
+
+/// Permission to run, with a private directory that is removed on drop.
+pub(super) struct Slot<'a> {
+    pub(super) dir: TempDir,
+    _permit: SemaphorePermit<'a>,
+    _running: GaugeGuard,
+}
+
+impl Tofu {
+    /// Creates an installation, and registers its metrics. It does no I/O.
+    ///
+    /// `program` is a path, or a name such as `tofu` that is searched in `PATH`. `dir` is created when it is needed,
+    /// and belongs to this installation alone.
+    pub fn new(program: PathBuf, dir: PathBuf, registry: &Registry) -> Self {
+        let gauge = |name, help| metrics::register(registry, metrics::gauge(name, help));
+        let commands = metrics::counter_vec(
+            "hanse_tofu_commands_total",
+            "OpenTofu commands that have ended.",
+            &["command", "result"],
+        );
+        Self {
+            program,
+            dir,
+            search_path: std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into()),
+            slots: Semaphore::new(MAX_RUNS),
+            cleaned: OnceCell::new(),
+            running: gauge("hanse_tofu_runs", "OpenTofu runs in progress."),
+            waiting: gauge("hanse_tofu_waiting_runs", "OpenTofu runs that wait for another to end."),
+            commands: metrics::register(registry, commands),
+        }
+    }
+
+    /// Returns the server's `PATH`, the only variable that a run inherits.
+    pub(super) fn search_path(&self) -> &OsString {
+        &self.search_path
+    }
+
+    /// Returns the absolute path of `tofu`.
+    pub(super) fn program(&self) -> Result<PathBuf, ProviderError> {
+        self.find(&self.program)
+    }
+
+    /// Returns the absolute path of a program. A bare name is searched in `PATH`.
+    pub(super) fn find(&self, program: &Path) -> Result<PathBuf, ProviderError> {
+        let candidates = match program.components().count() {
+            1 => Vec::from_iter(std::env::split_paths(&self.search_path).map(|dir| dir.join(program))),
+            _ => vec![program.to_owned()],
+        };
+        let is_executable = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
+        let Some(found) = candidates.iter().find(|path| path.metadata().is_ok_and(is_executable)) else {
+            let name = program.file_name().unwrap_or_default().display();
+            return Err(ProviderError::Failed(format!(
+                "{name} is not installed on the server; install it in the PATH of every server"
+            )));
+        };
+        std::path::absolute(found).map_err(file_error)
+    }
+
+    /// Returns the directory in which the runs of one provider share downloaded plugins.
+    pub(super) fn plugin_cache(&self, provider: &str) -> Result<PathBuf, ProviderError> {
+        private_dir(&self.dir.join("plugins").join(provider)).map_err(file_error)
+    }
+
+    /// Waits until fewer than [`MAX_RUNS`] runs are in progress.
+    pub(super) async fn slot(&self, operation: &Operation) -> Result<Slot<'_>, ProviderError> {
+        if self.slots.available_permits() == 0 {
+            operation.log.line("Waiting for other OpenTofu runs to end");
+        }
+        let waiting = GaugeGuard::new(&self.waiting);
+        let permit = operation.run(self.slots.acquire()).await?;
+        drop(waiting);
+        let runs = self.dir.join("runs");
+        // A server that was killed leaves the directories of its runs, which contain join tokens.
+        let clean = || async {
+            match tokio::fs::remove_dir_all(&runs).await {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_error(error)),
+                _ => Ok(()),
+            }
+        };
+        self.cleaned.get_or_try_init(clean).await?;
+        Ok(Slot {
+            dir: private_dir(&runs).and_then(TempDir::new_in).map_err(file_error)?,
+            _permit: permit.map_err(|_| ProviderError::Cancelled)?,
+            _running: GaugeGuard::new(&self.running),
+        })
+    }
+
+    /// Counts a command that has ended.
+    pub(super) fn count(&self, command: &str, result: &str) {
+        self.commands.with_label_values(&[command, result]).inc();
+    }
+}
+
+/// Creates a directory that only the server's user can enter, and returns its absolute path.
+fn private_dir(path: &Path) -> io::Result<PathBuf> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    std::path::absolute(path)
+}
+
+/// Describes a failure of the server's file system.
+pub(super) fn file_error(error: io::Error) -> ProviderError {
+    ProviderError::Failed(format!(
+        "cannot prepare the files of OpenTofu: {error}; check the server's data directory"
+    ))
+}

@@ -1,0 +1,5 @@
+//! The provider that runs OpenTofu.
+
+mod installation;
+
+pub use installation::Tofu;
