@@ -17,7 +17,7 @@ use crate::server_list::KnownServers;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache};
 use crate::tools::{KubeTools, ToolSearch, has_portworx_plugin};
-use crate::{cluster_api, egress, identity};
+use crate::{cluster_api, egress, identity, node_relay};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::intent::AgentReport;
@@ -28,8 +28,8 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::assertion::Verifier;
 use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::{
-    AgentEvents, Body, Credentials, Dialer, DialerConfig, RequestHead, Settings, StoreHead, Target, TunnelError,
-    UpgradeOutcome, Uplink, refuse,
+    AgentEvents, Body, Credentials, DialError, DialHead, Dialer, DialerConfig, RequestHead, Settings, StoreHead,
+    Target, TunnelError, TunnelIo, UpgradeOutcome, Uplink, Upstream, refuse,
 };
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Resource, getrlimit, setrlimit};
@@ -90,6 +90,13 @@ impl Uplink for DeferredUplink {
             uplink.report(report);
         }
     }
+
+    async fn dial(&self, head: DialHead) -> Result<TunnelIo, DialError> {
+        match self.0.get() {
+            Some(uplink) => uplink.dial(head).await,
+            None => Err(DialError::Unavailable("no server is connected".to_owned())),
+        }
+    }
 }
 
 /// The agent's components, without the tunnel. It handles tunnel events and sends requests through an attached
@@ -137,6 +144,10 @@ impl AgentEvents for Agent {
     fn members(&self, server: &str, members: Bytes) {
         self.servers.update(server, &members);
     }
+
+    async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
+        node_relay::dial_api_server(&self.host.targets, &head.tenant, &*self.host.clock).await
+    }
 }
 
 /// The tunnel's reference to the agent. It is weak because the agent owns the tunnel, so dropping the agent drops both.
@@ -175,6 +186,13 @@ impl AgentEvents for WeakEventHandler {
     fn members(&self, server: &str, members: Bytes) {
         if let Some(agent) = self.0.upgrade() {
             agent.members(server, members);
+        }
+    }
+
+    async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
+        match self.0.upgrade() {
+            Some(agent) => agent.dial(head).await,
+            None => Err(Self::shutdown_error().into()),
         }
     }
 }

@@ -61,7 +61,7 @@ pub async fn load_or_enrol(
     }
     match credentials.identity().map_err(AgentError::Tunnel)? {
         Identity::Agent(cluster) => check_cluster(&cluster, config)?,
-        other @ (Identity::Server(_) | Identity::Operator { .. }) => {
+        other @ (Identity::Server(_) | Identity::Node(_) | Identity::Operator { .. }) => {
             return Err(AgentError::ClusterMismatch {
                 actual: other.to_string(),
                 configured: config.cluster.clone(),

@@ -12,6 +12,7 @@
 //! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
 //! - [`egress`]: the proxy that restricts where a tenant's kube-apiserver connects.
 //! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
+//! - [`node_relay`]: connections between a tenant's API server and its real nodes.
 //! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 
@@ -26,6 +27,7 @@ pub mod files;
 pub mod identity;
 pub mod intent_store;
 pub mod isolation;
+pub mod node_relay;
 pub mod paths;
 pub mod plan;
 pub mod ports;

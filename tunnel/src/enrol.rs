@@ -1,4 +1,4 @@
-//! Enrolment of a new agent or server: exchanges a one-time token and a certificate signing request for a certificate.
+//! Enrolment of an agent, server or node: exchanges a one-time token and a signing request for a certificate.
 //!
 //! The new process has no certificate yet. All it knows about the installation is the hash of the CA certificate, which
 //! is part of the token. It authenticates the server against that hash before it sends the token. Its private key is
@@ -10,7 +10,7 @@ use crate::exchange::reader::FrameReader;
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{Grammar, Kind};
 use crate::identity::{Credentials, Identity};
-use crate::interface::{EnrolledAgent, EnrolledServer, ServerEvents};
+use crate::interface::{EnrolledAgent, EnrolledNode, EnrolledServer, NodeEnrolments, ServerEvents};
 use crate::quic::{self, Conn};
 use crate::settings::Settings;
 use crate::wire::{self, EnrolRequest, EnrolResponse};
@@ -130,6 +130,32 @@ pub async fn enrol(
     })
 }
 
+/// Enrols a node at the server at `address`, as [`enrol`] does for an agent. The token's ID is the UID of its claim.
+///
+/// # Errors
+///
+/// Returns an error if the server cannot be reached or authenticated, rejects the token, or issues a certificate that
+/// does not match the request. [`TunnelError::retryable`] says whether to try again.
+pub async fn enrol_node(
+    address: &str,
+    token: &EnrolmentToken,
+    key_pem: &str,
+    settings: &Settings,
+    clock: &SharedClock,
+) -> Result<EnrolledNode, TunnelError> {
+    let request = EnrolRequest {
+        is_node: true,
+        ..build_request(token, "node", key_pem, Bytes::new())?
+    };
+    let response = exchange(address, token, request, settings, (settings.handshake_timeout, clock)).await?;
+    verify_response(&response, token, key_pem, &Identity::Node(token.id().to_owned()))?;
+    Ok(EnrolledNode {
+        cert_pem: response.cert_pem,
+        ca_pem: response.ca_pem,
+        join_info: response.join_info,
+    })
+}
+
 /// A server that wants to join the installation.
 #[derive(Clone, Debug)]
 pub struct JoiningServer {
@@ -178,6 +204,7 @@ fn build_request(
         token: token.text().to_owned(),
         csr_pem,
         newcomer,
+        is_node: false,
     })
 }
 
@@ -206,6 +233,12 @@ async fn exchange(
     let response = timeout(&**clock, limit, send_request(&conn, &request)).await;
     conn.close(Code::None, "enrolment finished");
     let response = response.map_err(TunnelError::deadline("the server's enrolment response"))??;
+    if response.retryable {
+        return Err(TunnelError::NotDialed {
+            peer: conn.peer().to_owned(),
+            reason: response.refusal,
+        });
+    }
     if !response.refusal.is_empty() {
         return Err(TunnelError::EnrolmentRefused {
             reason: response.refusal,
@@ -254,7 +287,7 @@ fn verify_response(
 /// Serves one enrolment. `limit` bounds each wait for the unauthenticated peer, but not the server's own decision.
 pub(crate) async fn serve(
     conn: &Conn,
-    events: &dyn ServerEvents,
+    (events, nodes): (&dyn ServerEvents, Option<&dyn NodeEnrolments>),
     (limit, clock): (Duration, &SharedClock),
 ) -> Result<(), TunnelError> {
     let peer = conn.peer();
@@ -267,7 +300,7 @@ pub(crate) async fn serve(
     };
     let received = timeout(&**clock, limit, receive).await;
     let (request, mut writer, _guard) = received.map_err(TunnelError::deadline("an enrolment"))??;
-    let response = match decide(&request, events).await {
+    let response = match decide(&request, events, nodes).await {
         Ok(response) => response,
         Err(rejection) => {
             tracing::warn!(peer, reason = rejection, "an enrolment was refused");
@@ -288,8 +321,37 @@ pub(crate) async fn serve(
     sent.map_err(TunnelError::deadline("an enrolment"))?
 }
 
-async fn decide(request: &EnrolRequest, events: &dyn ServerEvents) -> Result<EnrolResponse, String> {
+async fn decide_node(token: &EnrolmentToken, csr_pem: &str, nodes: Option<&dyn NodeEnrolments>) -> EnrolResponse {
+    let (refusal, retryable) = match nodes {
+        None => ("it is starting".to_owned(), true),
+        Some(nodes) => match nodes.enrol(token.text(), csr_pem).await {
+            Ok(enrolled) => {
+                return EnrolResponse {
+                    cert_pem: enrolled.cert_pem,
+                    ca_pem: enrolled.ca_pem,
+                    join_info: enrolled.join_info,
+                    ..Default::default()
+                };
+            }
+            Err(rejection) => (rejection.message, rejection.retryable),
+        },
+    };
+    EnrolResponse {
+        refusal,
+        retryable,
+        ..Default::default()
+    }
+}
+
+async fn decide(
+    request: &EnrolRequest,
+    events: &dyn ServerEvents,
+    nodes: Option<&dyn NodeEnrolments>,
+) -> Result<EnrolResponse, String> {
     let token = EnrolmentToken::parse(&request.token).map_err(|error| error.to_string())?;
+    if request.is_node {
+        return Ok(decide_node(&token, &request.csr_pem, nodes).await);
+    }
     if request.newcomer.is_empty() {
         let enrolled = events.enrol(token.text(), &request.csr_pem).await?;
         return Ok(EnrolResponse {

@@ -5,6 +5,9 @@ use hanse_runtime::BoxError;
 use hanse_runtime::clock::Elapsed;
 use std::io;
 
+/// Maximum number of characters in the message of a [`DialError`].
+const MESSAGE_MAX: usize = 400;
+
 /// Failure of an exchange, a session or a handshake.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
@@ -307,6 +310,40 @@ impl TunnelError {
     pub(crate) fn credentials(what: &'static str) -> impl Fn(String) -> Self {
         move |reason| Self::Credentials { what, reason }
     }
+}
+
+/// Reason why a connection is not relayed. A peer's message is reduced to one line of printable ASCII.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DialError {
+    /// This path is unavailable. Another server may have one.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The request was denied, or the destination does not accept connections. Another server would not help.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl DialError {
+    /// Returns true if the same request may succeed through another server.
+    pub const fn retryable(&self) -> bool {
+        match self {
+            Self::Unavailable(_) => true,
+            Self::Failed(_) => false,
+        }
+    }
+}
+
+impl From<TunnelError> for DialError {
+    fn from(error: TunnelError) -> Self {
+        // The error may contain the reason with which the peer closed its connection.
+        Self::Unavailable(printable(&error.to_string()))
+    }
+}
+
+/// Bounds a message, and removes what could forge a line in a log or an HTTP response.
+pub(crate) fn printable(text: &str) -> String {
+    let visible = |c: char| if c.is_ascii_graphic() { c } else { ' ' };
+    text.chars().take(MESSAGE_MAX).map(visible).collect()
 }
 
 #[cfg(test)]

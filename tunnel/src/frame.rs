@@ -60,10 +60,14 @@ pub enum Kind {
     Members = 15,
     /// The agent's renewed certificate, in PEM.
     Certificate = 16,
+    /// Request for a relayed connection.
+    Dial = 17,
+    /// Response to that request.
+    Dialed = 18,
 }
 
 impl Kind {
-    const ALL: [Self; 16] = [
+    const ALL: [Self; 18] = [
         Self::RequestHead,
         Self::ResponseHead,
         Self::StoreHead,
@@ -80,6 +84,8 @@ impl Kind {
         Self::Ping,
         Self::Members,
         Self::Certificate,
+        Self::Dial,
+        Self::Dialed,
     ];
 
     fn from_number(number: u8) -> Option<Self> {
@@ -96,7 +102,9 @@ impl Kind {
             Self::Trailers => TRAILERS_MAX,
             Self::Intent | Self::Report | Self::Members => STATE_MAX,
             Self::EnrolRequest | Self::Certificate => ENROL_MAX,
-            Self::Hello | Self::Welcome | Self::Drain | Self::Ack | Self::Ping => SESSION_MESSAGE_MAX,
+            Self::Hello | Self::Welcome | Self::Drain | Self::Ack | Self::Ping | Self::Dial | Self::Dialed => {
+                SESSION_MESSAGE_MAX
+            }
         }
     }
 
@@ -119,6 +127,8 @@ impl Kind {
             Self::Ping => "ping",
             Self::Members => "list of servers",
             Self::Certificate => "certificate",
+            Self::Dial => "dial request",
+            Self::Dialed => "dial response",
         }
     }
 }
@@ -126,14 +136,18 @@ impl Kind {
 /// The set of frames that are allowed on a stream. Any other frame is rejected before its payload is buffered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grammar {
-    /// One HTTP exchange.
+    /// One HTTP exchange, or a request for a relayed connection.
     Exchange,
     /// The control stream of a session.
     Control,
-    /// One report and its acknowledgement.
+    /// One report and its acknowledgement, or a request for a relayed connection.
     Report,
     /// One enrolment.
     Enrol,
+    /// The start of a relayed connection.
+    Dial,
+    /// What a node sends on its control stream.
+    NodeHello,
 }
 
 impl Grammar {
@@ -142,7 +156,7 @@ impl Grammar {
         match self {
             Self::Exchange => matches!(
                 kind,
-                Kind::RequestHead | Kind::ResponseHead | Kind::StoreHead | Kind::Data | Kind::Trailers
+                Kind::RequestHead | Kind::ResponseHead | Kind::StoreHead | Kind::Data | Kind::Trailers | Kind::Dial
             ),
             Self::Control => matches!(
                 kind,
@@ -154,7 +168,9 @@ impl Grammar {
                     | Kind::Members
                     | Kind::Certificate
             ),
-            Self::Report => matches!(kind, Kind::Report | Kind::Ack),
+            Self::Report => matches!(kind, Kind::Report | Kind::Ack | Kind::Dial),
+            Self::Dial => matches!(kind, Kind::Dial | Kind::Dialed),
+            Self::NodeHello => matches!(kind, Kind::Hello),
             Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),
         }
     }
@@ -315,7 +331,7 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_do_not_panic_the_decoder(bytes in proptest::collection::vec(any::<u8>(), 0..600), cut in 0usize..600) {
-            for grammar in [Grammar::Exchange, Grammar::Control, Grammar::Report, Grammar::Enrol] {
+            for grammar in [Grammar::Exchange, Grammar::Control, Grammar::Report, Grammar::Enrol, Grammar::Dial, Grammar::NodeHello] {
                 let mut decoder = Decoder::new(grammar);
                 let (first, second) = bytes.split_at(cut.min(bytes.len()));
                 let mut buffer = BytesMut::from(first);

@@ -27,6 +27,8 @@ pub enum Identity {
     Server(String),
     /// The agent of a connected cluster, by the cluster's name.
     Agent(String),
+    /// A machine of a tenant cluster, by the UID of its claim.
+    Node(String),
     /// An administrator with access to the store of one tenant cluster.
     Operator {
         /// Project of the tenant cluster.
@@ -42,6 +44,7 @@ impl Identity {
         match self {
             Self::Server(name) => format!("{SCHEME}server/{name}"),
             Self::Agent(cluster) => format!("{SCHEME}agent/{cluster}"),
+            Self::Node(claim) => format!("{SCHEME}node/{claim}"),
             Self::Operator { project, tenant } => format!("{SCHEME}operator/{project}/{tenant}"),
         }
     }
@@ -71,6 +74,7 @@ impl Identity {
         match role {
             "server" => Ok(Self::Server(name.to_owned())),
             "agent" => Ok(Self::Agent(name.to_owned())),
+            "node" => Ok(Self::Node(name.to_owned())),
             _ => Err(invalid("has an unknown role")),
         }
     }
@@ -102,6 +106,7 @@ impl fmt::Display for Identity {
         match self {
             Self::Server(name) => write!(f, "server {name}"),
             Self::Agent(cluster) => write!(f, "agent {cluster}"),
+            Self::Node(claim) => write!(f, "node {claim}"),
             Self::Operator { project, tenant } => write!(f, "operator of {project}/{tenant}"),
         }
     }
@@ -116,11 +121,13 @@ pub enum Protocol {
     Store,
     /// Carries one enrolment, without a client certificate.
     Enrol,
+    /// Carries the relayed connections of a node. Both ends open streams.
+    Node,
 }
 
 impl Protocol {
     /// All protocols.
-    pub const ALL: [Self; 3] = [Self::Control, Self::Store, Self::Enrol];
+    pub const ALL: [Self; 4] = [Self::Control, Self::Store, Self::Enrol, Self::Node];
 
     /// Returns the ALPN identifier.
     pub const fn alpn(self) -> &'static [u8] {
@@ -128,6 +135,7 @@ impl Protocol {
             Self::Control => b"hanse-control/1",
             Self::Store => b"hanse-store/1",
             Self::Enrol => b"hanse-enrol/1",
+            Self::Node => b"hanse-node/1",
         }
     }
 
@@ -137,6 +145,7 @@ impl Protocol {
             Self::Control => "control",
             Self::Store => "store",
             Self::Enrol => "enrolment",
+            Self::Node => "node",
         }
     }
 
@@ -145,10 +154,10 @@ impl Protocol {
     }
 }
 
-/// Authorizes an incoming connection, and returns its protocol and the agent's cluster.
+/// Authorizes an incoming connection, and returns its protocol and the agent's cluster or the node's claim.
 ///
-/// Agents with a certificate may use every protocol except enrolment. Clients without a certificate may only enrol. The
-/// chain of `cert` must have been verified in the handshake.
+/// Agents may use the control and store protocols, and nodes only their own. Clients without a certificate may only
+/// enrol. The chain of `cert` must have been verified in the handshake.
 ///
 /// # Errors
 ///
@@ -168,7 +177,13 @@ pub fn authorize_connection(
         (Protocol::Enrol, Some(_)) => Err(rejected(
             "a client that has a certificate must not present it for enrolment",
         )),
-        (Protocol::Control | Protocol::Store, None) => Err(rejected("no client certificate was shown")),
+        (Protocol::Control | Protocol::Store | Protocol::Node, None) => {
+            Err(rejected("no client certificate was shown"))
+        }
+        (Protocol::Node, Some(cert)) => match Identity::from_cert(cert)? {
+            Identity::Node(claim) => Ok((protocol, Some(claim))),
+            other => Err(rejected(&format!("{other} must not connect as a node"))),
+        },
         (Protocol::Control | Protocol::Store, Some(cert)) => match Identity::from_cert(cert)? {
             Identity::Agent(cluster) => Ok((protocol, Some(cluster))),
             other => Err(rejected(&format!("{other} must not connect as an agent"))),
@@ -432,9 +447,9 @@ impl ServerCertVerifier for ServerVerifier {
         self.trust.check(end_entity, intermediates, now)?;
         match Identity::from_cert(end_entity) {
             Ok(Identity::Server(_)) => Ok(ServerCertVerified::assertion()),
-            Ok(Identity::Agent(_) | Identity::Operator { .. }) | Err(_) => Err(rustls::Error::InvalidCertificate(
-                CertificateError::ApplicationVerificationFailure,
-            )),
+            Ok(Identity::Agent(_) | Identity::Node(_) | Identity::Operator { .. }) | Err(_) => Err(
+                rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure),
+            ),
         }
     }
 

@@ -1,9 +1,10 @@
 //! Public interface of the tunnel: the traits that its users call and implement.
 
-use crate::error::TunnelError;
-use crate::wire::{RequestHead, StoreHead};
+use crate::error::{DialError, TunnelError};
+use crate::wire::{DialHead, RequestHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use hanse_api::Timestamp;
 use hanse_runtime::pki::Ca;
 use http_body_util::BodyExt;
@@ -121,6 +122,20 @@ pub fn take_refusal<B>(response: &mut http::Response<B>) -> Option<TunnelError> 
     response.extensions_mut().remove::<Refusal>()?.0.lock().take()
 }
 
+/// The next hop of a relayed connection.
+pub struct Upstream {
+    /// The byte stream.
+    pub io: TunnelIo,
+    /// Aborts the connection when it resolves. It is dropped when the connection ends, so it can own permits.
+    pub until: BoxFuture<'static, ()>,
+}
+
+impl fmt::Debug for Upstream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Upstream(..)")
+    }
+}
+
 /// Description of a connected agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionInfo {
@@ -189,6 +204,46 @@ pub struct EnrolledServer {
     pub join_info: Bytes,
 }
 
+/// Result of enrolling a node. It has no `Debug`, because `join_info` contains a secret.
+#[derive(Clone, PartialEq, Eq)]
+pub struct EnrolledNode {
+    /// The node's certificate, in PEM.
+    pub cert_pem: String,
+    /// The installation's CA certificate, in PEM.
+    pub ca_pem: String,
+    /// Information that the node needs to join its tenant cluster. It is opaque to the tunnel.
+    pub join_info: Bytes,
+}
+
+/// Reason why a node was not enrolled.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeRejection {
+    /// Message for the operator of the machine.
+    pub message: String,
+    /// True if the same request may succeed later.
+    pub retryable: bool,
+}
+
+/// What the credential of a node is valid for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NodeGrant {
+    /// ID of the key space of its tenant cluster.
+    pub tenant: String,
+    /// Its name in that cluster.
+    pub name: String,
+}
+
+/// The callback that enrols nodes.
+#[async_trait]
+pub trait NodeEnrolments: Send + Sync {
+    /// Exchanges a node's token and certificate signing request for a certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the enrolment is rejected.
+    async fn enrol(&self, token: &str, csr_pem: &str) -> Result<EnrolledNode, NodeRejection>;
+}
+
 /// The CA and the rules with which a hub renews the certificates of its agents.
 #[derive(Clone, Debug)]
 pub struct AgentAuthority {
@@ -234,7 +289,7 @@ pub trait ServerEvents: Send + Sync + 'static {
     }
 }
 
-/// Callbacks that the agent's end of the tunnel invokes.
+/// Callbacks that an agent's or a node's end of the tunnel invokes.
 #[async_trait]
 pub trait AgentEvents: Send + Sync + 'static {
     /// Handles a request that a server forwards. The future is dropped if the caller cancels.
@@ -245,6 +300,14 @@ pub trait AgentEvents: Send + Sync + 'static {
     fn intent(&self, server: &str, intent: Bytes);
     /// Handles a server's list of the installation's servers, which is opaque to the tunnel.
     fn members(&self, _server: &str, _members: Bytes) {}
+    /// Handles a request for a relayed connection: to a tenant's API server on an agent, and to an address on a node.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason that the caller receives.
+    async fn dial(&self, _head: DialHead) -> Result<Upstream, DialError> {
+        Err(DialError::Failed("the peer does not relay connections".to_owned()))
+    }
 }
 
 /// The agent's end of the tunnel, as used by the rest of the agent.
@@ -258,6 +321,14 @@ pub trait Uplink: Send + Sync {
     async fn store_call(&self, head: StoreHead, body: Body) -> Result<http::Response<Body>, TunnelError>;
     /// Queues a report, replacing any earlier one. It is retained until a server has received it.
     fn report(&self, report: Bytes);
+    /// Opens a relayed connection through the first server that can provide it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if no server has a path, the request is denied, or the destination does not accept it.
+    async fn dial(&self, _head: DialHead) -> Result<TunnelIo, DialError> {
+        Err(DialError::Failed("this uplink does not relay connections".to_owned()))
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! - [`interface`]: the traits that servers and agents call and implement.
 //! - [`hub`], [`dialer`]: the server's end and the agent's end.
 //! - [`mod@enrol`], [`identity`], [`assertion`]: obtaining certificates, verifying peers, and signed caller identities.
+//! - [`relay`]: TCP connections between nodes and agents, through a server.
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
 //! - `backlog`: keeps streams that are not being read from blocking their connection.
@@ -27,24 +28,26 @@ pub mod interface;
 #[cfg(test)]
 mod memory_stream;
 mod quic;
+pub mod relay;
 pub mod settings;
 pub mod stream;
 pub mod testing;
 pub mod wire;
 
 pub use dialer::{ConnectionInfo, Dialer, DialerConfig, ServerAddress, Servers};
-pub use enrol::{EnrolmentToken, JoiningServer, enrol, join};
-pub use error::{Delivery, TunnelError};
+pub use enrol::{EnrolmentToken, JoiningServer, enrol, enrol_node, join};
+pub use error::{Delivery, DialError, TunnelError};
 pub use exchange::splice::{LINGER, splice};
 pub use exchange::writer::ready_frame;
-pub use hub::{AgentKeys, Hub, HubConfig, TunnelDeps};
+pub use hub::{AgentKeys, Hub, HubConfig, NodeEvents, TunnelDeps};
 pub use identity::{Credentials, Identity};
 pub use interface::{
-    AgentAuthority, AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, SessionInfo, TunnelIo,
-    UpgradeOutcome, Uplink, empty_body, full_body, refuse, retain_headers, take_refusal,
+    AgentAuthority, AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledNode, EnrolledServer, NodeEnrolments,
+    NodeGrant, NodeRejection, ServerEvents, SessionInfo, TunnelIo, UpgradeOutcome, Uplink, Upstream, empty_body,
+    full_body, refuse, retain_headers, take_refusal,
 };
 pub use settings::{Congestion, Settings};
-pub use wire::{RequestHead, StoreHead, Target};
+pub use wire::{DialHead, RequestHead, StoreHead, Target};
 
 #[cfg(test)]
 mod tests;

@@ -42,6 +42,15 @@ const INITIAL_STREAMS: u32 = 4;
 const STREAM_WINDOW: u32 = 4 << 20;
 /// Receive window per connection, in bytes.
 const CONNECTION_WINDOW: u32 = 48 << 20;
+/// A server's receive window for the connection of a node, in bytes. Nodes are many, and hostile.
+const NODE_WINDOW: u32 = 16 << 20;
+/// Liveness of a node's connections. A dead server must be noticed well before Kubernetes marks the node as not ready.
+const NODE_LIVENESS: Liveness = Liveness {
+    keep_alive: Duration::from_secs(4),
+    idle: Duration::from_secs(15),
+};
+/// Number of streams that a node lets a server open initially.
+const NODE_INITIAL_STREAMS: u32 = 32;
 /// Limits on the data of streams that are not being read. Twelve such streams would fill [`CONNECTION_WINDOW`].
 const BACKLOG_LIMITS: BacklogLimits = BacklogLimits {
     streams: 10,
@@ -237,6 +246,10 @@ impl IncomingConn {
         match authorize_connection(alpn.as_deref(), cert.as_ref()) {
             Ok((protocol, cluster)) => {
                 let peer = match &cluster {
+                    Some(claim) if protocol == Protocol::Node => {
+                        connection.set_receive_window(VarInt::from_u32(NODE_WINDOW));
+                        Identity::Node(claim.clone()).to_string()
+                    }
                     Some(cluster) => {
                         connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW));
                         Identity::Agent(cluster.clone()).to_string()
@@ -273,11 +286,12 @@ pub(crate) struct Connector {
     endpoint: quinn::Endpoint,
     control: quinn::ClientConfig,
     store: quinn::ClientConfig,
+    node: quinn::ClientConfig,
     streams: u32,
 }
 
 impl Connector {
-    /// Creates a connector with an agent's credentials. `local` is the source address, or `None` for any.
+    /// Creates a connector with an agent's or a node's credentials. `local` is the source address, or `None` for any.
     pub(crate) fn new(
         credentials: &Credentials,
         settings: &Settings,
@@ -310,6 +324,7 @@ impl Connector {
         Ok(Self {
             control: config(Protocol::Control, settings.control, settings.request_streams)?,
             store: config(Protocol::Store, settings.store, INITIAL_STREAMS)?,
+            node: config(Protocol::Node, NODE_LIVENESS, NODE_INITIAL_STREAMS)?,
             endpoint,
             streams: settings.request_streams,
         })
@@ -319,6 +334,7 @@ impl Connector {
     pub(crate) async fn connect(&self, name: &str, address: &str, protocol: Protocol) -> Result<Conn, TunnelError> {
         let (config, streams) = match protocol {
             Protocol::Control => (&self.control, self.streams),
+            Protocol::Node => (&self.node, NODE_INITIAL_STREAMS),
             Protocol::Store | Protocol::Enrol => (&self.store, INITIAL_STREAMS),
         };
         let connection = dial(&self.endpoint, config, address).await?;

@@ -12,6 +12,8 @@ use prost::Message;
 const NAME_MAX: usize = 256;
 /// Maximum number of headers in one head.
 const HEADERS_MAX: usize = 2000;
+/// Reconnect delay that a draining server requests from its agents and nodes.
+const RECONNECT_AFTER_MILLIS: u32 = 1000;
 
 /// Destination of a request at the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -100,6 +102,24 @@ pub struct StoreHead {
     pub needs_leader: bool,
 }
 
+/// A request for a relayed connection. Each hop sets only the fields that its receiver needs. A node sets none, because
+/// its only destination is the API server of its own tenant.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct DialHead {
+    /// ID of the tenant's key space.
+    #[prost(string, tag = "1")]
+    pub tenant: String,
+    /// Host epoch under which the calling agent hosts the tenant.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// Name of the node to connect from.
+    #[prost(string, tag = "3")]
+    pub node: String,
+    /// The destination as that node sees it, as `host:port`.
+    #[prost(string, tag = "4")]
+    pub address: String,
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct WireHeader {
     #[prost(bytes = "bytes", tag = "1")]
@@ -170,10 +190,12 @@ pub(crate) struct Hello {
 }
 
 /// Protocol level of this version. Level 1 adds the list of servers ([`Kind::Members`]), level 2 shared assertions,
-/// and level 3 renewed certificates ([`Kind::Certificate`]).
+/// level 3 renewed certificates ([`Kind::Certificate`]), and level 4 relayed connections ([`Kind::Dial`]).
 ///
 /// A server sends nothing above an agent's level, because an unknown frame would close the connection.
-pub(crate) const LEVEL: u32 = 3;
+pub(crate) const LEVEL: u32 = 4;
+/// Lowest protocol level that supports relayed connections.
+pub(crate) const RELAY_LEVEL: u32 = 4;
 /// Lowest protocol level that supports renewed certificates.
 pub(crate) const RENEWAL_LEVEL: u32 = 3;
 /// Lowest protocol level that supports shared assertions.
@@ -198,6 +220,16 @@ pub(crate) struct Drain {
     pub(crate) reconnect_after_millis: u32,
 }
 
+impl Drain {
+    /// Returns the notice of a server that closes its connections after `grace`.
+    pub(crate) fn after(grace: std::time::Duration) -> Self {
+        Self {
+            close_in_millis: u32::try_from(grace.as_millis()).unwrap_or(u32::MAX),
+            reconnect_after_millis: RECONNECT_AFTER_MILLIS,
+        }
+    }
+}
+
 /// Token and certificate signing request. It has no `Debug`, because the token is a secret.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
@@ -209,6 +241,9 @@ pub(crate) struct EnrolRequest {
     /// A joining server's description of itself, which is opaque to the tunnel. Empty for an agent.
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) newcomer: Bytes,
+    /// True if the token is a node's.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_node: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -222,11 +257,15 @@ pub(crate) struct EnrolResponse {
     pub(crate) ca_pem: String,
     #[prost(string, tag = "4")]
     pub(crate) cluster: String,
-    /// Name of the enrolled server. Like `join_info`, it is set only when a server enrols.
+    /// Name of the enrolled server. It is set only when a server enrols.
     #[prost(string, tag = "5")]
     pub(crate) server: String,
+    /// What a server or a node needs to join, which is opaque to the tunnel.
     #[prost(bytes = "bytes", tag = "6")]
     pub(crate) join_info: Bytes,
+    /// True if a node's request was rejected, but may succeed later.
+    #[prost(bool, tag = "7")]
+    pub(crate) retryable: bool,
 }
 
 /// Appends `message` to `out` as a frame.

@@ -387,6 +387,13 @@ impl ApiTarget {
         }
     }
 
+    /// Opens a TCP connection to a tenant's API server. The token is cancelled when the target is closed.
+    pub(crate) async fn connect_tcp(&self) -> io::Result<(TcpStream, CancellationToken)> {
+        let stream = TcpStream::connect((self.address.0.as_str(), self.address.1)).await?;
+        stream.set_nodelay(true)?;
+        Ok((stream, self.closed.clone()))
+    }
+
     fn pool(&self) -> MutexGuard<'_, Vec<SendRequest<Body>>> {
         self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -11,6 +11,7 @@ use crate::hub::PRIORITY_CONTROL;
 use crate::identity::Protocol;
 use crate::interface::UpgradeOutcome;
 use crate::quic::{Conn, QuicRecv, QuicSend, StreamGuard};
+use crate::relay;
 use crate::wire::{self, Drain, Hello, Welcome};
 use bytes::Bytes;
 use hanse_api::Timestamp;
@@ -270,7 +271,7 @@ async fn drain_when_removed(dialer: &Inner, link: &Link, removed: &CancellationT
 async fn run_watchdog(dialer: &Inner, link: &Link) {
     match link.protocol {
         Protocol::Store => watchdog::watch(dialer, link).await,
-        Protocol::Control => link.conn.relieve_backlogs(&*dialer.deps.clock).await,
+        Protocol::Control | Protocol::Node => link.conn.relieve_backlogs(&*dialer.deps.clock).await,
         Protocol::Enrol => std::future::pending().await,
     }
 }
@@ -283,13 +284,13 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
         let is_current = dialer.servers.read().is_current(link);
         match item {
             Some(_) if !is_current => {}
-            Some(Item::Message(Kind::Certificate, pem)) if link.protocol == Protocol::Control => {
+            Some(Item::Message(Kind::Certificate, pem)) if link.protocol != Protocol::Store => {
                 dialer.certificates.send_replace(pem);
             }
             Some(Item::Message(Kind::Intent, intent)) if link.protocol == Protocol::Control => {
                 dialer.events.intent(&link.server, intent);
             }
-            Some(Item::Message(Kind::Members, members)) if link.protocol == Protocol::Control => {
+            Some(Item::Message(Kind::Members, members)) if link.protocol != Protocol::Store => {
                 dialer.events.members(&link.server, members);
             }
             Some(Item::Message(Kind::Drain, bytes)) => {
@@ -367,6 +368,7 @@ async fn serve_request(
                 .serve(|body| dialer.events.request(&link.server, head, body))
                 .await
         }
+        Head::Dial(head) => relay::serve(exchange.into_parts(), clock, dialer.events.dial(head)).await,
         Head::Store(_) => Err(TunnelError::malformed(
             "stream",
             "expected a request, but got a store call",

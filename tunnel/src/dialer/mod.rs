@@ -4,6 +4,8 @@
 //! There are two connections to each server. The control connection carries users' requests and survives short outages.
 //! The store connection carries store calls and detects a dead server quickly. Store calls use a preferred server, or
 //! else the nearest one that is responsive.
+//!
+//! A node uses the same dialer. It has one connection to each server, which carries only relayed connections.
 
 mod link;
 mod store;
@@ -12,14 +14,15 @@ mod watchdog;
 pub use store::{CallClass, classify_call};
 pub use watchdog::suspect_after;
 
-use crate::error::TunnelError;
+use crate::error::{DialError, TunnelError};
 use crate::error_code::Code;
 use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
-use crate::interface::{AgentEvents, Body, Uplink};
+use crate::interface::{AgentEvents, Body, TunnelIo, Uplink};
 use crate::quic::Connector;
+use crate::relay;
 use crate::settings::Settings;
-use crate::wire::StoreHead;
+use crate::wire::{DialHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
@@ -95,7 +98,7 @@ impl Servers {
 pub struct DialerConfig {
     /// Initial set of servers. [`Dialer::set_servers`] changes it.
     pub servers: Servers,
-    /// The agent's key and certificate, which must have an agent identity.
+    /// The key and certificate, which must have the identity of an agent or of a node.
     pub credentials: Credentials,
     /// Version of the binary, reported to servers.
     pub version: String,
@@ -129,7 +132,7 @@ pub struct ConnectionInfo {
 
 /// State shared by the dialer's tasks.
 struct Inner {
-    cluster: String,
+    identity: Identity,
     boot_id: String,
     version: String,
     servers: RwLock<Servers>,
@@ -160,7 +163,7 @@ pub struct Dialer {
 impl fmt::Debug for Dialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Dialer")
-            .field("cluster", &self.inner.cluster)
+            .field("identity", &self.inner.identity)
             .finish_non_exhaustive()
     }
 }
@@ -173,11 +176,11 @@ impl Dialer {
     /// Returns an error if the credentials are not a valid agent's, the number of servers is out of range, or no UDP
     /// socket can be bound.
     pub fn start(config: DialerConfig, deps: TunnelDeps, events: Arc<dyn AgentEvents>) -> Result<Self, TunnelError> {
-        let cluster = own_cluster(&config.credentials)?;
+        let identity = own_identity(&config.credentials)?;
         config.servers.check()?;
         let connector = Connector::new(&config.credentials, &config.settings, config.local)?;
         let inner = Arc::new(Inner {
-            cluster,
+            identity,
             boot_id: deps.rng.uuid(),
             version: config.version,
             servers: RwLock::default(),
@@ -217,13 +220,10 @@ impl Dialer {
     ///
     /// Returns an error if the credentials are invalid or belong to another cluster.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), TunnelError> {
-        let cluster = own_cluster(credentials)?;
-        if cluster != self.inner.cluster {
+        let identity = own_identity(credentials)?;
+        if identity != self.inner.identity {
             return Err(TunnelError::Identity {
-                reason: format!(
-                    "the new certificate is for cluster {cluster}, not {}",
-                    self.inner.cluster
-                ),
+                reason: format!("the new certificate is for {identity}, not {}", self.inner.identity),
             });
         }
         let connector = self
@@ -257,11 +257,11 @@ impl Dialer {
     }
 }
 
-/// Returns the cluster of an agent's credentials, after checking that the key matches the certificate.
-fn own_cluster(credentials: &Credentials) -> Result<String, TunnelError> {
-    let Identity::Agent(cluster) = credentials.identity()? else {
+/// Returns the identity in an agent's or a node's credentials, after checking that the key matches the certificate.
+fn own_identity(credentials: &Credentials) -> Result<Identity, TunnelError> {
+    let identity @ (Identity::Agent(_) | Identity::Node(_)) = credentials.identity()? else {
         return Err(TunnelError::Identity {
-            reason: "the tunnel's own certificate is not an agent's".into(),
+            reason: "the tunnel's own certificate is not an agent's or a node's".into(),
         });
     };
     if !credentials.key_matches() {
@@ -269,7 +269,7 @@ fn own_cluster(credentials: &Credentials) -> Result<String, TunnelError> {
             reason: "the tunnel's own certificate is for another key".into(),
         });
     }
-    Ok(cluster)
+    Ok(identity)
 }
 
 #[async_trait]
@@ -280,6 +280,21 @@ impl Uplink for Dialer {
 
     fn report(&self, report: Bytes) {
         self.inner.reports.send_replace(Some(report));
+    }
+
+    async fn dial(&self, head: DialHead) -> Result<TunnelIo, DialError> {
+        let inner = &self.inner;
+        // The store connection is not used, because a stream that is not read could block every tenant's calls.
+        let mut links = inner.links_of(inner.main_protocol());
+        links.sort_by_cached_key(|link| (link.is_draining(), !inner.prefers(link), link.conn.rtt()));
+        let mut outcome = Err(DialError::Unavailable("no server is connected".to_owned()));
+        for link in links {
+            outcome = relay::dial(&link.conn, &head, (relay::CALLER_TIMEOUT, &*inner.deps.clock)).await;
+            if !outcome.as_ref().is_err_and(DialError::retryable) {
+                break;
+            }
+        }
+        outcome
     }
 }
 
@@ -299,6 +314,15 @@ impl Drop for LinkGuard<'_> {
 impl Inner {
     fn notify_changed(&self) {
         self.changed.send_modify(|n| *n += 1);
+    }
+
+    /// Returns the protocol of the connection that every server gets.
+    fn main_protocol(&self) -> Protocol {
+        if matches!(self.identity, Identity::Node(_)) {
+            Protocol::Node
+        } else {
+            Protocol::Control
+        }
     }
 
     fn stopping(&self) -> CancellationToken {
@@ -352,7 +376,7 @@ impl Inner {
     }
 
     fn connect_to(self: &Arc<Self>, server: &ServerAddress, removed: &CancellationToken) {
-        let protocols = [Some(Protocol::Control), self.store.then_some(Protocol::Store)];
+        let protocols = [Some(self.main_protocol()), self.store.then_some(Protocol::Store)];
         for protocol in protocols.into_iter().flatten() {
             let (dialer, server, removed) = (Arc::clone(self), server.clone(), removed.clone());
             let name = format!("tunnel {} {}", protocol.name(), server.name);

@@ -93,6 +93,16 @@ impl<R: RecvHalf> FrameReader<R> {
         }
     }
 
+    /// Returns true if the stream begins with a frame of type `kind`. It consumes nothing, and buffers little.
+    pub(crate) async fn begins_with(&mut self, kind: Kind) -> Result<bool, TunnelError> {
+        if let (true, Some(recv)) = (self.buffer.is_empty(), &mut self.recv) {
+            let first = tokio::io::AsyncReadExt::read_u8(recv).await;
+            let first = first.map_err(|error| classify(error, &self.peer))?;
+            self.buffer.extend_from_slice(&[first]);
+        }
+        Ok(self.buffer.first() == Some(&(kind as u8)))
+    }
+
     /// Reads a response head.
     pub(crate) async fn response(&mut self) -> Result<http::Response<()>, TunnelError> {
         let (_, bytes) = self.message(&[Kind::ResponseHead]).await?;

@@ -8,7 +8,7 @@ use crate::exchange::writer::FrameWriter;
 use crate::frame::{Grammar, Kind};
 use crate::interface::{Body, TunnelIo, UpgradeOutcome, take_refusal};
 use crate::stream::{RecvHalf, SendHalf};
-use crate::wire::{self, RequestHead, StoreHead};
+use crate::wire::{self, DialHead, RequestHead, StoreHead};
 use hanse_runtime::clock::Clock;
 use http_body_util::BodyExt;
 
@@ -19,6 +19,8 @@ pub(crate) enum Head {
     Request(RequestHead),
     /// A call to a tenant's store.
     Store(StoreHead),
+    /// A request for a relayed connection.
+    Dial(DialHead),
 }
 
 /// An exchange whose head has been read.
@@ -35,7 +37,8 @@ pub(crate) async fn accept<S: SendHalf, R: RecvHalf>(
     // Once the response has been sent, the rest of the request body is not needed.
     let mut reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::None);
     let mut writer = FrameWriter::new(send, peer);
-    let head = match reader.message(&[Kind::RequestHead, Kind::StoreHead]).await {
+    let head = match reader.message(&[Kind::RequestHead, Kind::StoreHead, Kind::Dial]).await {
+        Ok((Kind::Dial, bytes)) => wire::read(Kind::Dial, bytes).map(Head::Dial),
         Ok((Kind::RequestHead, bytes)) => RequestHead::read(bytes).map(Head::Request),
         Ok((_, bytes)) => StoreHead::read(bytes).map(Head::Store),
         Err(error) => Err(error),
@@ -57,6 +60,11 @@ pub(crate) fn reject<S: SendHalf, R: RecvHalf>((mut send, mut recv): (S, R), cod
 }
 
 impl<S: SendHalf, R: RecvHalf> Exchange<S, R> {
+    /// Returns the two halves of the stream.
+    pub(crate) fn into_parts(self) -> (FrameWriter<S>, FrameReader<R>) {
+        (self.writer, self.reader)
+    }
+
     /// Runs `handler` on the request body and sends its response. The handler is dropped if the client cancels.
     pub(crate) async fn serve<F, A>(self, handler: F) -> Result<(), TunnelError>
     where

@@ -3,14 +3,17 @@
 //!
 //! There is one session per agent and protocol, and the newest wins. Sessions exist only in this process's memory.
 
+mod nodes;
 mod renewal;
 mod session;
+
+pub use nodes::{NODE_STREAMS_MAX, NodeEvents};
 
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::client;
 use crate::identity::{Credentials, Identity, Protocol};
-use crate::interface::{AgentAuthority, AgentHub, Body, ServerEvents, SessionInfo, UpgradeOutcome};
+use crate::interface::{AgentAuthority, AgentHub, Body, NodeEnrolments, ServerEvents, SessionInfo, UpgradeOutcome};
 use crate::quic::{Conn, IncomingConn, Listener, QuicRecv, QuicSend};
 use crate::settings::Settings;
 use crate::wire::{self, RequestHead};
@@ -95,7 +98,7 @@ impl AgentSessions {
     fn slot_mut(&mut self, protocol: Protocol) -> &mut Option<Arc<Session>> {
         match protocol {
             Protocol::Store => &mut self.store,
-            Protocol::Control | Protocol::Enrol => &mut self.control,
+            Protocol::Control | Protocol::Enrol | Protocol::Node => &mut self.control,
         }
     }
 }
@@ -112,6 +115,7 @@ struct Inner {
     authority: Option<AgentAuthority>,
     sessions: RwLock<BTreeMap<String, AgentSessions>>,
     agent_keys: RwLock<AgentKeys>,
+    nodes: nodes::Nodes,
     members: watch::Sender<Option<Bytes>>,
     changes: watch::Sender<u64>,
     next_session: AtomicU64,
@@ -173,6 +177,7 @@ impl Hub {
             authority,
             sessions: RwLock::default(),
             agent_keys: RwLock::default(),
+            nodes: nodes::Nodes::default(),
             members: watch::Sender::new(None),
             changes: watch::Sender::new(0),
             next_session: AtomicU64::new(1),
@@ -414,6 +419,7 @@ impl Inner {
         };
         let outcome = match handshake {
             Ok(Ok((conn, Protocol::Enrol, _))) => self.enrol(conn).await,
+            Ok(Ok((conn, Protocol::Node, Some(claim)))) => nodes::run(&self, conn, claim).await,
             Ok(Ok((conn, protocol, Some(cluster)))) => session::run(&self, conn, protocol, cluster).await,
             Ok(Ok((_, _, None))) => Err(TunnelError::Identity {
                 reason: "no certificate was shown".into(),
@@ -437,7 +443,8 @@ impl Inner {
             });
         }
         let limit = (self.settings.handshake_timeout, &self.deps.clock);
-        let outcome = crate::enrol::serve(&conn, &*self.events, limit).await;
+        let nodes = self.nodes.events.get().map(|events| &**events as &dyn NodeEnrolments);
+        let outcome = crate::enrol::serve(&conn, (&*self.events, nodes), limit).await;
         conn.close(Code::None, "enrolment finished");
         outcome
     }

@@ -1,7 +1,7 @@
 //! Lifecycle of one agent connection at the server.
 
 use super::renewal::AgentCertificate;
-use super::{Inner, PRIORITY_CONTROL};
+use super::{Inner, PRIORITY_CONTROL, nodes};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
@@ -19,10 +19,10 @@ use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::supervisor::TaskKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
-/// Reconnect delay that a draining server requests from its agents.
-const RECONNECT_AFTER_MILLIS: u32 = 1000;
+/// Maximum number of reports of one agent that are read at once. Each may be large.
+const REPORTS_MAX: usize = 4;
 
 /// An agent's connection that has completed the hello exchange.
 pub(super) struct Session {
@@ -38,6 +38,7 @@ pub(super) struct Session {
     pub(super) intents: watch::Sender<Option<Bytes>>,
     /// Triggers a liveness probe.
     pub(super) probe: Notify,
+    reports: Semaphore,
 }
 
 type ControlStream = (FrameWriter<QuicSend>, FrameReader<QuicRecv>);
@@ -72,6 +73,7 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         level: hello.level,
         intents: watch::Sender::new(None),
         probe: Notify::new(),
+        reports: Semaphore::new(REPORTS_MAX),
     });
     hub.register(&session)?;
     tracing::info!(cluster = session.info.cluster, protocol = protocol.name(), remote = %session.info.remote, "agent connected");
@@ -288,9 +290,7 @@ async fn write_control(hub: &Inner, session: &Session, mut writer: FrameWriter<Q
             }
             () = hub.draining.cancelled(), if !drain_sent => {
                 drain_sent = true;
-                let close_in_millis = u32::try_from(hub.settings.drain_grace.as_millis()).unwrap_or(u32::MAX);
-                let drain = Drain { close_in_millis, reconnect_after_millis: RECONNECT_AFTER_MILLIS };
-                wire::put(Kind::Drain, &drain, writer.buffer())?;
+                wire::put(Kind::Drain, &Drain::after(hub.settings.drain_grace), writer.buffer())?;
             }
             () = session.probe.notified(), if probe_timer.is_none() => {
                 frame::put(Kind::Ping, &[], writer.buffer())?;
@@ -327,10 +327,12 @@ async fn read_control(mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelErr
     }
 }
 
-/// Accepts the streams that the agent opens: reports or store calls. The stream limit bounds their concurrency.
+/// Accepts the streams that the agent opens: reports, relayed connections or store calls. The stream limit bounds their
+/// concurrency.
 async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelError> {
-    // Reports are small and rare, so a higher stream limit would only help a misbehaving agent.
-    let stream_limit = if session.protocol == Protocol::Store {
+    // Reports are small and rare, so a higher stream limit would only help a misbehaving agent that
+    // cannot relay.
+    let stream_limit = if session.protocol == Protocol::Store || session.level >= wire::RELAY_LEVEL {
         hub.settings.streams_max
     } else {
         0
@@ -355,7 +357,9 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
                     let called = store_call(Arc::clone(&hub), Arc::clone(&session), (streams, guard), caller.clone());
                     caller.run(called).await
                 }
-                Protocol::Control | Protocol::Enrol => report(&hub, &session, streams, guard).await,
+                Protocol::Control | Protocol::Enrol | Protocol::Node => {
+                    report_or_dial(&hub, &session, streams, guard).await
+                }
             };
             if let Err(error) = outcome {
                 tracing::debug!(cluster = session.info.cluster, %error, "an exchange with an agent failed");
@@ -384,15 +388,15 @@ async fn store_call(
                 .serve(|body| hub.events.store_call(&session.info.cluster, head, body))
                 .await
         }
-        Head::Request(_) => Err(TunnelError::malformed(
+        Head::Request(_) | Head::Dial(_) => Err(TunnelError::malformed(
             "stream",
             "expected a store call, but got a request",
         )),
     }
 }
 
-async fn report(
-    hub: &Inner,
+async fn report_or_dial(
+    hub: &Arc<Inner>,
     session: &Session,
     (send, recv): (QuicSend, QuicRecv),
     _guard: StreamGuard,
@@ -400,6 +404,20 @@ async fn report(
     let peer = session.conn.peer();
     let mut reader = FrameReader::new(recv, Grammar::Report, peer, Code::None);
     let mut writer = FrameWriter::new(send, peer);
+    let peeking = timeout(
+        &*hub.deps.clock,
+        hub.settings.handshake_timeout,
+        reader.begins_with(Kind::Dial),
+    );
+    if peeking.await.map_err(TunnelError::deadline("a report"))?? {
+        return nodes::serve_agent_dial(hub, &session.info.cluster, (writer, reader)).await;
+    }
+    let Ok(_permit) = session.reports.try_acquire() else {
+        writer.reset(Code::Busy);
+        return Err(TunnelError::Busy {
+            peer: format!("server {}", hub.name),
+        });
+    };
     let reading = timeout(
         &*hub.deps.clock,
         hub.settings.handshake_timeout,
