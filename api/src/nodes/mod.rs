@@ -7,10 +7,12 @@
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
 //! - [`capacity`]: the GPU capacity report.
 //! - [`intent`], [`report`]: messages between servers and agents.
+//! - [`join`]: what a machine is told when it joins.
 
 pub mod capacity;
 pub mod catalog;
 pub mod intent;
+pub mod join;
 pub mod labels;
 pub mod pool;
 pub mod properties;

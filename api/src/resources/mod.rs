@@ -10,6 +10,7 @@ pub mod identity_provider;
 pub mod instance_metadata;
 pub mod internal;
 pub mod node_claim;
+pub mod node_credential;
 pub mod node_environment;
 pub mod node_ledger;
 pub mod node_log;
@@ -47,6 +48,7 @@ pub use internal::{
     RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,
 };
 pub use node_claim::NodeClaim;
+pub use node_credential::NodeCredential;
 pub use node_environment::NodeEnvironment;
 pub use node_ledger::NodeLedger;
 pub use node_log::NodeLog;

@@ -1,1 +1,3 @@
 //! Controllers of node claims, pools and types (docs/design/0042-node-pools.md).
+
+pub mod credentials;

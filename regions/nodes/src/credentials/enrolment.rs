@@ -1,0 +1,257 @@
+//! Enrolment of a node, and the check of its key.
+//!
+//! A token registers one key. That key may repeat the request, because the response may have been lost. The name in the
+//! certificate comes only from the token.
+
+use super::{CredentialError, key};
+use hanse_api::Timestamp;
+use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES};
+use hanse_api::meta::{Condition, set_condition};
+use hanse_api::name::check_subdomain;
+use hanse_api::nodes::join::NodeBootstrap;
+use hanse_api::resources::node_credential::TOKEN_REUSED;
+use hanse_api::resources::node_profile::NodeProfileSpec;
+use hanse_api::resources::{NodeClaim, NodeCredential, NodeProfile};
+use hanse_runtime::pki::{Ca, LeafSpec, csr_key_sha256, sha256_hex};
+use hanse_runtime::seal::Sealer;
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_tunnel::{EnrolmentToken, Identity, NodeGrant};
+
+/// Lifetime of a node's certificate, in days, unless the CA has a lower limit. Servers renew it.
+const CERTIFICATE_DAYS: u32 = 365;
+/// Maximum number of attempts when the claim or the credential changes concurrently.
+const MAX_ATTEMPTS: usize = 5;
+
+/// The result of an enrolment. It has no `Debug`, because it contains a bootstrap token.
+pub struct Enrolment {
+    /// The node's certificate, in PEM.
+    pub cert_pem: String,
+    /// UID of the node's tenant cluster.
+    pub tenant: String,
+    /// The kubelet's settings. The caller adds the tenant's CA and DNS address, and the servers.
+    pub bootstrap: NodeBootstrap,
+}
+
+/// A credential and its claim, with their revisions.
+struct Records {
+    credential: NodeCredential,
+    credential_revision: i64,
+    claim: NodeClaim,
+    claim_revision: i64,
+}
+
+impl Records {
+    /// Reads the records of the claim with this UID. Returns `None` unless both exist.
+    async fn read(objects: &Objects, uid: &str, local: bool) -> Result<Option<Self>, CredentialError> {
+        let Some(stored_credential) = get(objects, &key(uid), local).await? else {
+            return Ok(None);
+        };
+        let credential: NodeCredential = serde_json::from_slice(&stored_credential.value)?;
+        let Some(stored_claim) = get(objects, &claim_key(&credential), local).await? else {
+            return Ok(None);
+        };
+        let claim: NodeClaim = serde_json::from_slice(&stored_claim.value)?;
+        Ok((claim.metadata.uid == uid).then_some(Self {
+            credential,
+            credential_revision: stored_credential.revision,
+            claim,
+            claim_revision: stored_claim.revision,
+        }))
+    }
+
+    /// Returns the operations that register `key_sha256` for the claim's tenant.
+    fn register(&self, key_sha256: &str, now: Timestamp) -> Result<Vec<Op>, CredentialError> {
+        let mut credential = self.credential.clone();
+        if self.claim.metadata.deletion_timestamp.is_some() {
+            return Err(CredentialError::InvalidToken);
+        }
+        if now >= credential.spec.expires {
+            return Err(CredentialError::Expired(credential.spec.expires));
+        }
+        if self.claim.status.tenant_uid.is_empty() {
+            return Err(CredentialError::NoTenant(credential.spec.claim_name));
+        }
+        credential.spec.key_sha256 = key_sha256.to_owned();
+        credential.spec.tenant_uid = self.claim.status.tenant_uid.clone();
+        let update = Op::Update {
+            key: key(&credential.metadata.name),
+            value: serde_json::to_vec(&credential)?.into(),
+            expected: self.credential_revision,
+        };
+        let claim_is_unchanged = Op::Require {
+            key: claim_key(&credential),
+            revision: self.claim_revision,
+        };
+        Ok(vec![update, claim_is_unchanged])
+    }
+
+    /// Returns the operations that show a second use of the token on the claim. Only the first one is recorded, so that
+    /// the holder of a used token cannot cause more writes.
+    fn record_reuse(&self, now: Timestamp) -> Result<Vec<Op>, CredentialError> {
+        let mut claim = self.claim.clone();
+        if claim.status.conditions.iter().any(|old| old.kind == TOKEN_REUSED) {
+            return Ok(Vec::new());
+        }
+        let reused = Condition {
+            kind: TOKEN_REUSED.to_owned(),
+            status: "True".to_owned(),
+            observed_generation: claim.metadata.generation,
+            last_transition_time: now,
+            reason: "UsedByAnotherMachine".to_owned(),
+            message: "a second machine presented the join token of this claim and was rejected; create one token per \
+                      machine with `hanse node token`, and delete this claim if the first machine is not yours"
+                .to_owned(),
+        };
+        set_condition(&mut claim.status.conditions, reused);
+        claim.metadata.resource_version.clear();
+        Ok(vec![Op::Update {
+            key: claim_key(&self.credential),
+            value: serde_json::to_vec(&claim)?.into(),
+            expected: self.claim_revision,
+        }])
+    }
+}
+
+async fn get(objects: &Objects, key: &ObjectKey, local: bool) -> Result<Option<StoredObject>, ObjectError> {
+    if local {
+        objects.get_local(key).await
+    } else {
+        objects.get(key).await
+    }
+}
+
+fn claim_key(credential: &NodeCredential) -> ObjectKey {
+    let spec = &credential.spec;
+    ObjectKey::new(&NODE_CLAIMS, spec.claim_namespace.as_str(), spec.claim_name.as_str())
+}
+
+/// Registers the key in `csr_pem` for the claim of `token`, and issues a certificate that names the claim's UID.
+///
+/// # Errors
+///
+/// Returns an error if the token is invalid, has expired or was used by another key, if the CSR is invalid, or if the
+/// store is unavailable.
+pub async fn enrol(
+    objects: &Objects,
+    (ca, sealer): (&Ca, &Sealer),
+    token: &EnrolmentToken,
+    csr_pem: &str,
+    now: Timestamp,
+) -> Result<Enrolment, CredentialError> {
+    let uid = token.id();
+    check_subdomain(uid).map_err(|_| CredentialError::InvalidToken)?;
+    for _ in 0..MAX_ATTEMPTS {
+        let records = Records::read(objects, uid, false).await?;
+        // Comparing hashes means that timing reveals nothing about the secret.
+        let records = records
+            .filter(|records| records.credential.spec.secret_sha256 == sha256_hex(token.secret().as_bytes()))
+            .ok_or(CredentialError::InvalidToken)?;
+        let leaf = LeafSpec {
+            common_name: uid.to_owned(),
+            uris: vec![Identity::Node(uid.to_owned()).uri()],
+            client: true,
+            days: CERTIFICATE_DAYS,
+            ..LeafSpec::default()
+        };
+        // Sign first, so that an invalid request does not use up the token.
+        let cert_pem = ca.sign_csr(csr_pem, &leaf, now).map_err(CredentialError::InvalidCsr)?;
+        let key_sha256 = csr_key_sha256(csr_pem).map_err(CredentialError::InvalidCsr)?;
+        let registered = &records.credential.spec.key_sha256;
+        let is_reuse = !registered.is_empty() && *registered != key_sha256;
+        let ops = if is_reuse {
+            records.record_reuse(now)?
+        } else if registered.is_empty() {
+            records.register(&key_sha256, now)?
+        } else {
+            Vec::new()
+        };
+        if !ops.is_empty() {
+            match objects.commit(ops).await {
+                Ok(_) => {}
+                Err(ObjectError::PreconditionFailed { .. }) => continue,
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if is_reuse {
+            return Err(CredentialError::Used(records.claim.metadata.name));
+        }
+        let bootstrap = NodeBootstrap {
+            bootstrap_token: super::bootstrap_token(sealer, &records.credential)?,
+            ..registration(&records.claim, profile(objects, &records.claim).await?)
+        };
+        return Ok(Enrolment {
+            cert_pem,
+            tenant: records.claim.status.tenant_uid,
+            bootstrap,
+        });
+    }
+    Err(CredentialError::Conflict)
+}
+
+async fn profile(objects: &Objects, claim: &NodeClaim) -> Result<NodeProfileSpec, CredentialError> {
+    if claim.spec.profile_ref.is_empty() {
+        return Ok(NodeProfileSpec::default());
+    }
+    let key = ObjectKey::new(&NODE_PROFILES, "", claim.spec.profile_ref.as_str());
+    Ok(match objects.get(&key).await? {
+        Some(stored) => serde_json::from_slice::<NodeProfile>(&stored.value)?.spec,
+        None => NodeProfileSpec::default(),
+    })
+}
+
+/// Returns the name, labels and taints that the node of `claim` registers with. The profile takes precedence.
+fn registration(claim: &NodeClaim, profile: NodeProfileSpec) -> NodeBootstrap {
+    let mut bootstrap = NodeBootstrap {
+        name: claim.metadata.name.clone(),
+        labels: claim.spec.node_labels.clone(),
+        ..NodeBootstrap::default()
+    };
+    bootstrap.labels.extend(profile.node_labels);
+    let spec = &claim.spec;
+    let lists = [
+        &profile.taints,
+        &profile.startup_taints,
+        &spec.taints,
+        &spec.startup_taints,
+    ];
+    for taint in lists.into_iter().flatten() {
+        // Kubernetes rejects a node that has two taints with the same key and effect.
+        let taints = &mut bootstrap.taints;
+        if !taints
+            .iter()
+            .any(|old| old.key == taint.key && old.effect == taint.effect)
+        {
+            taints.push(taint.clone());
+        }
+    }
+    bootstrap
+}
+
+/// Returns what the holder of this key may reach as the node of the claim with this UID, or `None` if it is certain
+/// that the claim is gone or has another key.
+///
+/// A registered key is accepted from the local replica, so that nodes stay connected without a quorum. A claim that is
+/// being deleted still counts, because its kubelet has to stop the evicted pods.
+///
+/// # Errors
+///
+/// Returns an error if the local replica does not know the key, and the store is unavailable.
+pub async fn authorize(
+    objects: &Objects,
+    claim_uid: &str,
+    key_sha256: &str,
+) -> Result<Option<NodeGrant>, CredentialError> {
+    for local in [true, false] {
+        let Some(Records { credential, claim, .. }) = Records::read(objects, claim_uid, local).await? else {
+            continue;
+        };
+        let spec = credential.spec;
+        if !key_sha256.is_empty() && spec.key_sha256 == key_sha256 && spec.tenant_uid == claim.status.tenant_uid {
+            return Ok(Some(NodeGrant {
+                tenant: spec.tenant_uid,
+                name: spec.claim_name,
+            }));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,1 @@
+//! Tests of node credentials on an in-memory store.
