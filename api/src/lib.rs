@@ -19,6 +19,7 @@
 
 pub mod access;
 pub mod deletion;
+mod duration;
 pub mod intent;
 pub mod json;
 pub mod kinds;

@@ -10,9 +10,7 @@ mod names;
 mod status;
 
 pub use check::{Exceeded, Holder, Holding, Scope, check, check_tenant};
-pub use names::{
-    COUNTED_RESOURCES, CountedResource, NODE_CLAIMS, format_amount, gpu_limit_name, instance_amounts, node_amounts,
-};
+pub use names::{COUNTED_RESOURCES, CountedResource, format_amount, gpu_limit_name, instance_amounts, node_amounts};
 pub use status::{OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
 
 use crate::access::Owner;

@@ -3,18 +3,18 @@
 //! Each section takes the settings that it understands out of the document. Whatever remains is reported as
 //! unsupported, so no setting can be ignored silently.
 //!
-//! - `reader`, `yaml`, `duration`: bounded parsing, and typed access to settings.
-//! - `control_plane`, `arguments`, `policies`, `lifecycle`: the sections of `vcluster.yaml`.
+//! - `reader`, `yaml`: bounded parsing, and typed access to settings.
+//! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`: the sections of `vcluster.yaml`.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
 
 pub mod admission;
 mod arguments;
 mod control_plane;
-mod duration;
 mod lifecycle;
 pub mod objects;
 mod policies;
+mod private_nodes;
 mod reader;
 mod unsupported;
 mod yaml;
@@ -22,8 +22,8 @@ mod yaml;
 #[cfg(test)]
 mod tests;
 
+pub use crate::duration::parse_duration;
 pub use control_plane::DEFAULT_SERVICE_CIDR;
-pub use duration::parse_duration;
 
 use self::objects::ObjectBundle;
 use self::reader::Reader;
@@ -83,6 +83,7 @@ impl TenantConfig {
             sleep: lifecycle::sleep(&mut values),
             prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),
             delete_after: lifecycle::delete_after(&mut values),
+            private_nodes: private_nodes::read(&mut values),
             ..Self::default()
         };
         (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);

@@ -2,7 +2,7 @@
 //! share.
 //!
 //! - [`labels`]: well-known labels, annotations and resource names.
-//! - [`catalog`], [`properties`]: the node types of a provider, and the keys that only a provider may set.
+//! - [`properties`], `findings`: the keys that only a provider may set, and shared validation.
 //! - [`scheduling`]: requirements, taints and tolerations.
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
 //! - [`capacity`]: the GPU capacity report.
@@ -10,7 +10,7 @@
 //! - [`join`]: what a machine is told when it joins.
 
 pub mod capacity;
-pub mod catalog;
+pub(crate) mod findings;
 pub mod intent;
 pub mod join;
 pub mod labels;

@@ -2,12 +2,10 @@
 
 use super::Amounts;
 use crate::name::{check_subdomain, label_value_errors, qualified_name_errors};
-use crate::nodes::labels::GPU_QUOTA_PREFIX;
+use crate::nodes::labels::{CLAIM_QUOTA, GPU_QUOTA_PREFIX};
 use crate::quantity::Quantity;
 
 const INSTANCES: &str = "virtualclusterinstances";
-/// Name of the limit on the number of a project's node claims.
-pub const NODE_CLAIMS: &str = "nodeclaims";
 /// Names for error messages.
 pub(super) const COMPUTE_EXAMPLES: &str =
     "a name such as pods, requests.cpu, limits.memory, requests.nvidia.com/gpu, requests.storage or count/secrets";
@@ -133,7 +131,7 @@ pub(super) fn is_instance_count(name: &str) -> bool {
 /// Returns true if `name` limits node claims or their GPUs.
 pub(super) fn is_node_limit(name: &str) -> bool {
     let model = name.strip_prefix(GPU_QUOTA_PREFIX);
-    is_count(name, NODE_CLAIMS, ".provider=")
+    is_count(name, CLAIM_QUOTA, ".provider=")
         || model.is_some_and(|model| !model.is_empty() && label_value_errors(model).is_empty())
 }
 
@@ -142,14 +140,12 @@ pub fn gpu_limit_name(model: &str) -> String {
     format!("{GPU_QUOTA_PREFIX}{model}")
 }
 
-/// Returns what one node claim counts for in a project's quota. `provider` is empty for a machine of the user's own.
+/// Returns what one node claim counts for in a project's quota. Only a claim that holds a provider's machine counts.
 /// Claims never sleep, so each of them is active.
 pub fn node_amounts(provider: &str, gpu_model: &str, gpus: u32) -> Amounts {
     let mut amounts = Amounts::new();
-    for kind in [NODE_CLAIMS.to_owned(), format!("{NODE_CLAIMS}.active")] {
-        if !provider.is_empty() {
-            amounts.insert(format!("{kind}.provider={provider}"), Quantity::ONE);
-        }
+    for kind in [CLAIM_QUOTA.to_owned(), format!("{CLAIM_QUOTA}.active")] {
+        amounts.insert(format!("{kind}.provider={provider}"), Quantity::ONE);
         amounts.insert(kind, Quantity::ONE);
     }
     if gpus > 0 {

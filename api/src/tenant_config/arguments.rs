@@ -9,8 +9,8 @@
 //! - `--kubernetes-service-node-port=1` fails on every version, because the port is outside the node port range.
 //! - `--feature-gates=ContainerRestartRules=true` fails on Kubernetes 1.33, which does not have that gate.
 
-use super::duration::parse_duration;
 use super::reader::{Reader, printable};
+use crate::duration::parse_duration;
 use std::collections::BTreeSet;
 
 /// Maximum total length in bytes of the extra arguments of one process. They are part of every intent of its host.

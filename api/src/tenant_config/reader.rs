@@ -1,6 +1,6 @@
 //! Typed access to the settings of `vcluster.yaml`. Reading a setting removes it from the document.
 
-use super::duration::parse_duration;
+use crate::duration::parse_duration;
 use crate::resources::invalid;
 use crate::status::Cause;
 use serde_json::Value;
@@ -27,6 +27,8 @@ pub(super) fn printable(text: &str) -> String {
 
 /// The settings that have not been read yet, and the findings about those that have. A path is keys joined by dots.
 pub(super) struct Reader {
+    /// Path of `remaining` within the document, with a trailing dot. Empty for the whole document.
+    prefix: String,
     pub(super) remaining: Value,
     pub(super) errors: Vec<Cause>,
     /// Fields that were read, but have no effect.
@@ -36,10 +38,23 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) const fn new(values: Value) -> Self {
         Self {
+            prefix: String::new(),
             remaining: values,
             errors: Vec::new(),
             unsupported: Vec::new(),
         }
+    }
+
+    /// Returns a reader for an item of a list, which was taken from `path`.
+    pub(super) fn nested(&self, path: &str, item: Value) -> Self {
+        let mut reader = Self::new(item);
+        reader.prefix = format!("{}{path}.", self.prefix);
+        reader
+    }
+
+    /// Returns the field of the definition for a path within this reader.
+    pub(super) fn field(&self, path: &str) -> String {
+        field(&format!("{}{path}", self.prefix))
     }
 
     /// Returns a setting without removing it. It is null if it is absent.
@@ -62,13 +77,13 @@ impl Reader {
     /// Records an error. It returns `None`, so that the setting has its default.
     pub(super) fn reject<T>(&mut self, path: &str, reason: &str) -> Option<T> {
         self.errors
-            .push(invalid(&field(path), format!("Invalid value: {reason}")));
+            .push(invalid(&self.field(path), format!("Invalid value: {reason}")));
         None
     }
 
     /// Records that a setting has no effect.
     pub(super) fn ignore(&mut self, path: &str) {
-        self.unsupported.push(field(path));
+        self.unsupported.push(self.field(path));
     }
 
     /// Reads a scalar as text.
@@ -107,6 +122,20 @@ impl Reader {
         let seconds: Option<u32> = self.string(path)?.parse().ok();
         let seconds = seconds.or_else(|| self.reject(path, "must be a whole number of seconds"))?;
         (seconds > 0).then(|| Duration::from_secs(seconds.into()))
+    }
+
+    /// Reads a list of scalars.
+    pub(super) fn string_list(&mut self, path: &str) -> Vec<String> {
+        match self.take(path) {
+            None => Vec::new(),
+            Some(Value::Array(items)) if items.len() <= MAX_ENTRIES => {
+                items.into_iter().filter_map(|item| self.scalar(path, item)).collect()
+            }
+            Some(_) => {
+                let reason = format!("must be a list of at most {MAX_ENTRIES} strings");
+                self.reject(path, &reason).unwrap_or_default()
+            }
+        }
     }
 
     /// Reads a map of scalars. Null entries are left out, because Helm uses them to remove a default.

@@ -1,7 +1,7 @@
 //! Finds the fields that the `process` runtime cannot honour.
 
 use super::MAX_FINDINGS;
-use super::reader::{Reader, field, printable};
+use super::reader::{Reader, printable};
 use crate::name::project_of_namespace;
 use crate::resources::VirtualClusterInstance;
 use serde_json::Value;
@@ -81,11 +81,15 @@ pub(super) fn in_values(values: &mut Reader) -> Vec<String> {
             values.ignore(path);
         }
     }
+    report_remaining(values);
+    std::mem::take(&mut values.unsupported)
+}
+
+/// Records that the settings that no section has read have no effect.
+pub(super) fn report_remaining(values: &mut Reader) {
     let mut leaves = Vec::new();
     collect_leaves(&values.remaining, "", &|_, _| false, &mut leaves);
-    let mut paths = std::mem::take(&mut values.unsupported);
-    paths.extend(leaves.iter().map(|path| field(path)));
-    paths
+    leaves.iter().for_each(|path| values.ignore(path));
 }
 
 /// Adds the paths below `value` that ask for something, up to [`MAX_FINDINGS`]. A list counts as one leaf. The parsers

@@ -1,9 +1,9 @@
-//! Derives the node types of a provider, and what a claim of such a type holds.
+//! Derives the node types of a provider.
 
-use super::properties::is_node_label;
-use super::{Labels, ResourceList, amount, labels};
 use crate::kinds::NODE_TYPES;
 use crate::meta::ObjectMeta;
+use crate::nodes::properties::is_node_label;
+use crate::nodes::{Labels, ResourceList, amount, labels};
 use crate::quantity::Quantity;
 use crate::resources::node_provider::ProviderNodeType;
 use crate::resources::node_type::{NodeTypeSpec, NodeTypeStatus};
