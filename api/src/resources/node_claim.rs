@@ -81,6 +81,12 @@ pub struct NodeClaimStatus {
     /// UID of the tenant cluster. A claim never joins another one of the same name.
     #[serde(rename = "tenantUID", skip_serializing_if = "is_default")]
     pub tenant_uid: String,
+    /// Region whose coordinator manages the claim. It stays the same if the tenant cluster moves. Empty for the fleet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub coordinator: String,
+    /// UID of the NodeEnvironment that the machine is in. The environment is not released before the machine.
+    #[serde(rename = "environmentUID", skip_serializing_if = "is_default")]
+    pub environment_uid: String,
     /// Name of the pool that created the claim. Empty if a user did.
     #[serde(skip_serializing_if = "is_default")]
     pub pool: String,
@@ -111,6 +117,9 @@ pub struct NodeClaimStatus {
     /// GPUs that the pods on its node request.
     #[serde(skip_serializing_if = "is_default")]
     pub requested: ResourceList,
+    /// Time at which `requested` last changed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub requested_at: Option<Timestamp>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

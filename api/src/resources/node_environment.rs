@@ -37,6 +37,9 @@ pub struct NodeEnvironmentStatus {
     /// UID of the tenant cluster.
     #[serde(rename = "tenantUID", skip_serializing_if = "is_default")]
     pub tenant_uid: String,
+    /// Region whose coordinator manages the environment. Empty for the fleet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub coordinator: String,
     /// Number of times that the current operation of the provider has failed.
     #[serde(skip_serializing_if = "is_default")]
     pub attempts: u32,

@@ -39,6 +39,8 @@ pub trait Cache: Send + Sync + 'static {
     fn is_relevant(_object: &RawObject) -> bool {
         true
     }
+    /// Records the revision of the list or event that is applied next.
+    fn on_revision(&mut self, _revision: i64) {}
     /// Returns true while the cache needs calls of [`Self::on_synced`].
     fn awaits_sync(&self) -> bool {
         false
@@ -169,6 +171,7 @@ impl<C: Cache> SharedCache<C> {
             for (_, applied) in self.applied.iter().filter(|(kind, _)| kinds.contains(kind)) {
                 applied.fetch_max(revision, Ordering::Release);
             }
+            cache.on_revision(revision);
             update(cache)
         });
     }
