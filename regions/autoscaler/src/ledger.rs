@@ -1,7 +1,7 @@
 //! The machines that all projects hold, and what one of them may still claim.
 
 use crate::blocker::Blocker;
-use crate::machine::{is_deleted, project_of, whole_units};
+use crate::machine::{allocation, is_deleted, project_of, whole_units};
 use crate::reservation::{Supply, Window};
 use hanse_api::Timestamp;
 use hanse_api::nodes::amount;
@@ -103,6 +103,7 @@ impl Usage {
 #[derive(Clone, Debug)]
 struct Hold {
     start: Timestamp,
+    end: Timestamp,
     name: String,
     project: String,
     gpus: u64,
@@ -119,14 +120,23 @@ struct Model {
 impl Model {
     /// Returns the reserved GPUs by project, in whole machines. Only windows that start by `until` count.
     fn reserved(&self, until: Timestamp) -> BTreeMap<&str, u64> {
-        let mut reserved = BTreeMap::<&str, u64>::new();
+        let mut by_project = BTreeMap::<&str, Vec<&Hold>>::new();
         for hold in self.holds.iter().filter(|hold| hold.start <= until) {
-            *reserved.entry(&hold.project).or_default() += hold.gpus;
+            by_project.entry(&hold.project).or_default().push(hold);
         }
-        for gpus in reserved.values_mut() {
-            *gpus = self.supply.round_up(*gpus);
-        }
-        reserved
+        // Consecutive windows of one project need the same machines, so the peak counts and not the sum.
+        let peak = |holds: &[&Hold]| {
+            let at = |time: Timestamp| -> u64 {
+                let open = holds.iter().filter(|hold| hold.start <= time && time < hold.end);
+                open.map(|hold| hold.gpus).sum()
+            };
+            self.supply
+                .round_up(holds.iter().map(|hold| at(hold.start)).max().unwrap_or(0))
+        };
+        by_project
+            .iter()
+            .map(|(project, holds)| (*project, peak(holds)))
+            .collect()
     }
 
     /// Returns the reserved GPUs that each project does not hold yet.
@@ -175,6 +185,7 @@ impl Ledger {
             if window.is_in_effect(now) {
                 ledger.models.entry(spec.model.clone()).or_default().holds.push(Hold {
                     start: window.start,
+                    end: window.end,
                     name: reservation.metadata.name.clone(),
                     project: spec.project.clone(),
                     gpus: u64::from(spec.gpus),
@@ -266,7 +277,7 @@ impl Ledger {
     ///
     /// Returns the first restriction, quota, capacity or reservation that prevents it.
     pub fn check(&self, project: &Project, node_type: &NodeType) -> Result<(), Blocker> {
-        let limits = self.limits(project, node_type, &crate::machine::allocation(node_type, ""));
+        let limits = self.limits(project, node_type, &allocation(node_type, ""));
         let exceeded = limits.into_iter().find(|limit| limit.amount > limit.remaining);
         exceeded.map_or(Ok(()), |limit| Err(limit.blocker))
     }

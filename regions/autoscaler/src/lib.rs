@@ -5,6 +5,7 @@
 //! - [`choose_type`]: the node type of a claim that a user created.
 //! - [`capacity_report`]: GPUs by model, project and region.
 //! - [`node_labels`], [`node_taints`]: what the planner expects the node of a claim to have.
+//! - [`scenario`]: inputs for tests and benchmarks.
 
 mod blocker;
 mod capacity;
@@ -14,6 +15,7 @@ mod machine;
 mod model;
 mod planner;
 mod reservation;
+pub mod scenario;
 
 pub use blocker::Blocker;
 pub use capacity::capacity_report;

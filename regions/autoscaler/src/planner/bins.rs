@@ -1,0 +1,180 @@
+//! The free space of existing and expected nodes.
+
+use super::Planner;
+use super::catalog::find_profile;
+use super::members::Member;
+use super::packing::Packing;
+use super::shapes::{Pods, Space};
+use crate::machine::{includes_gpu, node_labels, node_taints};
+use hanse_api::nodes::Labels;
+use hanse_api::nodes::scheduling::Taint;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Label of a node with its name.
+pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Time for which a new node that has run no pod counts as what its type promised. If a real machine is smaller, or
+/// something taints each new node, its pods are then seen as rejected, and do not cause one claim after another.
+const PROBATION: Duration = Duration::from_secs(600);
+
+/// A node that can take pods, now or once it is initialized.
+pub(super) struct Bin {
+    /// Index of its claim. `None` if this plan creates the claim.
+    pub(super) member: Option<usize>,
+    /// Position of its claim in `Plan::create`.
+    pub(super) new_claim: Option<(usize, usize)>,
+    pub(super) labels: Labels,
+    pub(super) taints: Vec<Taint>,
+    pub(super) space: Space,
+    pub(super) is_initialized: bool,
+    /// True if it counts as what its type promised, and not as what it reports.
+    pub(super) is_expected: bool,
+    /// True if it has GPUs and belongs to a dynamic pool, so that other pods should not keep it running.
+    pub(super) is_for_gpu_pods: bool,
+    /// The pods that this plan expects on it, by shape. A node that has any is not removed.
+    pub(super) placed: BTreeMap<usize, u32>,
+}
+
+/// Why pods are fitted onto nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// They are pending, so the scheduler will bind them to any initialized node that they fit.
+    Pending,
+    /// They would be evicted.
+    Move,
+}
+
+/// Pods that fit on a bin.
+pub(super) struct Placement {
+    pub(super) bin: usize,
+    pub(super) pods: Pods,
+}
+
+impl Planner<'_> {
+    /// Returns the bins of the claims, initialized ones first.
+    pub(super) fn existing_bins(&self) -> Vec<Bin> {
+        let mut bins = Vec::from_iter((0..self.members.len()).filter_map(|index| self.bin_of(index)));
+        let is_empty = |bin: &Bin| bin.member.is_some_and(|index| self.members[index].is_empty());
+        bins.sort_by_key(|bin| (!bin.is_initialized, is_empty(bin)));
+        bins
+    }
+
+    /// Returns the labels of a claim's node.
+    pub(super) fn labels_of(&self, member: &Member<'_>) -> Labels {
+        let claim = member.claim;
+        let profile = find_profile(&self.input, &claim.spec.profile_ref);
+        let mut labels = node_labels(&claim.spec, &claim.status, profile);
+        labels.insert(HOSTNAME.to_owned(), member.name().to_owned());
+        if let Some(node) = member.node.filter(|_| !self.is_expected(member)) {
+            labels.extend(node.labels.clone());
+        }
+        labels
+    }
+
+    fn is_expected(&self, member: &Member<'_>) -> bool {
+        let Some(initialized_at) = member.initialized_at else {
+            return true;
+        };
+        let is_unused = member.is_dynamic() && member.is_empty() && member.unchanged_since() <= initialized_at;
+        self.input.now < initialized_at.plus(PROBATION) && (member.node.is_none() || is_unused)
+    }
+
+    fn bin_of(&self, index: usize) -> Option<Bin> {
+        let member = &self.members[index];
+        let (claim, is_initialized) = (member.claim, member.initialized_at.is_some());
+        let is_cordoned = is_initialized && member.node.is_some_and(|node| node.unschedulable);
+        // A pool's claim is released when it is late. A user's claim stays, but pods stop waiting for it.
+        let is_late = member.pool.is_none() && member.join_deadline().is_some_and(|time| time <= self.input.now);
+        if member.is_leaving || is_cordoned || is_late || claim.status.phase == "Failed" {
+            return None;
+        }
+        let machine = claim.status.allocation.as_ref();
+        let (labels, is_expected) = (self.labels_of(member), self.is_expected(member));
+        let (taints, space) = if is_expected {
+            let taints = node_taints(&claim.spec, find_profile(&self.input, &claim.spec.profile_ref));
+            let mut space = self.shapes.new_space(&machine?.allocatable, &labels, &taints);
+            for (shape, count) in member.node.iter().flat_map(|node| self.shapes.pods_of(node)) {
+                space.take(&self.shapes.all[shape], count);
+            }
+            (taints, space)
+        } else {
+            let node = member.node.filter(|node| node.ready)?;
+            let expected = machine.map(|machine| &machine.allocatable);
+            (node.taints.clone(), self.shapes.reported_space(node, expected))
+        };
+        Some(Bin {
+            member: Some(index),
+            new_claim: None,
+            labels,
+            taints,
+            space,
+            is_initialized,
+            is_expected,
+            is_for_gpu_pods: member.is_dynamic() && machine.is_some_and(|machine| includes_gpu(&machine.resources)),
+            placed: BTreeMap::new(),
+        })
+    }
+
+    /// Fits `demand` onto `bins` in their order, and subtracts what fits. Only [`Self::place`] changes the bins.
+    pub(super) fn fit(&self, bins: &[usize], demand: &mut [Pods], purpose: Purpose) -> Vec<Placement> {
+        let mut placements = Vec::new();
+        for &index in bins {
+            let bin = &self.bins[index];
+            let takes_any_pod = !bin.is_for_gpu_pods || (bin.is_initialized && purpose == Purpose::Pending);
+            let mut space = bin.space.clone();
+            for (shape_index, left) in demand.iter_mut().filter(|(_, left)| *left > 0) {
+                let shape = &self.shapes.all[*shape_index];
+                let count = space.fits(shape, *left);
+                if count > 0 && (takes_any_pod || shape.wants_gpu) && shape.accepts(&bin.labels, &bin.taints) {
+                    space.take(shape, count);
+                    *left -= count;
+                    let pods = (*shape_index, count);
+                    placements.push(Placement { bin: index, pods });
+                }
+            }
+        }
+        placements
+    }
+
+    pub(super) fn place(&mut self, placements: &[Placement]) {
+        for placement in placements {
+            let (bin, (shape, count)) = (&mut self.bins[placement.bin], placement.pods);
+            bin.space.take(&self.shapes.all[shape], count);
+            let placed = bin.placed.entry(shape).or_default();
+            *placed = placed.saturating_add(count);
+        }
+    }
+
+    /// Returns the steps of fitting pods of one unit of complexity onto all bins.
+    pub(super) fn bin_steps(&self) -> usize {
+        self.bins.iter().map(|bin| 1 + bin.taints.len()).sum()
+    }
+
+    /// Claims the nodes of a packing. Those of a gang form one transaction.
+    pub(super) fn claim_all(&mut self, packing: &Packing, gang: Option<&str>) {
+        self.catalog.headroom = packing.headroom.clone();
+        for (position, node) in packing.nodes.iter().enumerate() {
+            if gang.is_none() || position == 0 {
+                self.plan.create.push(Vec::new());
+            }
+            let offering = &self.catalog.offerings[node.offering];
+            let mut claim = offering.claim.clone();
+            claim.status.gang = gang.unwrap_or_default().to_owned();
+            let group = self.plan.create.len() - 1;
+            self.bins.push(Bin {
+                member: None,
+                new_claim: Some((group, self.plan.create[group].len())),
+                labels: offering.labels.clone(),
+                taints: offering.taints.clone(),
+                space: offering.space.clone(),
+                is_initialized: false,
+                is_expected: true,
+                is_for_gpu_pods: offering.has_gpu && offering.pool.quantity.is_none(),
+                placed: BTreeMap::new(),
+            });
+            self.plan.create[group].push(claim);
+            let bin = self.bins.len() - 1;
+            self.place(&Vec::from_iter(node.pods.iter().map(|&pods| Placement { bin, pods })));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Why a pod gets no new node, and what would help.
+
+use super::Planner;
+use super::catalog::{Headroom, Offering};
+use super::shapes::Shape;
+use crate::blocker::{Blocker, clip};
+use crate::machine::format_amount;
+use hanse_api::nodes::amount;
+use hanse_api::quantity::Quantity;
+
+impl<'a> Planner<'a> {
+    /// Returns why none of `offerings` can be claimed for a pod, or `None` if one can.
+    pub(super) fn explain(&self, shape: usize, offerings: &[usize], headroom: &Headroom) -> Option<Blocker> {
+        match self.suitable(shape, offerings) {
+            Ok(suitable) if suitable.iter().any(|offering| headroom.permits(offering)) => None,
+            Ok(suitable) => self.catalog.blocker(&suitable, headroom),
+            Err(blocker) => Some(blocker),
+        }
+    }
+
+    /// Returns those of `offerings` that a pod could run on, or the test that the last of them failed.
+    pub(super) fn suitable(&self, shape: usize, offerings: &[usize]) -> Result<Vec<&Offering<'a>>, Blocker> {
+        let shape = &self.shapes.all[shape];
+        let all = Vec::from_iter(offerings.iter().map(|index| &self.catalog.offerings[*index]));
+        if all.is_empty() {
+            return Err(self.no_offerings());
+        }
+        let selected = narrow(&all, |o| shape.selects(&o.labels)).ok_or_else(|| no_match(shape, &all))?;
+        let fitting = narrow(&selected, |o| o.space.fits(shape, 1) > 0);
+        let fitting = fitting.ok_or_else(|| self.no_fit(shape, &selected))?;
+        let tolerated = narrow(&fitting, |o| shape.untolerated(&o.taints).is_none());
+        let tolerated = tolerated.ok_or_else(|| untolerated(shape, fitting[0]))?;
+        narrow(&tolerated, |o| shape.wants_gpu || !o.has_gpu).ok_or_else(|| {
+            let message = "only node types with GPUs suit the pod, and it requests no GPU; request one, such as \
+                           nvidia.com/gpu, or allow a node type without GPUs in a dynamic pool";
+            Blocker::new("GpuNotRequested", message.to_owned())
+        })
+    }
+
+    fn no_offerings(&self) -> Blocker {
+        let mut pools = self.input.pools.iter().filter(|pool| pool.quantity.is_none());
+        pools.find_map(|pool| self.catalog.problem_of(pool)).unwrap_or_else(|| {
+            let message = "no node has space for the pod, and the tenant cluster has no dynamic pool; add one to \
+                           privateNodes.autoNodes, or add nodes";
+            Blocker::new("NoDynamicPool", message.to_owned())
+        })
+    }
+
+    fn no_fit(&self, shape: &Shape<'_>, offerings: &[&Offering<'_>]) -> Blocker {
+        let requests = &shape.spec.requests;
+        let excessive = requests.keys().find_map(|name| {
+            let need = amount(requests, name);
+            if need == Quantity::ZERO {
+                return None;
+            }
+            let most = offerings.iter().map(|o| self.shapes.free(&o.space, name)).max()?;
+            let most = Quantity::from_millis(most);
+            (need > most).then(|| {
+                let (need, most) = (format_amount(name, need), format_amount(name, most));
+                format!(
+                    "the pod requests {need} of {}, but the matching node types have at most {most} beside their \
+                     DaemonSets",
+                    clip(name)
+                )
+            })
+        });
+        let problem = excessive.as_deref();
+        let problem = problem.unwrap_or("no matching node type has all resources and host ports that the pod requests");
+        let message = format!("{problem}; request less, or allow a larger node type in a dynamic pool");
+        Blocker::new("NoNodeTypeFits", message)
+    }
+}
+
+/// Returns the offerings that pass `test`, or `None` if there are none.
+fn narrow<'o, 'a>(
+    offerings: &[&'o Offering<'a>],
+    test: impl Fn(&Offering<'a>) -> bool,
+) -> Option<Vec<&'o Offering<'a>>> {
+    let passed = Vec::from_iter(offerings.iter().copied().filter(|offering| test(offering)));
+    Some(passed).filter(|passed| !passed.is_empty())
+}
+
+fn no_match(shape: &Shape<'_>, offerings: &[&Offering<'_>]) -> Blocker {
+    let mut requirements = shape.spec.terms.iter().flatten();
+    let unmet = requirements.find(|r| !offerings.iter().any(|offering| r.matches(&offering.labels)));
+    let what = unmet.map_or_else(
+        || "all requirements of the pod together".to_owned(),
+        |r| {
+            clip(&format!(
+                "the requirement {} {:?} [{}]",
+                r.key,
+                r.operator,
+                r.values.join(", ")
+            ))
+            .to_owned()
+        },
+    );
+    let message = format!(
+        "no node type of a dynamic pool meets {what}; correct the pod's nodeSelector or node affinity, or add a pool \
+         with such nodes"
+    );
+    Blocker::new("NoNodeTypeMatches", message)
+}
+
+fn untolerated(shape: &Shape<'_>, offering: &Offering<'_>) -> Blocker {
+    let key = shape.untolerated(&offering.taints).map_or("", |taint| clip(&taint.key));
+    let message = format!(
+        "the pod does not tolerate the taint {key} of pool {}; add a toleration, or add a pool without the taint",
+        offering.pool.name
+    );
+    Blocker::new("UntoleratedTaint", message)
+}

@@ -1,0 +1,88 @@
+//! The claims of a tenant cluster, each with its pool and its node.
+
+use crate::machine::{is_deleted, true_since};
+use crate::model::Input;
+use hanse_api::Timestamp;
+use hanse_api::nodes::pool::Pool;
+use hanse_api::nodes::report::{NodeProblem, NodeReport, NodesReport};
+use hanse_api::resources::NodeClaim;
+use hanse_api::resources::node_claim::{INITIALIZED, LAUNCHED};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time after its launch within which a node must be initialized. Karpenter allows the same for registration.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+
+/// A claim and its node.
+#[derive(Clone, Copy)]
+pub(super) struct Member<'a> {
+    pub(super) claim: &'a NodeClaim,
+    /// `None` if a user created the claim, or if its pool was removed.
+    pub(super) pool: Option<&'a Pool>,
+    pub(super) node: Option<&'a NodeReport>,
+    pub(super) initialized_at: Option<Timestamp>,
+    /// True if the claim is being deleted, or if this plan releases it.
+    pub(super) is_leaving: bool,
+}
+
+/// Returns the claims, oldest first. Reported nodes without a claim are ignored.
+pub(super) fn list<'a>(input: &Input<'a>, report: &'a NodesReport) -> Vec<Member<'a>> {
+    let nodes = BTreeMap::from_iter(report.nodes.iter().map(|node| (node.name.as_str(), node)));
+    let mut members = Vec::from_iter(input.claims.iter().map(|&claim| Member {
+        claim,
+        pool: input.pools.iter().find(|pool| pool.name == claim.status.pool),
+        node: nodes.get(claim.metadata.name.as_str()).copied(),
+        initialized_at: true_since(claim, INITIALIZED),
+        is_leaving: is_deleted(claim),
+    }));
+    members.sort_by_key(|member| (member.claim.metadata.creation_timestamp, member.name()));
+    members
+}
+
+impl<'a> Member<'a> {
+    pub(super) fn name(&self) -> &'a str {
+        &self.claim.metadata.name
+    }
+
+    pub(super) fn is_in(&self, pool: &Pool) -> bool {
+        self.claim.status.pool == pool.name
+    }
+
+    pub(super) fn is_dynamic(&self) -> bool {
+        self.pool.is_some_and(|pool| pool.quantity.is_none())
+    }
+
+    /// Returns the time by which a launched node must be initialized, unless it is.
+    pub(super) fn join_deadline(&self) -> Option<Timestamp> {
+        let launched_at = true_since(self.claim, LAUNCHED).filter(|_| self.initialized_at.is_none());
+        launched_at.map(|time| time.plus(JOIN_TIMEOUT))
+    }
+
+    /// Returns true if the node is initialized and healthy.
+    pub(super) fn is_ready(&self) -> bool {
+        self.initialized_at.is_some() && self.node.is_some_and(|node| node.ready) && self.faults().next().is_none()
+    }
+
+    /// Returns the problems of the node that a new machine would solve. Pressure is caused by pods.
+    pub(super) fn faults(&self) -> impl Iterator<Item = &'a NodeProblem> + use<'a> {
+        let problems = self.node.into_iter().flat_map(|node| &node.problems);
+        problems.filter(|problem| !problem.condition.ends_with("Pressure"))
+    }
+
+    /// Returns true if the node is known to run nothing but DaemonSets.
+    pub(super) fn is_empty(&self) -> bool {
+        self.node
+            .is_some_and(|node| node.pods.values().all(|count| *count == 0))
+    }
+
+    /// Returns true if the node is initialized and known to have nothing that forbids its removal.
+    pub(super) fn is_disruptable(&self) -> bool {
+        self.initialized_at.is_some() && self.node.is_some_and(|node| node.blocked.is_empty())
+    }
+
+    /// Returns the time since which the node has been initialized and has had the same pods.
+    pub(super) fn unchanged_since(&self) -> Timestamp {
+        let changed = self.node.and_then(|node| node.pods_changed_at);
+        changed.max(self.initialized_at).unwrap_or_default()
+    }
+}

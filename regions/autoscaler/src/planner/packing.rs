@@ -1,0 +1,314 @@
+//! The cheapest new nodes for a set of pods: vector bin packing with bins of several sizes and costs.
+//!
+//! Each pod is valued at the least that its share of any node costs. The packer repeatedly opens the node that holds
+//! the most value for its cost. That rule is at its worst for the last few pods, so those are packed exactly.
+
+use super::Effort;
+use super::catalog::{Catalog, Headroom, Offering};
+use super::shapes::{Pods, Shapes};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// Maximum number of ways to split the pods that are packed exactly. It admits any 10 pods, or 344 of one shape.
+const MAX_EXACT_STEPS: usize = 60_000;
+/// Maximum number of exact packings of one set of pods. Another one is needed when a limit cuts the first one short.
+const MAX_EXACT_ATTEMPTS: usize = 3;
+
+/// A node to claim.
+pub(super) struct NewNode {
+    pub(super) offering: usize,
+    pub(super) pods: Vec<Pods>,
+}
+
+/// New nodes for a set of pods.
+pub(super) struct Packing {
+    pub(super) nodes: Vec<NewNode>,
+    /// The demand, in its order, without the pods that got a node.
+    pub(super) left: Vec<Pods>,
+    /// The limits once the nodes are claimed.
+    pub(super) headroom: Headroom,
+    pub(super) cost: u64,
+    /// True if the effort ran out, so that more pods might get a node.
+    pub(super) is_cut_short: bool,
+}
+
+impl Packing {
+    pub(super) fn pods_left(&self) -> u64 {
+        self.left.iter().map(|(_, count)| u64::from(*count)).sum()
+    }
+}
+
+/// Returns the cheapest nodes from `offerings` for as much of `demand` as the limits permit. The offerings must be in
+/// the order of the catalog.
+pub(super) fn pack(
+    shapes: &Shapes<'_>,
+    catalog: &Catalog<'_>,
+    offerings: &[usize],
+    demand: &[Pods],
+    effort: &mut Effort,
+) -> Packing {
+    let packer = Packer::new(shapes, catalog, offerings, demand);
+    let cheapest = packer.run(Goal::Cheapest, effort);
+    if cheapest.is_cut_short || packer.items.iter().all(|item| cheapest.left[*item].1 == 0) {
+        return cheapest;
+    }
+    // A limit was reached. If it counts nodes, larger ones hold more pods.
+    let densest = packer.run(Goal::Densest, effort);
+    match (densest.pods_left(), densest.cost) < (cheapest.pods_left(), cheapest.cost) {
+        true => densest,
+        false => cheapest,
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    /// The most value for the cost.
+    Cheapest,
+    /// The most pods per node.
+    Densest,
+}
+
+/// The pods of one node, by their position in the demand.
+type Load = Vec<(usize, u32)>;
+
+/// An offering that can hold some of the pods.
+struct Candidate<'p> {
+    index: usize,
+    offering: &'p Offering<'p>,
+    /// The positions in the demand that it accepts, most valuable first.
+    items: Vec<usize>,
+}
+
+impl Candidate<'_> {
+    /// Returns the cost, raised a little so that fewer nodes win a tie and nothing is free.
+    fn weight(&self) -> u64 {
+        self.offering.cost.saturating_mul(1024).saturating_add(1)
+    }
+}
+
+struct Packer<'p> {
+    shapes: &'p Shapes<'p>,
+    headroom: &'p Headroom,
+    demand: &'p [Pods],
+    /// Cheapest first.
+    candidates: Vec<Candidate<'p>>,
+    /// The positions in the demand that any candidate accepts.
+    items: Vec<usize>,
+    /// The value of one pod at each position in the demand.
+    values: Vec<f64>,
+}
+
+impl<'p> Packer<'p> {
+    fn new(shapes: &'p Shapes<'p>, catalog: &'p Catalog<'p>, offerings: &[usize], demand: &'p [Pods]) -> Self {
+        let mut values = vec![f64::INFINITY; demand.len()];
+        let mut candidates = Vec::new();
+        for &index in offerings {
+            let offering = &catalog.offerings[index];
+            if !catalog.headroom.permits(offering) {
+                continue;
+            }
+            let items = Vec::new();
+            let mut candidate = Candidate { index, offering, items };
+            for (item, &(shape, count)) in demand.iter().enumerate() {
+                let shape = &shapes.all[shape];
+                let fits = offering.space.fits(shape, count) > 0 && (shape.wants_gpu || !offering.has_gpu);
+                if fits && shape.accepts(&offering.labels, &offering.taints) {
+                    values[item] = values[item].min(candidate.weight() as f64 * offering.space.share(shape));
+                    candidate.items.push(item);
+                }
+            }
+            candidates.push(candidate);
+        }
+        candidates.retain(|candidate| !candidate.items.is_empty());
+        for candidate in &mut candidates {
+            candidate.items.sort_by(|a, b| values[*b].total_cmp(&values[*a]));
+        }
+        Self {
+            shapes,
+            headroom: &catalog.headroom,
+            demand,
+            candidates,
+            items: (0..demand.len()).filter(|item| values[*item].is_finite()).collect(),
+            values,
+        }
+    }
+
+    fn run(&self, goal: Goal, effort: &mut Effort) -> Packing {
+        let mut packing = Packing {
+            nodes: Vec::new(),
+            left: self.demand.to_vec(),
+            headroom: self.headroom.clone(),
+            cost: 0,
+            is_cut_short: false,
+        };
+        // Scores tend to fall as pods run out, so only the best entry is refreshed when its pods are gone.
+        let unscored = (0..self.candidates.len()).map(|position| (u64::MAX, Reverse(position), Load::new()));
+        let mut queue = BinaryHeap::from_iter(unscored);
+        let mut attempts = if goal == Goal::Cheapest { MAX_EXACT_ATTEMPTS } else { 0 };
+        while let Some((score, Reverse(position), load)) = queue.pop() {
+            if attempts > 0 && self.is_small(&packing.left) {
+                attempts -= 1;
+                self.open_exactly(&mut packing, effort);
+            }
+            let candidate = &self.candidates[position];
+            if !load.is_empty() && load.iter().all(|(item, count)| packing.left[*item].1 >= *count) {
+                if self.open(&mut packing, candidate, &load) {
+                    queue.push((score, Reverse(position), load));
+                }
+                continue;
+            }
+            if !effort.spend(candidate.items.len()) {
+                packing.is_cut_short = true;
+                break;
+            }
+            let load = self.fill(candidate, &packing.left);
+            let score: f64 = match goal {
+                Goal::Cheapest => {
+                    let values = load.iter().map(|(item, count)| self.values[*item] * f64::from(*count));
+                    values.sum::<f64>() / candidate.weight() as f64
+                }
+                Goal::Densest => load.iter().map(|(_, count)| f64::from(*count)).sum(),
+            };
+            if !load.is_empty() {
+                // The bits of positive floating-point numbers are in the same order as the numbers.
+                queue.push((score.to_bits(), Reverse(position), load));
+            }
+        }
+        packing
+    }
+
+    /// Returns the pods that one node holds if the most valuable ones come first.
+    fn fill(&self, candidate: &Candidate<'_>, left: &[Pods]) -> Load {
+        let mut space = candidate.offering.space.clone();
+        let mut load = Load::new();
+        for &item in candidate.items.iter().filter(|item| left[**item].1 > 0) {
+            let shape = &self.shapes.all[left[item].0];
+            let count = space.fits(shape, left[item].1);
+            if count > 0 {
+                space.take(shape, count);
+                load.push((item, count));
+            }
+        }
+        load
+    }
+
+    /// Adds a node and returns true, or returns false if a limit forbids it.
+    fn open(&self, packing: &mut Packing, candidate: &Candidate<'_>, load: &Load) -> bool {
+        if !packing.headroom.take(candidate.offering) {
+            return false;
+        }
+        for (item, count) in load {
+            packing.left[*item].1 -= count;
+        }
+        packing.cost = packing.cost.saturating_add(candidate.offering.cost);
+        packing.nodes.push(NewNode {
+            offering: candidate.index,
+            pods: load
+                .iter()
+                .map(|(item, count)| (self.demand[*item].0, *count))
+                .collect(),
+        });
+        true
+    }
+
+    fn is_small(&self, left: &[Pods]) -> bool {
+        let mut counts = self.items.iter().map(|item| left[*item].1 as usize);
+        let steps = counts.try_fold(1_usize, |steps, count| {
+            let splits = (count + 1).saturating_mul(count + 2) / 2;
+            Some(steps.saturating_mul(splits)).filter(|steps| *steps <= MAX_EXACT_STEPS)
+        });
+        steps.is_some_and(|steps| steps > 1)
+    }
+
+    /// Opens the nodes of an optimal packing of the remaining pods, as far as the limits permit. It is found by dynamic
+    /// programming over their subsets.
+    fn open_exactly(&self, packing: &mut Packing, effort: &mut Effort) {
+        let candidates = self.candidates.iter();
+        let candidates = Vec::from_iter(candidates.filter(|c| packing.headroom.permits(c.offering)));
+        let all = self.items.iter().map(|item| (*item, packing.left[*item].1));
+        let all = all.filter(|(item, count)| *count > 0 && candidates.iter().any(|c| c.items.contains(item)));
+        let subsets = Subsets::new(all.collect());
+        let splits = subsets.count.pow(2).min(MAX_EXACT_STEPS);
+        if !effort.spend(splits + subsets.count * subsets.all.len() * candidates.len()) {
+            return;
+        }
+        let loads = Vec::from_iter((0..subsets.count).map(|subset| subsets.load(subset)));
+        // The cheapest node that holds each subset.
+        let mut holders: Vec<Option<&Candidate<'_>>> = vec![None; subsets.count];
+        for &candidate in &candidates {
+            let refused = subsets.all.iter().map(|(item, _)| *item);
+            let refused = Vec::from_iter(refused.filter(|item| !candidate.items.contains(item)));
+            for (holder, load) in holders.iter_mut().zip(&loads).filter(|(holder, _)| holder.is_none()) {
+                if load.iter().all(|(item, _)| !refused.contains(item)) && self.holds(candidate, load) {
+                    *holder = Some(candidate);
+                }
+            }
+        }
+        // The least weight of each subset, and the pods of one of its nodes.
+        let mut best = vec![(0_u128, 0_usize); subsets.count];
+        for subset in 1..subsets.count {
+            let option = |part: usize| Some((best[subset - part].0 + u128::from(holders[part]?.weight()), part));
+            let least = subsets.parts(subset).into_iter().skip(1).filter_map(option).min();
+            // Each pod has a holder of its own, so there is always an option.
+            let Some(least) = least else { return };
+            best[subset] = least;
+        }
+        let mut rest = subsets.count - 1;
+        while rest > 0 {
+            let part = best[rest].1;
+            if let Some(candidate) = holders[part] {
+                self.open(packing, candidate, &loads[part]);
+            }
+            rest -= part;
+        }
+    }
+
+    fn holds(&self, candidate: &Candidate<'_>, load: &Load) -> bool {
+        let mut space = candidate.offering.space.clone();
+        load.iter().all(|&(item, count)| {
+            let shape = &self.shapes.all[self.demand[item].0];
+            let fits = space.fits(shape, count) == count;
+            space.take(shape, count);
+            fits
+        })
+    }
+}
+
+/// The subsets of some pods, as numbers with one digit per shape. Removing a part is a subtraction.
+struct Subsets {
+    all: Load,
+    count: usize,
+}
+
+impl Subsets {
+    fn new(all: Load) -> Self {
+        let count = all.iter().map(|(_, count)| *count as usize + 1).product();
+        Self { all, count }
+    }
+
+    /// Returns the position in the demand, the place value and the digit of each shape.
+    fn digits(&self, subset: usize) -> impl Iterator<Item = (usize, usize, usize)> {
+        self.all.iter().scan(1_usize, move |place, &(item, count)| {
+            let (current, base) = (*place, count as usize + 1);
+            *place *= base;
+            Some((item, current, subset / current % base))
+        })
+    }
+
+    fn load(&self, subset: usize) -> Load {
+        let digits = self.digits(subset).filter(|(_, _, digit)| *digit > 0);
+        digits.map(|(item, _, digit)| (item, digit as u32)).collect()
+    }
+
+    /// Returns all subsets of `subset`, beginning with the empty one.
+    fn parts(&self, subset: usize) -> Vec<usize> {
+        let mut parts = vec![0];
+        for (_, place, digit) in self.digits(subset) {
+            let lower = parts.len();
+            for index in 0..lower * digit {
+                parts.push(parts[index] + place);
+            }
+        }
+        parts
+    }
+}

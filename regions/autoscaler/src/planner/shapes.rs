@@ -1,0 +1,239 @@
+//! The shapes of a report in a form that is quick to compare with nodes.
+
+use super::Effort;
+use crate::machine::{count_gpus, includes_gpu};
+use crate::model::Input;
+use hanse_api::nodes::report::{MAX_SHAPES, NodeReport, NodesReport, PodShape};
+use hanse_api::nodes::scheduling::{Taint, TaintEffect};
+use hanse_api::nodes::{Labels, ResourceList, amount};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum number of resources that pods are packed by. A pod that requests a further one fits no node.
+const MAX_RESOURCES: usize = 24;
+/// Maximum length of a shape's ID, in bytes. A shape with a longer one is ignored.
+const MAX_ID_BYTES: usize = 64;
+/// Maximum number of a shape's exclusive keys. Further ones are ignored.
+const MAX_EXCLUSIVE_KEYS: usize = 32;
+/// Maximum number of DaemonSets, and of their total complexity. The overhead of further ones is ignored.
+const MAX_DAEMON_SETS: usize = 100;
+const MAX_DAEMON_COMPLEXITY: usize = 4000;
+
+/// A number of pods, with the index of their shape.
+pub(super) type Pods = (usize, u32);
+
+/// A pod shape.
+pub(super) struct Shape<'a> {
+    pub(super) id: &'a str,
+    pub(super) spec: &'a PodShape,
+    /// Requests in thousandths, by the index of the resource. None is zero.
+    requests: Vec<(usize, u64)>,
+    /// True if it requests a resource that no node or type has.
+    is_unsatisfiable: bool,
+    exclusive: Vec<usize>,
+    /// True if it requests a GPU, or if another pod of its gang does.
+    pub(super) wants_gpu: bool,
+    /// Number of steps of a comparison with a node that has no taints.
+    pub(super) complexity: usize,
+}
+
+impl Shape<'_> {
+    pub(super) fn selects(&self, labels: &Labels) -> bool {
+        let terms = &self.spec.terms;
+        terms.is_empty() || terms.iter().any(|term| term.iter().all(|r| r.matches(labels)))
+    }
+
+    /// Returns a taint that keeps the pod off a node.
+    pub(super) fn untolerated<'t>(&self, taints: &'t [Taint]) -> Option<&'t Taint> {
+        let mut hard = taints
+            .iter()
+            .filter(|taint| taint.effect != TaintEffect::PreferNoSchedule);
+        hard.find(|taint| !self.spec.tolerations.iter().any(|t| t.tolerates(taint)))
+    }
+
+    pub(super) fn accepts(&self, labels: &Labels, taints: &[Taint]) -> bool {
+        self.selects(labels) && self.untolerated(taints).is_none()
+    }
+}
+
+/// What is free on a node.
+#[derive(Clone, Default)]
+pub(super) struct Space {
+    free: [u64; MAX_RESOURCES],
+    exclusive: BTreeSet<usize>,
+}
+
+impl Space {
+    /// Returns how many of `count` pods fit.
+    pub(super) fn fits(&self, shape: &Shape<'_>, count: u32) -> u32 {
+        let is_short = shape
+            .requests
+            .iter()
+            .any(|(resource, need)| self.free[*resource] < *need);
+        if is_short || shape.is_unsatisfiable || shape.exclusive.iter().any(|key| self.exclusive.contains(key)) {
+            return 0;
+        }
+        if !shape.exclusive.is_empty() {
+            return count.min(1);
+        }
+        let by_resource = shape
+            .requests
+            .iter()
+            .map(|(resource, need)| self.free[*resource] / need);
+        by_resource.fold(count, |count, fit| count.min(u32::try_from(fit).unwrap_or(u32::MAX)))
+    }
+
+    pub(super) fn take(&mut self, shape: &Shape<'_>, count: u32) {
+        for (resource, need) in &shape.requests {
+            self.free[*resource] = self.free[*resource].saturating_sub(need.saturating_mul(u64::from(count)));
+        }
+        if count > 0 {
+            self.exclusive.extend(&shape.exclusive);
+        }
+    }
+
+    /// Returns the largest fraction of any resource that a pod takes. The pod must fit.
+    pub(super) fn share(&self, shape: &Shape<'_>) -> f64 {
+        let least = if shape.exclusive.is_empty() { 1e-6 } else { 1.0 };
+        let shares = shape.requests.iter();
+        shares
+            .map(|(resource, need)| *need as f64 / self.free[*resource] as f64)
+            .fold(least, f64::max)
+    }
+}
+
+/// The shapes of a report, largest first. Packing in the order of their indices is first-fit decreasing.
+pub(super) struct Shapes<'a> {
+    pub(super) all: Vec<Shape<'a>>,
+    by_id: BTreeMap<&'a str, usize>,
+    /// The resources that pods request and that some node or type has.
+    resources: Vec<&'a str>,
+    daemon_sets: Vec<usize>,
+}
+
+impl<'a> Shapes<'a> {
+    pub(super) fn new(input: &Input<'a>, report: &'a NodesReport) -> Self {
+        let specs = report.shapes.iter().filter(|(id, _)| id.len() <= MAX_ID_BYTES);
+        let mut specs = Vec::from_iter(specs.take(MAX_SHAPES));
+        specs.sort_by_cached_key(|(_, spec)| {
+            let size = ["cpu", "memory"].map(|name| amount(&spec.requests, name));
+            Reverse((count_gpus(&spec.requests), size))
+        });
+        let resources = packed_resources(input, report, &specs);
+        let with_gpus = specs.iter().filter(|(_, spec)| includes_gpu(&spec.requests));
+        let gpu_gangs = BTreeSet::from_iter(with_gpus.filter_map(|(_, spec)| Some(&spec.gang.as_ref()?.name)));
+        let mut keys = BTreeMap::<&str, usize>::new();
+        let mut all = Vec::new();
+        for &(id, spec) in &specs {
+            let mut shape = Shape {
+                id,
+                spec,
+                requests: Vec::new(),
+                is_unsatisfiable: false,
+                exclusive: Vec::new(),
+                wants_gpu: includes_gpu(&spec.requests) || spec.gang.iter().any(|gang| gpu_gangs.contains(&gang.name)),
+                complexity: complexity(spec),
+            };
+            for name in spec.requests.keys() {
+                let index = resources.iter().position(|resource| *resource == name.as_str());
+                match (index, amount(&spec.requests, name).as_millis()) {
+                    (_, 0) => {}
+                    (Some(index), need) => shape.requests.push((index, need)),
+                    (None, _) => shape.is_unsatisfiable = true,
+                }
+            }
+            for key in spec.exclusive.iter().take(MAX_EXCLUSIVE_KEYS) {
+                let next = keys.len();
+                shape.exclusive.push(*keys.entry(key).or_insert(next));
+            }
+            all.push(shape);
+        }
+        let by_id = BTreeMap::from_iter(all.iter().enumerate().map(|(index, shape)| (shape.id, index)));
+        let mut effort = Effort(MAX_DAEMON_COMPLEXITY);
+        let daemon_sets = report
+            .daemon_sets
+            .iter()
+            .filter_map(|id| by_id.get(id.as_str()).copied());
+        let daemon_sets = daemon_sets.filter(|index| effort.spend(all[*index].complexity));
+        let daemon_sets = daemon_sets.take(MAX_DAEMON_SETS).collect();
+        Self {
+            all,
+            by_id,
+            resources,
+            daemon_sets,
+        }
+    }
+
+    pub(super) fn index_of(&self, id: &str) -> Option<usize> {
+        self.by_id.get(id).copied()
+    }
+
+    /// Returns the pods of a node whose shapes are known, largest first.
+    pub(super) fn pods_of(&self, node: &NodeReport) -> Vec<Pods> {
+        let pods = node.pods.iter().filter(|(_, count)| **count > 0);
+        let mut pods = Vec::from_iter(pods.filter_map(|(id, count)| Some((self.index_of(id)?, *count))));
+        pods.sort_unstable();
+        pods
+    }
+
+    /// Returns the free amount of a resource, in thousandths.
+    pub(super) fn free(&self, space: &Space, resource: &str) -> u64 {
+        let index = self.resources.iter().position(|name| *name == resource);
+        index.map_or(0, |index| space.free[index])
+    }
+
+    /// Returns the space of a new node, once the DaemonSets that select it run.
+    pub(super) fn new_space(&self, allocatable: &ResourceList, labels: &Labels, taints: &[Taint]) -> Space {
+        let mut space = Space::default();
+        for (free, name) in space.free.iter_mut().zip(&self.resources) {
+            *free = amount(allocatable, name).as_millis();
+        }
+        for shape in self.daemon_sets.iter().map(|index| &self.all[*index]) {
+            if space.fits(shape, 1) == 1 && shape.accepts(labels, taints) {
+                space.take(shape, 1);
+            }
+        }
+        space
+    }
+
+    /// Returns the space that a node reports. A resource that it does not advertise, as while its device plugin
+    /// restarts, counts as in `expected`.
+    pub(super) fn reported_space(&self, node: &NodeReport, expected: Option<&ResourceList>) -> Space {
+        let mut space = Space::default();
+        for (free, name) in space.free.iter_mut().zip(&self.resources) {
+            let total = match (amount(&node.allocatable, name).as_millis(), expected) {
+                (0, Some(expected)) => amount(expected, name).as_millis(),
+                (total, _) => total,
+            };
+            *free = total.saturating_sub(amount(&node.requested, name).as_millis());
+        }
+        for (shape, _) in self.pods_of(node) {
+            space.exclusive.extend(&self.all[shape].exclusive);
+        }
+        space
+    }
+}
+
+/// Returns the resources to pack by. Those of node types come first, so that a report cannot displace them.
+fn packed_resources<'a>(input: &Input<'a>, report: &'a NodesReport, specs: &[(&String, &PodShape)]) -> Vec<&'a str> {
+    let requested = specs.iter().flat_map(|(_, spec)| spec.requests.keys());
+    let mut requested = BTreeSet::from_iter(requested.map(String::as_str));
+    let types = input.types.iter().map(|&node_type| &node_type.spec.resources);
+    let machines = input
+        .claims
+        .iter()
+        .filter_map(|&claim| claim.status.allocation.as_ref());
+    let lists = types.chain(machines.map(|machine| &machine.resources));
+    let lists = lists.chain(report.nodes.iter().map(|node| &node.allocatable));
+    let names = lists.flat_map(|list| list.keys()).map(String::as_str);
+    names
+        .filter(|name| requested.remove(*name))
+        .take(MAX_RESOURCES)
+        .collect()
+}
+
+fn complexity(spec: &PodShape) -> usize {
+    let requirements = spec.terms.iter().flatten().map(|r| 1 + r.values.len());
+    let lists = spec.terms.len() + spec.tolerations.len() + spec.exclusive.len() + spec.requests.len();
+    1 + lists + requirements.sum::<usize>()
+}

@@ -1,0 +1,103 @@
+use crate::support::*;
+use hanse_api::nodes::report::NodeProblem;
+use hanse_api::resources::node_claim::LAUNCHED;
+use hanse_autoscaler::scenario::{Scenario, shape};
+
+fn break_node(s: &mut Scenario, claim: usize, condition: &str) {
+    let problem = NodeProblem {
+        condition: condition.to_owned(),
+        message: "XID 79".to_owned(),
+        since: Some(s.now),
+    };
+    node(s, claim).problems.push(problem);
+}
+
+#[test]
+fn fault_is_tolerated_for_a_time_that_depends_on_its_condition() {
+    for (condition, seconds, expected) in [
+        ("AcceleratedHardwareReady", 599, 0),
+        ("AcceleratedHardwareReady", 600, 1),
+        ("Ready", 1799, 0),
+        ("Ready", 1800, 1),
+        ("MemoryPressure", 86_400, 0),
+    ] {
+        let mut s = busy(1);
+        break_node(&mut s, 0, condition);
+        node(&mut s, 0).blocked = "do-not-disrupt".into();
+        wait(&mut s, seconds);
+        let plan = s.plan();
+        assert_eq!(released(&plan), vec!["Unhealthy"; expected], "{condition} {seconds}");
+        assert!(plan.release.iter().all(|claim| claim.release.deadline.is_some()));
+    }
+}
+
+#[test]
+fn repair_stops_above_a_fifth_of_the_pool() {
+    for (size, unhealthy, repaired) in [(10, 2, 2), (10, 3, 0), (3, 1, 1), (3, 2, 0)] {
+        let mut s = busy(size);
+        s.pools[0].quantity = Some(size);
+        (0..unhealthy).for_each(|claim| break_node(&mut s, claim, "Ready"));
+        wait(&mut s, 1800);
+        let plan = s.plan();
+        assert_eq!((plan.release.len(), plan.create.len()), (repaired, repaired));
+        assert_eq!(plan.status.pools[0].reason == "RepairPaused", repaired == 0);
+    }
+}
+
+#[test]
+fn node_in_repair_counts_as_unhealthy() {
+    let mut s = busy(5);
+    break_node(&mut s, 0, "Ready");
+    wait(&mut s, 1800);
+    assert_eq!(released(&s.step()), ["Unhealthy"]);
+    break_node(&mut s, 1, "Ready");
+    wait(&mut s, 1800);
+    assert!(is_idle(&s.plan()));
+    remove_released(&mut s);
+    assert_eq!(released(&s.plan()), ["Unhealthy"]);
+}
+
+#[test]
+fn failed_claims_pause_their_pool_for_longer_each_time() {
+    let mut s = scenario();
+    s.set_pending("job", shape(1, 1, 1), 2);
+    for pause in [30, 60, 120] {
+        assert_eq!(created(&s.step()), ["gpu1"; 2]);
+        s.claims
+            .iter_mut()
+            .for_each(|claim| claim.status.phase = "Failed".into());
+        let plan = s.step();
+        assert_eq!(released(&plan), ["LaunchFailed"; 2]);
+        assert_eq!(waiting(&plan), ["PoolBackoff"]);
+        remove_released(&mut s);
+        wait(&mut s, pause - 2);
+        assert!(is_idle(&s.step()));
+    }
+    s.step();
+    initialize(&mut s, 0);
+    assert!(s.plan().status.backoffs.is_empty());
+}
+
+#[test]
+fn node_that_never_joins_is_released() {
+    let mut s = scenario();
+    s.set_pending("job", shape(1, 1, 1), 1);
+    s.step();
+    wait(&mut s, 3600);
+    set_true(&mut s, 0, LAUNCHED);
+    wait(&mut s, 899);
+    assert!(is_idle(&s.step()));
+    let plan = s.plan();
+    assert_eq!(
+        (released(&plan), waiting(&plan)),
+        (vec!["NotJoined"], vec!["PoolBackoff"])
+    );
+
+    s.claims[0].status.pool.clear();
+    let plan = s.plan();
+    assert_eq!(
+        (created(&plan), plan.release.len()),
+        (vec!["gpu1"], 0),
+        "a user's claim stays"
+    );
+}
