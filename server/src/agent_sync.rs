@@ -142,7 +142,7 @@ pub(crate) fn server_keys(servers: &List) -> BTreeMap<String, String> {
 }
 
 /// Builds the server list for agents.
-fn server_list(servers: &List, revoked: &List) -> ServerList {
+pub(crate) fn server_list(servers: &List, revoked: &List) -> ServerList {
     let endpoint = |stored: &StoredObject| {
         let Server { spec, .. } = decode(stored)?;
         Some(ServerEndpoint {

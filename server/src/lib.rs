@@ -4,6 +4,7 @@
 //! - [`config`] defines `server.toml`. `startup` starts the components in order and shuts them down.
 //! - [`tunnel_handlers`] handles requests from agents and new servers: observations, store calls and enrolment.
 //!   `agent_budget` limits what one agent's calls may hold.
+//! - `node_relay` enrols real nodes, and relays between them and the agents that host their tenant clusters.
 //! - `compaction` removes old revisions of both groups.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
 //! - `member_keys` decides which keys the Raft port accepts. `certificates` exports when certificates expire.
@@ -37,6 +38,7 @@ pub mod join;
 mod leader_placement;
 mod member_keys;
 mod membership;
+mod node_relay;
 pub mod readiness;
 mod recovery;
 pub mod restore;

@@ -15,6 +15,7 @@ use crate::join::JoinHandler;
 use crate::leader_placement;
 use crate::member_keys::MemberKeySync;
 use crate::membership;
+use crate::node_relay;
 use crate::readiness::await_agents;
 use crate::recovery::{self, RejoinRecord, server_config};
 use crate::restore_staging::RestoreStaging;
@@ -577,7 +578,9 @@ fn start_hub(
         rng: Arc::clone(&context.rng),
         supervisor: context.supervisor.clone(),
     };
-    let hub = Hub::start(hub_config, deps, handlers).map_err(|error| ServerError::component("the tunnel", error))?;
+    let hub = Hub::start(hub_config, deps, Arc::clone(&handlers) as _);
+    let hub = hub.map_err(|error| ServerError::component("the tunnel", error))?;
+    node_relay::start(&hub, &handlers, &context.metrics, &context.supervisor);
     Ok(Arc::new(hub))
 }
 

@@ -1,0 +1,1 @@
+//! Tests of the relay with a real hub, agents and nodes on loopback.
