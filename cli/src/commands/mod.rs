@@ -16,6 +16,7 @@ mod load_balancer;
 mod login;
 mod logs;
 mod members;
+mod node_process;
 mod project;
 mod quota;
 mod region;
@@ -160,6 +161,9 @@ pub(crate) enum Command {
     Server(server::ServerArgs),
     /// Run the agent of a connected cluster, or manage agents
     Agent(agent::AgentArgs),
+    /// Join a machine to a tenant cluster
+    #[command(subcommand)]
+    Node(node_process::NodeProcessCommand),
     /// Run the replicated store as a drop-in replacement for etcd, with etcd's flags and ETCD_* variables
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Store {
@@ -215,6 +219,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Config(command) => config::config(&command, &app.output),
         Command::Server(args) => server::run(app, args),
         Command::Agent(args) => agent::run(app, args),
+        Command::Node(command) => node_process::run(app, command),
         Command::Store { flags } => store::run(&flags, &app.output),
         Command::LoadBalancer(args) => load_balancer::run(&args),
     }

@@ -1,0 +1,151 @@
+//! `hanse node join`: enrolment, and the files that follow from it.
+//!
+//! The key is stored before the first request, and a server accepts a token again from the key that used it. The
+//! command can therefore be interrupted at any point and run again.
+
+use crate::error::NodeError;
+use crate::kubelet::{self, Machine};
+use crate::state::{CA, CERT, DataDir, KEY, SERVERS, STATE, State};
+use hanse_api::nodes::join::NodeBootstrap;
+use hanse_runtime::backoff::Backoff;
+use hanse_runtime::pki::generate_key_pair;
+use hanse_tunnel::{EnrolledNode, EnrolmentToken, Settings, TunnelDeps, TunnelError, enrol_node};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Minimum and maximum delay between two rounds of attempts.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+
+/// Options of [`join`].
+#[derive(Clone, Debug)]
+pub struct JoinOptions {
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Tunnel addresses of the servers, as `host:port`.
+    pub servers: Vec<String>,
+    /// The kubelet: a path, or a name on `PATH`.
+    pub kubelet: PathBuf,
+    /// Arguments of the kubelet, which follow the generated ones.
+    pub kubelet_args: Vec<String>,
+    /// True if systemd is to run the kubelet.
+    pub systemd: bool,
+    /// Time after which no new round of attempts begins. A new machine's network may take a while to come up.
+    pub timeout: Duration,
+}
+
+/// Enrols the machine with `token`, writes the kubelet's files, and returns the name of the node. If the machine has
+/// already joined with this token, it only replaces the kubelet's path and its own arguments.
+///
+/// # Errors
+///
+/// Returns an error if there is no kubelet, the machine has joined with another token, no server accepts the token in
+/// time, or a file cannot be written.
+pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Result<String, NodeError> {
+    let token = EnrolmentToken::parse(token).map_err(NodeError::Enrolment)?;
+    // Check everything local before the token is used up.
+    let kubelet = find_program(&options.kubelet)?;
+    let dir = DataDir::new(&options.data_dir)?;
+    dir.create(kubelet::DROP_IN_DIR)?;
+    let _lock = dir.lock("join.lock")?;
+    let state = match dir.state() {
+        Ok(state) if state.claim == token.id() => state,
+        Ok(state) => {
+            return Err(NodeError::AlreadyJoined {
+                name: state.name,
+                data_dir: dir.root().to_owned(),
+            });
+        }
+        Err(NodeError::NotJoined(_)) => {
+            let enrolled = enrol(options, &token, &load_or_generate_key(&dir)?, deps).await?;
+            install(&dir, token.id(), &enrolled, options.systemd)?
+        }
+        Err(error) => return Err(error),
+    };
+    let state = State {
+        kubelet,
+        extra_args: options.kubelet_args.clone(),
+        ..state
+    };
+    dir.write(STATE, serde_json::to_vec_pretty(&state)?)?;
+    Ok(state.name)
+}
+
+/// Writes the files of a new node, and returns its state.
+fn install(dir: &DataDir, claim: &str, enrolled: &EnrolledNode, systemd: bool) -> Result<State, NodeError> {
+    let node: NodeBootstrap = serde_json::from_slice(&enrolled.join_info)?;
+    let machine = Machine {
+        systemd,
+        has_resolved: Path::new(kubelet::RESOLVED_CONF).exists(),
+    };
+    dir.write(CA, &enrolled.ca_pem)?;
+    dir.write(CERT, &enrolled.cert_pem)?;
+    dir.write(SERVERS, serde_json::to_vec(&node.servers)?)?;
+    for (name, content) in kubelet::files(dir, &node, machine) {
+        dir.write(name, content)?;
+    }
+    Ok(State {
+        claim: claim.to_owned(),
+        kubelet_args: kubelet::args(dir, &node, machine),
+        name: node.name,
+        systemd,
+        ..State::default()
+    })
+}
+
+/// Returns the absolute path of an executable. A bare name is looked up on `PATH`.
+fn find_program(program: &Path) -> Result<PathBuf, NodeError> {
+    let candidates = if program.components().count() > 1 {
+        vec![program.to_owned()]
+    } else {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        std::env::split_paths(&path).map(|dir| dir.join(program)).collect()
+    };
+    let is_executable = |path: &PathBuf| {
+        let metadata = path.metadata();
+        metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+    };
+    let found = candidates.into_iter().find(is_executable);
+    let found = found.ok_or_else(|| NodeError::MissingProgram(program.display().to_string()))?;
+    std::path::absolute(&found).map_err(NodeError::file("resolve", &found))
+}
+
+fn load_or_generate_key(dir: &DataDir) -> Result<String, NodeError> {
+    if let Some(key) = dir.read_optional(KEY)? {
+        return Ok(key);
+    }
+    let key = generate_key_pair().map_err(NodeError::Key)?.key;
+    dir.write(KEY, &key)?;
+    Ok(key)
+}
+
+/// Tries each server in turn, until one accepts or rejects the token, or the time is up.
+async fn enrol(
+    options: &JoinOptions,
+    token: &EnrolmentToken,
+    key: &str,
+    deps: &TunnelDeps,
+) -> Result<EnrolledNode, NodeError> {
+    let (settings, began) = (Settings::default(), deps.clock.mono());
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+    let mut last_error = TunnelError::NotConnected {
+        peer: "any server".into(),
+    };
+    loop {
+        for server in &options.servers {
+            match enrol_node(server, token, key, &settings, &deps.clock).await {
+                Ok(enrolled) => return Ok(enrolled),
+                // Tokens are in the replicated store, so the other servers would reject this one too.
+                Err(error) if !error.retryable() => return Err(NodeError::Enrolment(error)),
+                Err(error) => {
+                    tracing::warn!(server, %error, "cannot enrol at this server");
+                    last_error = error;
+                }
+            }
+        }
+        if deps.clock.mono().saturating_sub(began) >= options.timeout {
+            return Err(NodeError::Enrolment(last_error));
+        }
+        deps.clock.sleep(backoff.next(&*deps.rng)).await;
+    }
+}

@@ -1,0 +1,254 @@
+//! `hanse node run`: stays connected to all servers, and relays TCP connections in both directions.
+
+use crate::error::NodeError;
+use crate::state::{CA, CERT, DataDir, KEY, RUN_LOCK, SERVERS};
+use crate::supervise;
+use async_trait::async_trait;
+use bytes::Bytes;
+use hanse_api::nodes::join::API_SERVER_ADDRESS;
+use hanse_api::server_list::{MAX_SERVERS, ServerList};
+use hanse_runtime::clock::{Clock, SharedClock, timeout};
+use hanse_runtime::supervisor::{TaskKind, error_chain};
+use hanse_tunnel::relay::CONNECT_TIMEOUT;
+use hanse_tunnel::{
+    AgentEvents, Body, Credentials, DialError, DialHead, Dialer, DialerConfig, RequestHead, ServerAddress, Servers,
+    Settings, TunnelDeps, TunnelError, TunnelIo, UpgradeOutcome, Uplink, Upstream, refuse, splice,
+};
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+
+/// Maximum number of connections to the API server. Further ones are closed at once.
+const MAX_CONNECTIONS: usize = 768;
+/// Delay after a failed `accept`, which usually means that the process has run out of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(100);
+/// Time for which a connection waits until any server is connected.
+const SERVER_WAIT: Duration = Duration::from_secs(5);
+
+/// Options of [`run`].
+#[derive(Clone, Debug)]
+pub struct RunOptions {
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Node-local address of the API server. Unless it is a loopback address, it is added to the loopback interface.
+    pub listen: SocketAddr,
+    /// Version of the binary, reported to servers.
+    pub version: String,
+}
+
+impl RunOptions {
+    /// Returns the options with the address that the kubelet and the `kubernetes` Service use.
+    pub fn new(data_dir: PathBuf, version: &str) -> Self {
+        Self {
+            data_dir,
+            listen: API_SERVER_ADDRESS.into(),
+            version: version.to_owned(),
+        }
+    }
+}
+
+/// Runs a node that has joined, until shutdown is requested.
+///
+/// # Errors
+///
+/// Returns an error if the machine has not joined, its files or its address cannot be used, or the servers no longer
+/// accept its credential.
+pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeError> {
+    let dir = DataDir::new(&options.data_dir)?;
+    let state = dir.state()?;
+    let _lock = dir.lock(RUN_LOCK)?;
+    let list: ServerList = serde_json::from_str(&dir.read(SERVERS)?)?;
+    let config = DialerConfig {
+        servers: servers(&list),
+        credentials: credentials(&dir, &dir.read(CERT)?)?,
+        version: options.version.clone(),
+        store: false,
+        local: None,
+        settings: Settings::default(),
+    };
+    let (sender, lists) = watch::channel(list);
+    let events = Arc::new(Events {
+        servers: sender,
+        clock: Arc::clone(&deps.clock),
+    });
+    let listener = listen(options.listen, &*deps.clock).await?;
+    let dialer = Dialer::start(config, deps.clone(), events)?;
+    tracing::info!(node = state.name, address = %options.listen, "forwarding to the API server");
+    let (shutdown, mut revoked) = (deps.supervisor.shutdown_token(), dialer.revoked());
+    tokio::select! {
+        () = shutdown.cancelled() => Ok(()),
+        true = async { revoked.wait_for(|revoked| *revoked).await.is_ok() } => {
+            Err(NodeError::Revoked(dir.root().to_owned()))
+        }
+        () = follow_servers(&dir, &dialer, lists) => Ok(()),
+        () = follow_renewals(&dir, &dialer) => Ok(()),
+        never = forward(listener, &dialer, deps) => match never {},
+        never = supervise::kubelet(&state, deps) => match never {},
+        never = supervise::rotate_log(&dir, &*deps.clock) => match never {},
+    }
+}
+
+fn credentials(dir: &DataDir, cert: &str) -> Result<Credentials, NodeError> {
+    Ok(Credentials::from_pem(cert, &dir.read(KEY)?, &dir.read(CA)?)?)
+}
+
+/// Returns the servers to dial. None is preferred, so connections take the nearest one.
+fn servers(list: &ServerList) -> Servers {
+    let usable = list.servers.iter().filter(|server| !server.tunnel.is_empty());
+    let all = usable.take(MAX_SERVERS).map(|server| ServerAddress {
+        name: server.name.clone(),
+        address: server.tunnel.clone(),
+    });
+    Servers {
+        all: all.collect(),
+        revoked_keys: list.revoked_keys.iter().cloned().collect(),
+        keys: list.keys.clone(),
+        ..Servers::default()
+    }
+}
+
+async fn listen(address: SocketAddr, clock: &dyn Clock) -> Result<TcpListener, NodeError> {
+    if !address.ip().is_loopback() {
+        // With the scope `host`, neither the kernel nor the kubelet takes it for the machine's address.
+        let ip = address.ip().to_string();
+        let args = ["address", "replace", ip.as_str(), "dev", "lo", "scope", "host"];
+        supervise::run_command("ip", &args, clock).await?;
+    }
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|source| NodeError::Listen { address, source })
+}
+
+/// Uses and stores each new list of servers, so that the node reconnects even if all of its first servers are gone.
+async fn follow_servers(dir: &DataDir, dialer: &Dialer, mut lists: watch::Receiver<ServerList>) {
+    while lists.changed().await.is_ok() {
+        let list = lists.borrow_and_update().clone();
+        let apply = || -> Result<(), NodeError> {
+            dialer.set_servers(servers(&list))?;
+            dir.write(SERVERS, serde_json::to_vec(&list)?)
+        };
+        if let Err(error) = apply() {
+            tracing::error!(error = error_chain(&error), "cannot update the list of servers");
+        }
+    }
+}
+
+/// Uses and stores each renewed certificate.
+async fn follow_renewals(dir: &DataDir, dialer: &Dialer) {
+    let mut certificates = dialer.certificates();
+    certificates.mark_changed();
+    while certificates.changed().await.is_ok() {
+        let cert = String::from_utf8_lossy(&certificates.borrow_and_update()).into_owned();
+        if cert.is_empty() {
+            continue;
+        }
+        let install = || -> Result<(), NodeError> {
+            // This fails for another name or key, so only a usable certificate is stored.
+            dialer.renew(&credentials(dir, &cert)?)?;
+            dir.write(CERT, &cert)
+        };
+        match install() {
+            Ok(()) => tracing::info!("renewed the node's certificate"),
+            Err(error) => tracing::error!(error = error_chain(&error), "cannot install the renewed certificate"),
+        }
+    }
+}
+
+/// Forwards each connection on `listener` to the tenant's API server.
+async fn forward(listener: TcpListener, dialer: &Dialer, deps: &TunnelDeps) -> Infallible {
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                deps.clock.sleep(ACCEPT_RETRY).await;
+                continue;
+            }
+        };
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
+            tracing::warn!(limit = MAX_CONNECTIONS, "too many connections to the API server");
+            continue;
+        };
+        let (dialer, clock) = (dialer.clone(), Arc::clone(&deps.clock));
+        deps.supervisor.spawn(TaskKind::Session, "API connection", async move {
+            let _permit = permit;
+            stream.set_nodelay(true)?;
+            match dial_api_server(&dialer, &*clock).await {
+                Ok(upstream) => {
+                    if let Err(error) = splice(TunnelIo::new(stream), upstream, &*clock).await {
+                        tracing::debug!(%error, "a connection to the API server was aborted");
+                    }
+                }
+                Err(error) => tracing::warn!(%error, "cannot connect to the API server"),
+            }
+            Ok(())
+        });
+    }
+}
+
+async fn dial_api_server(dialer: &Dialer, clock: &dyn Clock) -> Result<TunnelIo, DialError> {
+    // The kubelet starts at the same time as the tunnel, and would back off after a failure.
+    let mut changes = dialer.changes();
+    let connected = async { while dialer.connections().is_empty() && changes.changed().await.is_ok() {} };
+    let waited = timeout(clock, SERVER_WAIT, connected).await;
+    waited.map_err(|_elapsed| DialError::Unavailable("no server is connected".to_owned()))?;
+    dialer.dial(DialHead::default()).await
+}
+
+/// Handles what servers send to a node.
+struct Events {
+    servers: watch::Sender<ServerList>,
+    clock: SharedClock,
+}
+
+fn not_an_agent() -> http::Response<Body> {
+    refuse(TunnelError::PolicyDenied {
+        peer: "this node".to_owned(),
+        reason: "it is not an agent".to_owned(),
+    })
+}
+
+#[async_trait]
+impl AgentEvents for Events {
+    async fn request(&self, _server: &str, _head: RequestHead, _body: Body) -> http::Response<Body> {
+        not_an_agent()
+    }
+
+    async fn upgrade(&self, _server: &str, _head: RequestHead) -> UpgradeOutcome {
+        UpgradeOutcome::NotSwitched(not_an_agent())
+    }
+
+    // The tunnel closes a node's connection instead of delivering an intent.
+    fn intent(&self, _server: &str, _intent: Bytes) {}
+
+    fn members(&self, server: &str, members: Bytes) {
+        match serde_json::from_slice::<ServerList>(&members) {
+            Ok(list) => {
+                self.servers.send_if_modified(|current| {
+                    let is_new = list.revision >= current.revision && !list.servers.is_empty() && list != *current;
+                    if is_new {
+                        *current = list;
+                    }
+                    is_new
+                });
+            }
+            Err(error) => tracing::warn!(server, %error, "cannot parse a list of servers"),
+        }
+    }
+
+    async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
+        let address = head.address.as_str();
+        let failed = |reason: String| DialError::Failed(format!("the node cannot connect to {address}: {reason}"));
+        let connected = timeout(&*self.clock, CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let connected = connected.map_err(|elapsed| failed(elapsed.to_string()))?;
+        let stream = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        Ok(Upstream {
+            io: TunnelIo::new(stream.map_err(|error| failed(error.to_string()))?),
+            until: Box::pin(std::future::pending()),
+        })
+    }
+}

@@ -1,0 +1,1 @@
+//! Tests of joining and running a node, against a hub on loopback.
