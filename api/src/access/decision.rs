@@ -155,7 +155,7 @@ fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, role
             namespace: None,
             ..
         } if matches!(verb, "get" | "list") && PUBLIC_RESOURCES.contains(&(group, resource)) => {
-            Some("every user may read features and announcements")
+            Some("every user may read features, announcements and GPU capacities")
         }
         Target::Resource {
             group: LOFT_GROUP,
@@ -227,10 +227,12 @@ pub(super) const SELF_RESOURCES: &[(&str, &str)] = &[
     ("authentication.k8s.io", "selfsubjectreviews"),
 ];
 
-/// Resources that describe the system and contain no user data. Every authenticated user may read them.
+/// Resources that describe the system and contain no user data, or whose handler shows only that of the caller's
+/// projects. Every authenticated user may read them.
 pub(super) const PUBLIC_RESOURCES: &[(&str, &str)] = &[
     ("management.loft.sh", "announcements"),
     ("management.loft.sh", "features"),
+    ("hanse.dev", "gpucapacities"),
 ];
 
 #[cfg(test)]

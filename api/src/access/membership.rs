@@ -4,7 +4,7 @@ use super::decision::Target;
 use super::object::{ObjectAccess, includes_principal};
 use super::policy::{PolicyRule, Role, namespace_of, team_suffix};
 use super::principal::Principal;
-use crate::kinds::{LOFT_GROUP, PROJECTS};
+use crate::kinds::{HANSE_GROUP, LOFT_GROUP, PROJECTS};
 use crate::meta::add_preserved_fields;
 use crate::name::project_namespace;
 use schemars::{JsonSchema, Schema};
@@ -102,20 +102,30 @@ impl ProjectRole {
     /// Returns the role's rules in the project's namespace. See [`Membership::template_optional`] for the parameter.
     pub fn namespace_rules(&self, template_optional: bool) -> Vec<PolicyRule> {
         let loft = |verbs: &[&str], resources: &[&str]| PolicyRule::new(verbs, &[LOFT_GROUP], resources);
+        let readable = || {
+            vec![
+                PolicyRule::new(READ_VERBS, &[""], &["namespaces", "events"]),
+                loft(READ_VERBS, &["nodeclaims", "nodeenvironments"]),
+                loft(&["get"], &["nodeclaims/log", "nodeenvironments/log"]),
+                PolicyRule::new(READ_VERBS, &[HANSE_GROUP], &["nodepoolsets"]),
+            ]
+        };
         match self {
             Self::Admin => vec![PolicyRule::new(&["*"], &["*"], &["*"])],
             Self::User => {
                 let mut rules = vec![
                     loft(&["create"], &["virtualclusterinstances"]),
                     loft(&["create", "get", "list", "watch", "use"], &["projectsecrets"]),
-                    PolicyRule::new(READ_VERBS, &[""], &["namespaces", "events"]),
+                    // Admission limits these to the tenant clusters that the member may update.
+                    loft(&["create", "delete"], &["nodeclaims"]),
                 ];
+                rules.extend(readable());
                 if template_optional {
                     rules.push(loft(&["create"], &["virtualclusterinstances/restricted"]));
                 }
                 rules
             }
-            Self::Viewer => vec![PolicyRule::new(READ_VERBS, &[""], &["namespaces", "events"])],
+            Self::Viewer => readable(),
             Self::Custom(role) => role.rules.clone(),
         }
     }
@@ -128,6 +138,7 @@ impl ProjectRole {
             "projects/clusters",
             "projects/templates",
             "projects/members",
+            "projects/nodetypes",
         ];
         let mut rules = vec![on(&["get"], &resources)];
         if matches!(self, Self::Admin) {

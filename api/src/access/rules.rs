@@ -89,8 +89,16 @@ mod tests {
                     let (resource, subresource) = resource
                         .split_once('/')
                         .map_or((resource.as_str(), None), |(r, s)| (r, Some(s)));
-                    let is_cluster_scoped = ["projects", "users", "teams", "regions", "features", "announcements"]
-                        .contains(&resource)
+                    let is_cluster_scoped = [
+                        "projects",
+                        "users",
+                        "teams",
+                        "regions",
+                        "features",
+                        "announcements",
+                        "gpucapacities",
+                    ]
+                    .contains(&resource)
                         || rule.api_groups[0].contains("k8s.io")
                         || decision::SELF_RESOURCES.iter().any(|(_, r)| *r == resource);
                     let target = Target::Resource {

@@ -88,6 +88,14 @@ impl QuotaStatus {
         }
         status
     }
+
+    /// Adds the usage of the limits on node claims and GPUs. `used` is the sum of the claims' amounts.
+    pub fn add_node_usage(&mut self, quotas: &Quotas, used: &Amounts) {
+        for name in quotas.node_limits().into_keys() {
+            let text = format_amount(&name, amount(used, &name));
+            self.project.used.insert(name, text);
+        }
+    }
 }
 
 fn total(names: &BTreeSet<String>, holdings: &[&Holding]) -> Texts {

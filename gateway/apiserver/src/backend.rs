@@ -68,7 +68,7 @@ impl Backend {
     }
 
     /// Returns the 500 error for an undecodable stored object.
-    pub(crate) fn decode_error(stored: &StoredObject, error: &dyn std::fmt::Display) -> Box<Status> {
+    pub fn decode_error(stored: &StoredObject, error: &dyn std::fmt::Display) -> Box<Status> {
         let StoredObject { namespace, name, .. } = stored;
         let message =
             format!("the stored object {namespace}/{name} cannot be read: {error}; an administrator can delete it");

@@ -385,7 +385,7 @@ pub fn is_sensitive(info: &RequestInfo) -> bool {
     info.is_resource
         && match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
             ("", "pods", "exec" | "attach" | "portforward") | ("", "serviceaccounts", "token") => true,
-            (LOFT_GROUP, "virtualclusterinstances", "accesskey" | "kubeconfig")
+            (LOFT_GROUP, "virtualclusterinstances", "accesskey" | "kubeconfig" | "nodetoken")
             | (LOFT_GROUP, "clusters", "accesskey")
             | (HANSE_GROUP, "scopedtokens", "") => true,
             ("", "secrets", _)

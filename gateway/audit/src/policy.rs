@@ -30,6 +30,7 @@ const SECRET_SUBRESOURCES: &[&str] = &[
     "agentconfig",
     "enrolmenttoken",
     "kubeconfig",
+    "nodetoken",
     "profile",
     "token",
 ];

@@ -6,6 +6,8 @@ use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
 use crate::kinds::credentials::{self, TenantRef};
 use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
+use crate::kinds::nodes::token::{self, NODE_TOKEN};
+use crate::kinds::nodes::views;
 use crate::kinds::project::subresources::{project_clusters, project_templates};
 use crate::kinds::special::ALL;
 use crate::kinds::template_preview;
@@ -39,12 +41,15 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
     let is_subresource = is_subresource
         && matches!(
             (info.resource.as_str(), info.subresource.as_str()),
-            ("projects", "clusters" | "templates" | "members")
+            ("projects", "clusters" | "templates" | "members" | "nodetypes")
                 | (
                     "clusters",
                     "agentrevocation" | "enrolmenttoken" | "accesskey" | "agentconfig" | "members"
                 )
-                | ("virtualclusterinstances", "accesskey" | "forcedeletion" | "kubeconfig")
+                | (
+                    "virtualclusterinstances",
+                    "accesskey" | "forcedeletion" | "kubeconfig" | "nodetoken"
+                )
                 | ("users", "profile" | "signout")
                 | (
                     "users" | "teams",
@@ -61,6 +66,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
     is_subresource
         || creates_key
         || is_restore(info)
+        || views::is_log(info)
         || server::subresources::handles(info)
         || is_provider_test(info)
         || find(info).is_some()
@@ -85,7 +91,7 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
     } = request;
     let info = request.info;
     let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
-    let is_namespaced = is_tenant_request || is_restore(info);
+    let is_namespaced = is_tenant_request || is_restore(info) || views::is_log(info);
     if info.namespace.is_empty() == is_namespaced || (find(info).is_some() && !info.subresource.is_empty()) {
         return Err(unknown_path());
     }
@@ -96,13 +102,16 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         let created = force_deletion::create(context, request.principal, &info.namespace, &info.name).await?;
         return Ok(response::json(StatusCode::CREATED, &created));
     }
-    if is_tenant_request {
+    if is_tenant_request && info.subresource != NODE_TOKEN.name {
         return tenant_credentials(context, request, identity, uri).await;
     }
     context
         .authorizer
         .authorize(request.principal, &[info.verb.as_str()], &target(info))
         .await?;
+    if views::is_log(info) {
+        return views::log(&context.backend, info).await;
+    }
     let issues_on_head = request.method == Method::HEAD && issues_credentials(info);
     if issues_on_head || find(info).is_some_and(|s| !s.verbs.contains(&info.verb.as_str())) {
         return Err(method_not_allowed());
@@ -130,6 +139,8 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
     let SpecialRequest { info, principal, .. } = *request;
     match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
         _ if is_restore(info) => restore(context, request).await,
+        ("virtualclusterinstances", "nodetoken", _) => Box::pin(token::create(context, request)).await,
+        ("gpucapacities", _, _) => views::gpu_capacities(context, principal, info).await,
         ("selves", _, _) => self_review::serve(context, request).await,
         ("users" | "teams", _, _) => user::subresources::serve(context, request).await,
         (
@@ -196,6 +207,7 @@ async fn get_subresource(
     match (info.resource.as_str(), info.subresource.as_str()) {
         ("projects", "clusters") => project_clusters(&context.backend, name).await,
         ("projects", "members") => members::of_project(context, name).await,
+        ("projects", "nodetypes") => views::project_node_types(&context.backend, name).await,
         ("projects", "templates") => project_templates(&context.backend, name).await,
         ("clusters", "members") => members::of_cluster(context, name).await,
         ("clusters", "accesskey") => credentials::cluster_key(context, name, &address()?).await,

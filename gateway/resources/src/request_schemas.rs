@@ -4,6 +4,7 @@
 //! would grant more than the caller asked for.
 
 use hanse_api::resources::AccessKeySpec;
+use hanse_api::resources::node_claim::NodeClaimSpec;
 use hanse_api::status::Status;
 use hanse_apiserver::kind::schema::{self, KindSchemas};
 use hanse_apiserver::kind::type_check::type_errors;
@@ -33,6 +34,7 @@ fn schema_of(resource: &str, subresource: &str) -> Value {
         (_, "enrolmenttoken" | "jointoken") => strict(fields(&[("ttlSeconds", "integer")])),
         (_, "move") => strict(fields(&[("raft", "string")])),
         (_, "restore") => strict(fields(&[("name", "string")])),
+        (_, "nodetoken") => strict(node_token_spec()),
         (_, "keyrotation") => strict(fields(&[])),
         (_, "signout") => strict(fields(&[("keepCurrentSession", "boolean")])),
         (_, "kubeconfig") => strict(fields(&[
@@ -100,6 +102,16 @@ fn key_spec() -> Value {
         if let Some(entry) = list.get_mut("items") {
             *entry = closed(entry.take());
         }
+    }
+    spec
+}
+
+/// Returns the schema of the `spec` of a NodeToken.
+fn node_token_spec() -> Value {
+    let mut claim = KindSchemas::of::<NodeClaimSpec, ()>().spec;
+    let mut spec = fields(&[("nodeName", "string"), ("ttlSeconds", "integer")]);
+    for name in ["nodeLabels", "profileRef", "taints"] {
+        spec["properties"][name] = claim["properties"][name].take();
     }
     spec
 }

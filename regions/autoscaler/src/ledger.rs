@@ -325,10 +325,23 @@ impl Ledger {
         let claims: u64 = usage.map_or(0, |usage| usage.machines.values().sum());
         let gpus = usage.map_or(0, |usage| count(&usage.gpus, &machine.gpu_model));
         let gpu_quota = format!("{GPU_QUOTA_PREFIX}{}", machine.gpu_model);
+        let provider = machine.node_type.split('.').next().unwrap_or_default();
+        let machines = usage.into_iter().flat_map(|usage| &usage.machines);
+        let of_provider = machines.filter(|(node_type, _)| node_type.split('.').next() == Some(provider));
+        let of_provider: u64 = of_provider.map(|(_, count)| count).sum();
+        // Claims never sleep, so each of them is active.
+        let [active, by_provider, active_by_provider] = [
+            format!("{CLAIM_QUOTA}.active"),
+            format!("{CLAIM_QUOTA}.provider={provider}"),
+            format!("{CLAIM_QUOTA}.active.provider={provider}"),
+        ];
         let mut limits = Vec::new();
         for (key, used, needed, reason) in [
             (gpu_quota.as_str(), gpus, u64::from(machine.gpus), "GpuQuotaExceeded"),
             (CLAIM_QUOTA, claims, 1, "NodeQuotaExceeded"),
+            (active.as_str(), claims, 1, "NodeQuotaExceeded"),
+            (by_provider.as_str(), of_provider, 1, "NodeQuotaExceeded"),
+            (active_by_provider.as_str(), of_provider, 1, "NodeQuotaExceeded"),
         ] {
             if needed > 0 && quotas.contains_key(key) {
                 let quota = whole_units(amount(quotas, key));

@@ -2,8 +2,10 @@
 //! which the authorizer and all controllers watch.
 
 use crate::ledger::{Instance, Ledger, load_quotas};
+use hanse_api::kinds::NODE_CLAIMS;
 use hanse_api::name::project_namespace;
-use hanse_api::quota::{QuotaStatus, Quotas, add};
+use hanse_api::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
+use hanse_api::resources::NodeClaim;
 use hanse_state::objects::{ObjectError, Objects};
 
 /// Returns the current quotas of the project with this namespace.
@@ -35,5 +37,31 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
         .into_values()
         .map(|tenant| (tenant.cluster, tenant.holding))
         .collect();
-    Ok(QuotaStatus::new(quotas, &tenants))
+    let mut status = QuotaStatus::new(quotas, &tenants);
+    if !quotas.node_limits().is_empty() {
+        status.add_node_usage(quotas, &node_usage(objects, &namespace).await?);
+    }
+    Ok(status)
+}
+
+/// Returns what the claims in `namespace` hold. As in the autoscaler's ledger, a claim counts from its allocation until
+/// it is gone, unless it cannot be decoded.
+async fn node_usage(objects: &Objects, namespace: &str) -> Result<Amounts, ObjectError> {
+    let mut used = Amounts::new();
+    let mut pages = objects.pager(&NODE_CLAIMS, Some(namespace)).local();
+    while let Some(list) = pages.next().await? {
+        let decoded = list
+            .items
+            .iter()
+            .map(|stored| serde_json::from_slice::<NodeClaim>(&stored.value));
+        for claim in decoded.flatten() {
+            if let Some(machine) = &claim.status.allocation {
+                add(
+                    &mut used,
+                    &node_amounts(&claim.spec.provider_ref, &machine.gpu_model, machine.gpus),
+                );
+            }
+        }
+    }
+    Ok(used)
 }

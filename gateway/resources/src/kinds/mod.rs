@@ -22,6 +22,7 @@ pub(crate) mod installation;
 mod kubernetes_version;
 pub(crate) mod members;
 mod namespace;
+pub(crate) mod nodes;
 mod oidc;
 pub(crate) mod project;
 mod read_only;
@@ -68,6 +69,13 @@ static KINDS: &[&dyn KindHooks] = &[
     &virtual_cluster_instance::VirtualClusterInstances,
     // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.
     &deleted_virtual_cluster::DeletedVirtualClusters,
+    &nodes::claim::NodeClaims,
+    &nodes::derived::ENVIRONMENTS,
+    &nodes::derived::POOL_SETS,
+    &nodes::provider::NodeProviders,
+    &nodes::derived::TYPES,
+    &nodes::profile::NodeProfiles,
+    &nodes::reservation::GpuReservations,
     &template::VirtualClusterTemplates,
     &secret::PROJECT,
     &secret::SHARED,

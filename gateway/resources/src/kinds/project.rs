@@ -71,6 +71,12 @@ impl Kind for Projects {
                 description: "The templates from which the project's tenant clusters may be created.",
             },
             Subresource {
+                name: "nodetypes",
+                kind: "ProjectNodeTypes",
+                verbs: &["get"],
+                description: "The node types and node profiles that the project may use.",
+            },
+            Subresource {
                 name: "members",
                 kind: "ProjectMembers",
                 verbs: &["get"],

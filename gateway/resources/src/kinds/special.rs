@@ -121,6 +121,14 @@ pub(crate) static ALL: &[SpecialResource] = &[
         "Lists the users and teams that may perform an action, each with the rule that allows it.",
         SELF_REVIEW_EXAMPLE,
     ),
+    SpecialResource {
+        group: HANSE_GROUP,
+        ..read_only(
+            ("gpucapacities", "gpucapacity", "GpuCapacity"),
+            "The capacity, allocation, use, reservations and quotas of the GPUs of one model, by region and project. \
+             It lists the projects whose node claims the caller may list, and the models that those may use.",
+        )
+    },
     create_only(
         AUTHORIZATION,
         SELF_REVIEW,

@@ -84,6 +84,7 @@ impl Kind for VirtualClusterInstances {
                      kube-controller-manager, kube-scheduler or kwok. `tailLines` and `follow` work as for pod \
                      logs.",
             },
+            super::nodes::token::NODE_TOKEN,
         ]
     }
 

@@ -1,0 +1,147 @@
+//! What is computed for each request: provisioning logs, a project's node types, and the GPU capacity report.
+
+use super::{declared_types, find, list};
+use crate::context::Context;
+use hanse_api::access::{Action, Principal, Target, decide};
+use hanse_api::kinds::{
+    GPU_RESERVATIONS, HANSE_GROUP, LOFT_GROUP, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROFILES, NODE_TYPES,
+    PROJECTS,
+};
+use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::name::project_namespace;
+use hanse_api::nodes::capacity::GpuCapacity;
+use hanse_api::resources::{GpuReservation, NodeClaim, NodeLog, NodeProfile, NodeType, Project};
+use hanse_api::status::Status;
+use hanse_apiserver::backend::{Backend, get_typed};
+use hanse_apiserver::body::Response;
+use hanse_apiserver::errors::method_not_allowed;
+use hanse_apiserver::kind::Subresource;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::response;
+use hanse_auth::authz::roles::RoleCache;
+use hanse_autoscaler::{allocation, capacity_report};
+use http::StatusCode;
+use serde_json::{Value, json};
+
+/// Discovery information of the log of a claim or an environment.
+pub(super) const LOG: Subresource = Subresource {
+    name: "log",
+    kind: "NodeLog",
+    verbs: &["get"],
+    description: "The latest 64 KiB of the provisioning log, as text.",
+};
+
+/// Returns true if the request is for a provisioning log.
+pub(crate) fn is_log(info: &RequestInfo) -> bool {
+    (info.group.as_str(), info.version.as_str(), info.subresource.as_str()) == (LOFT_GROUP, "v1", LOG.name)
+        && [NODE_CLAIMS.plural, NODE_ENVIRONMENTS.plural].contains(&info.resource.as_str())
+}
+
+/// Handles an authorized request for a provisioning log.
+pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> Result<Response, Box<Status>> {
+    if info.verb != "get" {
+        return Err(method_not_allowed());
+    }
+    let is_claim = info.resource == NODE_CLAIMS.plural;
+    let kind = if is_claim { &NODE_CLAIMS } else { &NODE_ENVIRONMENTS };
+    let found = find::<Object<Value, Value>>(backend, kind, &info.namespace, &info.name).await?;
+    let (owner, _) = found.ok_or_else(|| Status::not_found(kind.group, kind.plural, &info.name))?;
+    let log = find::<NodeLog>(backend, &NODE_LOGS, &info.namespace, &owner.metadata.uid).await?;
+    let text = log.map(|(log, _)| log.spec.text()).unwrap_or_default();
+    Ok(response::text_response(
+        StatusCode::OK,
+        "text/plain; charset=utf-8",
+        text,
+    ))
+}
+
+/// Returns the node types and profiles that a project allows. This is how its members see them.
+pub(crate) async fn project_node_types(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+    let project: Project = get_typed(backend, &PROJECTS, name).await?;
+    let mut types: Vec<NodeType> = list(backend, &NODE_TYPES, None).await?;
+    types.retain(|node_type| project.spec.allows_node_type(&node_type.metadata.name));
+    let mut profiles: Vec<NodeProfile> = list(backend, &NODE_PROFILES, None).await?;
+    profiles.retain(|profile| project.spec.allows_node_profile(&profile.metadata.name));
+    for profile in &mut profiles {
+        // The rest of the metadata names its authors.
+        profile.metadata = ObjectMeta {
+            name: std::mem::take(&mut profile.metadata.name),
+            ..ObjectMeta::default()
+        };
+    }
+    Ok(json!({
+        "kind": "ProjectNodeTypes", "apiVersion": PROJECTS.api_version(), "metadata": { "name": name },
+        "nodeTypes": types, "nodeProfiles": profiles, "defaultNodeProfile": project.spec.default_node_profile,
+    }))
+}
+
+/// Handles `get` and `list` of the GPU capacity report, which has one item per model.
+pub(crate) async fn gpu_capacities(
+    context: &Context,
+    principal: &Principal,
+    info: &RequestInfo,
+) -> Result<Value, Box<Status>> {
+    let api_version = format!("{HANSE_GROUP}/v1");
+    let present = |capacity: GpuCapacity| {
+        let mut item = json!(capacity);
+        item["apiVersion"] = api_version.as_str().into();
+        item["kind"] = "GpuCapacity".into();
+        item["metadata"] = json!({ "name": capacity.model });
+        item
+    };
+    let mut report = visible_capacities(context, principal).await?.into_iter();
+    if info.verb == "get" {
+        let found = report.find(|capacity| capacity.model == info.name);
+        return found
+            .map(present)
+            .ok_or_else(|| Box::new(Status::not_found(HANSE_GROUP, &info.resource, &info.name)));
+    }
+    let items: Vec<Value> = report.map(present).collect();
+    Ok(json!({ "kind": "GpuCapacityList", "apiVersion": api_version, "metadata": {}, "items": items }))
+}
+
+/// Returns the report for the projects whose claims the caller may list, with the models that those may use or hold.
+async fn visible_capacities(context: &Context, principal: &Principal) -> Result<Vec<GpuCapacity>, Box<Status>> {
+    let backend = &context.backend;
+    let mut cache = RoleCache::new(&context.authorizer, principal);
+    let sees_all = may_list_claims(&mut cache, principal, None).await;
+    let mut projects = Vec::new();
+    for project in list::<Project>(backend, &PROJECTS, None).await? {
+        if sees_all || may_list_claims(&mut cache, principal, Some(&project.metadata.name)).await {
+            projects.push(project);
+        }
+    }
+    if projects.is_empty() && !sees_all {
+        return Ok(Vec::new());
+    }
+    let types = declared_types(backend).await?;
+    let claims: Vec<NodeClaim> = list(backend, &NODE_CLAIMS, None).await?;
+    let reservations: Vec<GpuReservation> = list(backend, &GPU_RESERVATIONS, None).await?;
+    let mut report = capacity_report(
+        backend.clock.wall(),
+        &Vec::from_iter(&types),
+        &Vec::from_iter(&claims),
+        &Vec::from_iter(&reservations),
+        &Vec::from_iter(&projects),
+    );
+    let is_allowed = |t: &&NodeType| {
+        projects
+            .iter()
+            .any(|project| project.spec.allows_node_type(&t.metadata.name))
+    };
+    let usable = Vec::from_iter(types.iter().filter(is_allowed).map(|t| allocation(t, "").gpu_model));
+    report.retain(|capacity| sees_all || !capacity.projects.is_empty() || usable.contains(&capacity.model));
+    Ok(report)
+}
+
+async fn may_list_claims(cache: &mut RoleCache<'_>, principal: &Principal, project: Option<&str>) -> bool {
+    let (roles, namespace) = (cache.for_object(project, None).await, project.map(project_namespace));
+    let target = Target::Resource {
+        group: NODE_CLAIMS.group,
+        resource: NODE_CLAIMS.plural,
+        subresource: None,
+        namespace: namespace.as_deref(),
+        name: None,
+    };
+    decide(principal, &Action { verb: "list" }, &target, &roles).allowed
+}
