@@ -22,22 +22,6 @@ pub struct AllowedCluster {
     pub name: String,
 }
 
-/// A node type or node profile that the project may use.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct AllowedName {
-    /// The exact name, or `<prefix>.*` for all names that begin with `<prefix>.`.
-    pub name: String,
-}
-
-fn allows_name(entries: Option<&[AllowedName]>, name: &str) -> bool {
-    let matches = |entry: &AllowedName| match entry.name.strip_suffix('*') {
-        Some(prefix) => prefix.ends_with('.') && name.starts_with(prefix),
-        None => entry.name == name,
-    };
-    entries.is_none_or(|entries| entries.iter().any(matches))
-}
-
 /// A template that the project's tenant clusters may be created from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -120,15 +104,6 @@ pub struct ProjectSpec {
     /// Templates that the project's tenant clusters may be created from. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_templates: Vec<AllowedTemplate>,
-    /// Node types that the project may use. Unset allows all, and an empty list allows none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub allowed_node_types: Option<Vec<AllowedName>>,
-    /// Node profiles that the project may use. Unset allows all, and an empty list allows none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub allowed_node_profiles: Option<Vec<AllowedName>>,
-    /// Node profile of the pools and claims that name none.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub default_node_profile: String,
     /// Node types that the project may use. If the list is absent, it may use all. An empty list allows none.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "any_names")]
     pub allowed_node_types: Option<Vec<AllowedName>>,
@@ -168,16 +143,6 @@ impl ProjectSpec {
     pub fn allows_template(&self, template: &str) -> bool {
         let mut entries = self.allowed_templates.iter();
         entries.any(|t| t.is_for_tenants() && (t.name == "*" || t.name == template))
-    }
-
-    /// Returns true if the project may use the NodeType `name`.
-    pub fn allows_node_type(&self, name: &str) -> bool {
-        allows_name(self.allowed_node_types.as_deref(), name)
-    }
-
-    /// Returns true if the project may use the NodeProfile `name`.
-    pub fn allows_node_profile(&self, name: &str) -> bool {
-        allows_name(self.allowed_node_profiles.as_deref(), name)
     }
 
     /// Returns true if the project may use the NodeType `name`, which is `<provider>.<type>`.
