@@ -4,6 +4,7 @@
 //! - [`api`]: the management API against kube-apiserver on etcd.
 //! - [`fleet`]: cost of many sleeping tenant clusters, and the time to wake one.
 //! - [`gateway`]: latency that the gateway and the tunnel add to a tenant request.
+//! - [`nodes`]: speed and cost of the autoscaler's plans, and the time from a pending pod to its provider.
 //! - [`noisy_neighbour`]: write latency of a quiet tenant while other tenants flood the store.
 //! - [`noisy_user`]: latency of a quiet user while another user floods the gateway.
 //! - [`soak`]: kube-apiserver on `hanse store` under sustained load, while members are killed.
@@ -14,6 +15,7 @@ pub mod api;
 pub mod fleet;
 pub mod gateway;
 pub mod measure;
+pub mod nodes;
 pub mod noisy_neighbour;
 pub mod noisy_user;
 pub mod soak;

@@ -1,7 +1,7 @@
 //! Command line of the benchmarks. `cargo xtask bench` installs the programs that they need and runs this binary.
 
 use clap::Parser;
-use hanse_bench::{api, fleet, gateway, noisy_neighbour, noisy_user, soak, store, tunnel};
+use hanse_bench::{api, fleet, gateway, nodes, noisy_neighbour, noisy_user, soak, store, tunnel};
 
 /// Benchmarks of Hanse. HANSE_BIN names the binary to measure
 #[derive(Parser)]
@@ -14,6 +14,8 @@ enum Benchmark {
     Fleet(fleet::Options),
     /// Latency that the gateway and the tunnel add to a tenant request, against nginx
     Gateway(gateway::Options),
+    /// Speed and cost of the autoscaler's plans, and the time from a pending pod to its provider
+    Nodes(nodes::Options),
     /// Write latency of a quiet tenant while other tenants flood the store
     NoisyNeighbour(noisy_neighbour::Options),
     /// Latency of a quiet user while another user floods the gateway
@@ -31,6 +33,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Api(options) => api::command::run(options),
         Benchmark::Fleet(options) => fleet::run(&options),
         Benchmark::Gateway(options) => gateway::run(options),
+        Benchmark::Nodes(options) => nodes::run(&options),
         Benchmark::NoisyNeighbour(options) => noisy_neighbour::run(&options),
         Benchmark::NoisyUser(options) => noisy_user::run(options),
         Benchmark::Soak(options) => soak::run(options),

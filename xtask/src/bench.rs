@@ -34,6 +34,8 @@ pub(crate) enum Benchmark {
     Fleet,
     /// Latency that the gateway and the tunnel add to a tenant request, against nginx
     Gateway,
+    /// Speed and cost of the autoscaler's plans, and the time from a pending pod to its provider
+    Nodes,
     /// Write latency of a quiet tenant while other tenants flood the store
     NoisyNeighbour,
     /// Latency of a quiet user while another user floods the gateway

@@ -3,7 +3,6 @@
 use crate::ledger::Ledger;
 use crate::machine::{allocation, count_gpus, project_of, whole_units};
 use hanse_api::Timestamp;
-use hanse_api::nodes::amount;
 use hanse_api::nodes::capacity::{GpuCapacity, ProjectGpus, RegionGpus};
 use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
 use hanse_api::resources::{GpuReservation, NodeClaim, NodeType, Project};
@@ -62,11 +61,10 @@ pub fn capacity_report(
         rows.projects.entry(project).or_default().reserved += gpus;
     }
     for project in projects {
-        let quotas = &project.spec.quotas.project;
-        for key in quotas.keys() {
+        for (key, quota) in project.spec.quotas.node_limits() {
             if let Some(model) = key.strip_prefix(GPU_QUOTA_PREFIX) {
                 let rows = models.entry(model.to_owned()).or_default();
-                rows.projects.entry(&project.metadata.name).or_default().quota = Some(whole_units(amount(quotas, key)));
+                rows.projects.entry(&project.metadata.name).or_default().quota = Some(whole_units(quota));
             }
         }
     }

@@ -4,8 +4,8 @@ use crate::blocker::Blocker;
 use crate::machine::{allocation, is_deleted, project_of, whole_units};
 use crate::reservation::{Supply, Window};
 use hanse_api::Timestamp;
-use hanse_api::nodes::amount;
-use hanse_api::nodes::labels::{CLAIM_QUOTA, GPU_QUOTA_PREFIX};
+use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
+use hanse_api::quota::node_amounts;
 use hanse_api::resources::node_claim::{Allocation, Release};
 use hanse_api::resources::{GpuReservation, NodeClaim, NodeType, Project};
 use std::collections::BTreeMap;
@@ -55,6 +55,8 @@ struct Usage {
 struct ProjectUsage {
     /// Machines by node type.
     machines: BTreeMap<String, u64>,
+    /// Machines by provider.
+    providers: BTreeMap<String, u64>,
     /// GPUs by model.
     gpus: BTreeMap<String, u64>,
 }
@@ -64,22 +66,35 @@ fn count(counts: &BTreeMap<String, u64>, key: &str) -> u64 {
 }
 
 impl Usage {
-    fn add(&mut self, project: &str, machine: &Allocation) {
+    fn add(&mut self, project: &str, provider: &str, machine: &Allocation) {
         *self.machines.entry(machine.node_type.clone()).or_default() += 1;
         let usage = self.projects.entry(project.to_owned()).or_default();
         *usage.machines.entry(machine.node_type.clone()).or_default() += 1;
+        *usage.providers.entry(provider.to_owned()).or_default() += 1;
         *usage.gpus.entry(machine.gpu_model.clone()).or_default() += u64::from(machine.gpus);
     }
 
+    /// Frees a machine for reservations. It still counts for quotas.
     fn remove(&mut self, project: &str, machine: &Allocation) {
-        let subtract = |counts: &mut BTreeMap<String, u64>, key: &str, amount: u64| {
-            counts.insert(key.to_owned(), count(counts, key).saturating_sub(amount));
-        };
-        subtract(&mut self.machines, &machine.node_type, 1);
-        if let Some(usage) = self.projects.get_mut(project) {
-            subtract(&mut usage.machines, &machine.node_type, 1);
-            subtract(&mut usage.gpus, &machine.gpu_model, u64::from(machine.gpus));
+        let of_project = self.projects.get_mut(project).map(|usage| &mut usage.machines);
+        for machines in of_project.into_iter().chain([&mut self.machines]) {
+            if let Some(count) = machines.get_mut(&machine.node_type) {
+                *count = count.saturating_sub(1);
+            }
         }
+    }
+
+    /// Returns what `project` uses of the quota `key`.
+    fn quota_use(&self, project: &str, key: &str) -> u64 {
+        let Some(usage) = self.projects.get(project) else {
+            return 0;
+        };
+        if let Some(model) = key.strip_prefix(GPU_QUOTA_PREFIX) {
+            return count(&usage.gpus, model);
+        }
+        let providers = usage.providers.iter();
+        let counted = providers.filter(|(provider, _)| node_amounts(provider, "", 0).contains_key(key));
+        counted.map(|(_, machines)| machines).sum()
     }
 
     /// Returns the GPUs of `supply` that no claim holds.
@@ -166,6 +181,8 @@ const FOREVER: Timestamp = Timestamp::from_millis(i64::MAX);
 pub struct Ledger {
     now: Timestamp,
     usage: Usage,
+    /// The provider of each node type.
+    providers: BTreeMap<String, String>,
     models: BTreeMap<String, Model>,
     reclaims: Vec<Reclaim>,
     next_change: Option<Timestamp>,
@@ -175,6 +192,10 @@ impl Ledger {
     /// Adds up the claims of all projects and regions.
     pub fn new(now: Timestamp, types: &[&NodeType], claims: &[&NodeClaim], reservations: &[&GpuReservation]) -> Self {
         let mut ledger = Self { now, ..Self::default() };
+        let providers = types
+            .iter()
+            .map(|t| (t.metadata.name.clone(), t.spec.provider_ref.clone()));
+        ledger.providers = providers.collect();
         for (model, supply) in Supply::by_model(types) {
             ledger.models.entry(model).or_default().supply = supply;
         }
@@ -197,7 +218,7 @@ impl Ledger {
         }
         ledger.next_change = changes.into_iter().filter(|time| *time > now).min();
         for (claim, machine) in allocated(claims) {
-            ledger.usage.add(project_of(claim), machine);
+            ledger.usage.add(project_of(claim), &claim.spec.provider_ref, machine);
         }
         ledger.reclaims = ledger.find_reclaims(claims);
         ledger
@@ -205,7 +226,8 @@ impl Ledger {
 
     /// Counts a machine that was allocated after the ledger was made.
     pub fn add(&mut self, project: &str, machine: &Allocation) {
-        self.usage.add(project, machine);
+        let provider = self.providers.get(&machine.node_type).map_or("", String::as_str);
+        self.usage.add(project, provider, machine);
     }
 
     /// Returns the number of machines of a node type.
@@ -294,7 +316,7 @@ impl Ledger {
             let blocker = Blocker::new("NodeTypeNotAllowed", message);
             limits.push(Limit::closed(format!("allowed/{name}"), blocker));
         }
-        limits.extend(self.quotas(project, machine));
+        limits.extend(self.quotas(project, &node_type.spec.provider_ref, machine));
         if let Some(total) = node_type.spec.max_capacity {
             let message = format!(
                 "all {total} machines of node type {name} are claimed; wait for one to be released, or allow other \
@@ -319,43 +341,25 @@ impl Ledger {
         limits
     }
 
-    fn quotas(&self, project: &Project, machine: &Allocation) -> Vec<Limit> {
-        let (name, quotas) = (&project.metadata.name, &project.spec.quotas.project);
-        let usage = self.usage.projects.get(name);
-        let claims: u64 = usage.map_or(0, |usage| usage.machines.values().sum());
-        let gpus = usage.map_or(0, |usage| count(&usage.gpus, &machine.gpu_model));
-        let gpu_quota = format!("{GPU_QUOTA_PREFIX}{}", machine.gpu_model);
-        let provider = machine.node_type.split('.').next().unwrap_or_default();
-        let machines = usage.into_iter().flat_map(|usage| &usage.machines);
-        let of_provider = machines.filter(|(node_type, _)| node_type.split('.').next() == Some(provider));
-        let of_provider: u64 = of_provider.map(|(_, count)| count).sum();
-        // Claims never sleep, so each of them is active.
-        let [active, by_provider, active_by_provider] = [
-            format!("{CLAIM_QUOTA}.active"),
-            format!("{CLAIM_QUOTA}.provider={provider}"),
-            format!("{CLAIM_QUOTA}.active.provider={provider}"),
-        ];
+    fn quotas(&self, project: &Project, provider: &str, machine: &Allocation) -> Vec<Limit> {
+        let (name, quotas) = (&project.metadata.name, project.spec.quotas.node_limits());
         let mut limits = Vec::new();
-        for (key, used, needed, reason) in [
-            (gpu_quota.as_str(), gpus, u64::from(machine.gpus), "GpuQuotaExceeded"),
-            (CLAIM_QUOTA, claims, 1, "NodeQuotaExceeded"),
-            (active.as_str(), claims, 1, "NodeQuotaExceeded"),
-            (by_provider.as_str(), of_provider, 1, "NodeQuotaExceeded"),
-            (active_by_provider.as_str(), of_provider, 1, "NodeQuotaExceeded"),
-        ] {
-            if needed > 0 && quotas.contains_key(key) {
-                let quota = whole_units(amount(quotas, key));
-                let message = format!(
-                    "more nodes would exceed the quota {key}={quota} of project {name}; release other nodes, or ask an \
-                     administrator to raise it in spec.quotas.project"
-                );
-                limits.push(Limit {
-                    key: format!("quota/{key}"),
-                    remaining: quota.saturating_sub(used),
-                    amount: needed,
-                    blocker: Blocker::new(reason, message),
-                });
-            }
+        for (key, needed) in node_amounts(provider, &machine.gpu_model, machine.gpus) {
+            let Some(&quota) = quotas.get(&key) else { continue };
+            let reason = match key.starts_with(GPU_QUOTA_PREFIX) {
+                true => "GpuQuotaExceeded",
+                false => "NodeQuotaExceeded",
+            };
+            let message = format!(
+                "more nodes would exceed the quota {key}={quota} of project {name}; release other nodes, or ask an \
+                 administrator to raise it in spec.quotas.project"
+            );
+            limits.push(Limit {
+                key: format!("quota/{key}"),
+                remaining: whole_units(quota).saturating_sub(self.usage.quota_use(name, &key)),
+                amount: whole_units(needed),
+                blocker: Blocker::new(reason, message),
+            });
         }
         limits
     }

@@ -60,6 +60,11 @@ impl Backoffs {
         self.entries.get(key).filter(|backoff| backoff.until > Some(self.now))
     }
 
+    /// Returns the end of the latest pause of `key`.
+    pub(super) fn until(&self, key: &str) -> Option<Timestamp> {
+        self.entries.get(key)?.until
+    }
+
     pub(super) fn failures(&self, key: &str) -> u32 {
         self.entries.get(key).map_or(0, |backoff| backoff.failures)
     }

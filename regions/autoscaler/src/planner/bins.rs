@@ -83,9 +83,8 @@ impl Planner<'_> {
         let member = &self.members[index];
         let (claim, is_initialized) = (member.claim, member.initialized_at.is_some());
         let is_cordoned = is_initialized && member.node.is_some_and(|node| node.unschedulable);
-        // A pool's claim is released when it is late. A user's claim stays, but pods stop waiting for it.
-        let is_late = member.pool.is_none() && member.join_deadline().is_some_and(|time| time <= self.input.now);
-        if member.is_leaving || is_cordoned || is_late || claim.status.phase == "Failed" {
+        // A user's claim that failed has released its machine, but is not deleted.
+        if member.is_leaving || is_cordoned || claim.status.release.is_some() {
             return None;
         }
         let machine = claim.status.allocation.as_ref();

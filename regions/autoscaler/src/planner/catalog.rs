@@ -148,10 +148,7 @@ pub(super) fn selects(pool: &Pool, properties: &Labels) -> bool {
 }
 
 pub(super) fn profile_name<'a>(input: &Input<'a>, pool: &'a Pool) -> &'a str {
-    match pool.profile.as_str() {
-        "" => &input.project.spec.default_node_profile,
-        name => name,
-    }
+    input.project.spec.node_profile(&pool.profile).unwrap_or_default()
 }
 
 pub(super) fn find_profile<'a>(input: &Input<'a>, name: &str) -> Option<&'a NodeProfileSpec> {

@@ -1,7 +1,7 @@
-//! Claims that must go whatever their pods want: reclaimed, failed and unhealthy ones, and those of removed pools.
+//! Claims that must go whatever their pods want: reclaimed and unhealthy ones, and those of removed pools.
 
 use super::backoff::pool_key;
-use super::members::{JOIN_TIMEOUT, Member};
+use super::members::Member;
 use super::{Planner, grace_of};
 use crate::blocker::{Blocker, clip};
 use hanse_api::Timestamp;
@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// First pause of a pool after a claim has failed.
 const POOL_BACKOFF: Duration = Duration::from_secs(30);
+/// Time after its deletion for which a failed claim counts. One whose release is stuck does not pause its pool again.
+const RECENT: Duration = Duration::from_secs(5 * 60);
 /// Time for which a fault is tolerated. The values are those of EKS.
 const GPU_FAULT_TOLERANCE: Duration = Duration::from_secs(10 * 60);
 const FAULT_TOLERANCE: Duration = Duration::from_secs(30 * 60);
@@ -40,40 +42,35 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Releases the claims of removed pools, and those that failed to launch or to join. A user's own claim stays, so
-    /// that the user can read why it failed.
-    pub(super) fn release_failed(&mut self) {
+    pub(super) fn release_removed_pools(&mut self) {
         for index in 0..self.members.len() {
             let member = self.members[index];
-            let status = &member.claim.status;
-            let is_late = member.join_deadline().is_some_and(|time| self.is_due(time));
-            if member.is_leaving || status.pool.is_empty() {
-                continue;
-            }
-            let name = member.name();
-            let (reason, message) = if member.pool.is_none() {
-                let message = format!("pool {} was removed from privateNodes.autoNodes", status.pool);
+            let pool = &member.claim.status.pool;
+            if member.pool.is_none() && !pool.is_empty() {
+                let message = format!("pool {pool} was removed from privateNodes.autoNodes");
                 self.release(index, "ScaledDown", message, None);
-                continue;
-            } else if member.initialized_at.is_some() {
-                continue;
-            } else if status.phase == "Failed" {
-                let cause = clip(&status.message);
-                let message = format!("claim {name} failed: {cause}; check the NodeProvider and the pool's properties");
-                ("LaunchFailed", message)
-            } else if self.input.report.is_some() && is_late {
-                let message = format!(
-                    "node {name} was not ready {} minutes after its launch; check that its image runs the join \
-                     command, reaches the servers, advertises its GPUs and loses its startup taints",
-                    JOIN_TIMEOUT.as_secs() / 60
-                );
-                ("NotJoined", message)
-            } else {
+            }
+        }
+    }
+
+    /// Pauses the pools of claims that the claim controller deleted because they failed to launch or to join.
+    pub(super) fn pause_failing_pools(&mut self) {
+        for member in &self.members {
+            let (meta, status) = (&member.claim.metadata, &member.claim.status);
+            let (Some(pool), Some(release)) = (member.pool, &status.release) else {
                 continue;
             };
-            self.backoffs
-                .fail(pool_key(&status.pool), POOL_BACKOFF, message.clone());
-            self.release(index, reason, message, Some(Duration::ZERO));
+            let key = pool_key(&pool.name);
+            let is_recent = meta
+                .deletion_timestamp
+                .is_some_and(|time| self.input.now < time.plus(RECENT));
+            // A claim from before the end of the latest pause belongs to an attempt that is already counted.
+            let is_new_attempt = meta.creation_timestamp >= self.backoffs.until(&key);
+            if matches!(release.reason.as_str(), "LaunchFailed" | "NotJoined") && is_recent && is_new_attempt {
+                let (name, cause) = (member.name(), clip(&release.message));
+                let message = format!("claim {name} failed: {cause}; check the NodeProvider and the pool's properties");
+                self.backoffs.fail(key, POOL_BACKOFF, message);
+            }
         }
     }
 

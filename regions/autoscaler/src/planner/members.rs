@@ -6,12 +6,8 @@ use hanse_api::Timestamp;
 use hanse_api::nodes::pool::Pool;
 use hanse_api::nodes::report::{NodeProblem, NodeReport, NodesReport};
 use hanse_api::resources::NodeClaim;
-use hanse_api::resources::node_claim::{INITIALIZED, LAUNCHED};
+use hanse_api::resources::node_claim::INITIALIZED;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// Time after its launch within which a node must be initialized. Karpenter allows the same for registration.
-pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// A claim and its node.
 #[derive(Clone, Copy)]
@@ -50,12 +46,6 @@ impl<'a> Member<'a> {
 
     pub(super) fn is_dynamic(&self) -> bool {
         self.pool.is_some_and(|pool| pool.quantity.is_none())
-    }
-
-    /// Returns the time by which a launched node must be initialized, unless it is.
-    pub(super) fn join_deadline(&self) -> Option<Timestamp> {
-        let launched_at = true_since(self.claim, LAUNCHED).filter(|_| self.initialized_at.is_none());
-        launched_at.map(|time| time.plus(JOIN_TIMEOUT))
     }
 
     /// Returns true if the node is initialized and healthy.

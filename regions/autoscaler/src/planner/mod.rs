@@ -84,7 +84,8 @@ impl<'a> Planner<'a> {
     fn run(&mut self) {
         let pools = self.input.pools;
         self.release_reclaimed();
-        self.release_failed();
+        self.release_removed_pools();
+        self.pause_failing_pools();
         let gangs = self.gangs();
         self.release_partial_gangs(&gangs);
         self.catalog = Catalog::new(&self.input, &self.shapes, &self.backoffs);

@@ -1,6 +1,6 @@
 use crate::support::*;
 use hanse_api::nodes::report::NodeProblem;
-use hanse_api::resources::node_claim::LAUNCHED;
+use hanse_api::resources::node_claim::Release;
 use hanse_autoscaler::scenario::{Scenario, shape};
 
 fn break_node(s: &mut Scenario, claim: usize, condition: &str) {
@@ -10,6 +10,17 @@ fn break_node(s: &mut Scenario, claim: usize, condition: &str) {
         since: Some(s.now),
     };
     node(s, claim).problems.push(problem);
+}
+
+/// Gives all claims up, as the claim controller does.
+fn fail_all(s: &mut Scenario, reason: &str) {
+    for claim in &mut s.claims {
+        claim.metadata.deletion_timestamp = (!claim.status.pool.is_empty()).then_some(s.now);
+        claim.status.release = Some(Release {
+            reason: reason.to_owned(),
+            ..Release::default()
+        });
+    }
 }
 
 #[test]
@@ -63,11 +74,8 @@ fn failed_claims_pause_their_pool_for_longer_each_time() {
     s.set_pending("job", shape(1, 1, 1), 2);
     for pause in [30, 60, 120] {
         assert_eq!(created(&s.step()), ["gpu1"; 2]);
-        s.claims
-            .iter_mut()
-            .for_each(|claim| claim.status.phase = "Failed".into());
+        fail_all(&mut s, "LaunchFailed");
         let plan = s.step();
-        assert_eq!(released(&plan), ["LaunchFailed"; 2]);
         assert_eq!(waiting(&plan), ["PoolBackoff"]);
         remove_released(&mut s);
         wait(&mut s, pause - 2);
@@ -79,25 +87,24 @@ fn failed_claims_pause_their_pool_for_longer_each_time() {
 }
 
 #[test]
-fn node_that_never_joins_is_released() {
+fn failed_claim_whose_release_is_stuck_pauses_its_pool_once() {
     let mut s = scenario();
     s.set_pending("job", shape(1, 1, 1), 1);
     s.step();
-    wait(&mut s, 3600);
-    set_true(&mut s, 0, LAUNCHED);
-    wait(&mut s, 899);
-    assert!(is_idle(&s.step()));
-    let plan = s.plan();
-    assert_eq!(
-        (released(&plan), waiting(&plan)),
-        (vec!["NotJoined"], vec!["PoolBackoff"])
-    );
+    fail_all(&mut s, "NotJoined");
+    assert_eq!(waiting(&s.step()), ["PoolBackoff"]);
+    wait(&mut s, 30);
+    assert_eq!(created(&s.plan()), ["gpu1"]);
+}
 
-    s.claims[0].status.pool.clear();
-    let plan = s.plan();
-    assert_eq!(
-        (created(&plan), plan.release.len()),
-        (vec!["gpu1"], 0),
-        "a user's claim stays"
-    );
+#[test]
+fn other_failures_do_not_pause_the_pool() {
+    for (pool, reason) in [("auto", "NoCapacity"), ("auto", "Interrupted"), ("", "NotJoined")] {
+        let mut s = scenario();
+        s.set_pending("job", shape(1, 1, 1), 1);
+        s.step();
+        s.claims[0].status.pool = pool.to_owned();
+        fail_all(&mut s, reason);
+        assert_eq!(created(&s.plan()), ["gpu1"], "{reason}");
+    }
 }

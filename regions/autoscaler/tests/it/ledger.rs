@@ -53,6 +53,22 @@ fn quota_counts_other_regions_and_claims_that_are_being_deleted() {
 }
 
 #[test]
+fn claim_quota_can_name_a_provider() {
+    for (key, expected) in [
+        ("nodeclaims", 1),
+        ("nodeclaims.provider=sim", 2),
+        ("nodeclaims.provider=aws", 4),
+    ] {
+        let mut s = busy(1);
+        claim_elsewhere(&mut s, PROJECT);
+        s.other_claims[0].spec.provider_ref = "aws".into();
+        s.project.spec.quotas.project = map(&[(key, "3")]);
+        s.set_pending("job", shape(1, 1, 1), 4);
+        assert_eq!(s.plan().create.len(), expected, "{key}");
+    }
+}
+
+#[test]
 fn reserved_gpus_are_only_for_their_project() {
     for (project, window, elapsed, expected) in [
         ("other", (0, 60), 0, 1),

@@ -1,0 +1,216 @@
+//! Benchmarks the autoscaler: the time of a large plan, the cost of small plans compared with the optimum, and the time
+//! from a pod that needs a node to the call of its provider.
+//!
+//! ```text
+//! cargo xtask bench nodes [--pods N] [--types N] [--cases N] [--launches N]
+//! ```
+
+use crate::measure::table::machine;
+use anyhow::{Context as _, Result, ensure};
+use hanse_api::nodes::labels::ZONE;
+use hanse_api::nodes::report::PodShape;
+use hanse_api::nodes::scheduling::{Operator, Requirement};
+use hanse_api::resources::node_claim::LAUNCHED;
+use hanse_api::resources::{NodeClaim, NodeType};
+use hanse_autoscaler::scenario::{Scenario, cost_of, node_type, shape};
+use hanse_chaos_tests::installation::Installation;
+use http::Request;
+use kube::Client;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use serde::Deserialize;
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+const ADDRESS_BLOCK: u8 = 171;
+const CLAIMS: &str = "/apis/management.loft.sh/v1/nodeclaims";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const ZONES: [&str; 3] = ["a", "b", "c"];
+/// Number of times that each large plan is timed.
+const RUNS: usize = 5;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const LAUNCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Options of the benchmark.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Number of pending pods in the large plans
+    #[arg(long, default_value_t = 10_000)]
+    pods: u32,
+    /// Number of node types in the large plans
+    #[arg(long, default_value_t = 100)]
+    types: usize,
+    /// Number of generated cases of each size whose cost is compared with the optimum
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
+    cases: u32,
+    /// Number of pods whose way to the provider is timed. With 0, no installation is started
+    #[arg(long, default_value_t = 3)]
+    launches: usize,
+}
+
+/// Runs the benchmark and prints its results.
+///
+/// # Errors
+///
+/// Returns an error if a pod gets no node, the installation does not start, or a request fails.
+pub fn run(options: &Options) -> Result<()> {
+    println!("{}", machine());
+    let mut rng = StdRng::seed_from_u64(1);
+    for shapes in [10, 100, 1000] {
+        time_plan(&mut rng, options, shapes)?;
+    }
+    // The planner packs up to 10 different pods exactly, so only the larger cases measure its heuristic.
+    for pods in [6, 10, 12, 14] {
+        compare_costs(&mut rng, options.cases, pods)?;
+    }
+    if options.launches > 0 {
+        tokio::runtime::Runtime::new()?.block_on(time_launches(options.launches))?;
+    }
+    Ok(())
+}
+
+/// Returns `count` node types whose prices vary by 30 % around their size. Every pod fits one of the first two.
+fn random_types(rng: &mut StdRng, count: usize) -> Vec<NodeType> {
+    let generate = |index: usize| {
+        let (cpus, gib_per_cpu, gpus): (u32, u32, u32) = match index {
+            0 => (64, 4, 0),
+            1 => (96, 8, 8),
+            _ => (
+                4 << rng.random_range(0..6_u32),
+                2 << rng.random_range(0..3_u32),
+                random_gpus(rng),
+            ),
+        };
+        let price = u64::from(cpus * (30 + 4 * gib_per_cpu) + gpus * 2500);
+        let cost = price * rng.random_range(70..=130_u64) / 100;
+        node_type(&format!("t{index}"), cpus, cpus * gib_per_cpu, gpus, cost)
+    };
+    (0..count.max(2)).map(generate).collect()
+}
+
+fn random_gpus(rng: &mut StdRng) -> u32 {
+    [0, 0, 0, 0, 0, 1, 2, 4][rng.random_range(0..8_usize)]
+}
+
+fn random_shape(rng: &mut StdRng, max_cpus: u32) -> PodShape {
+    let (cpus, memory) = (rng.random_range(1..=max_cpus), rng.random_range(1..=4 * max_cpus));
+    shape(cpus, memory, random_gpus(rng))
+}
+
+fn time_plan(rng: &mut StdRng, options: &Options, shapes: u32) -> Result<()> {
+    let mut scenario = Scenario::new(random_types(rng, options.types));
+    for (index, node_type) in scenario.types.iter_mut().enumerate().skip(2) {
+        node_type
+            .spec
+            .properties
+            .insert(ZONE.to_owned(), ZONES[index % ZONES.len()].to_owned());
+    }
+    for index in 0..shapes {
+        let mut pod = random_shape(rng, 3);
+        // A tenant cluster has at most 1,000 nodes, so only a tenth of the shapes may ask for GPUs.
+        if index % 10 != 0 {
+            pod.requests.remove("nvidia.com/gpu");
+        }
+        if index % 4 == 0 {
+            pod.terms.push(vec![Requirement {
+                key: ZONE.to_owned(),
+                operator: Operator::In,
+                values: vec![ZONES[0].to_owned()],
+            }]);
+        }
+        let count = options.pods / shapes + u32::from(index < options.pods % shapes);
+        scenario.set_pending(&format!("s{index}"), pod, count);
+    }
+    let mut times = Vec::new();
+    for _ in 0..RUNS {
+        let started = Instant::now();
+        std::hint::black_box(scenario.plan());
+        times.push(started.elapsed());
+    }
+    let plan = scenario.plan();
+    let blocked = plan.status.waiting.iter().filter(|pods| pods.is_blocked);
+    let blocked: u32 = blocked.map(|pods| pods.count).sum();
+    println!(
+        "{} pods of {shapes} shapes on {} types: median {:.1?} (target 1s), {} nodes, {blocked} pods without a node",
+        options.pods,
+        scenario.types.len(),
+        median(times)?,
+        plan.create.len(),
+    );
+    Ok(())
+}
+
+fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize) -> Result<()> {
+    let (mut sum, mut worst, mut misses) = (0.0, 0.0_f64, 0_u32);
+    for _ in 0..cases {
+        let mut scenario = Scenario::new(random_types(rng, 8));
+        for index in 0..pods {
+            scenario.set_pending(&format!("s{index}"), random_shape(rng, 12), 1);
+        }
+        let plan = scenario.plan();
+        let is_complete = plan.status.waiting.iter().all(|pods| !pods.is_blocked);
+        ensure!(is_complete, "a pod got no node: {:?}", plan.status.waiting);
+        let ratio = cost_of(&plan) as f64 / scenario.optimal_cost().context("there is no optimum")? as f64;
+        sum += ratio;
+        worst = worst.max(ratio);
+        misses += u32::from(ratio > 1.1);
+    }
+    let mean = sum / f64::from(cases);
+    println!("cost of {pods} pods over the optimum: mean {mean:.3}, worst {worst:.3}, {misses} of {cases} above 1.1");
+    Ok(())
+}
+
+/// Times pods from their creation until one more claim shows a call of its provider. That is an upper bound, because it
+/// includes the scheduler's verdict and the commit of the claim's status.
+async fn time_launches(launches: usize) -> Result<()> {
+    let installation = Installation::up(ADDRESS_BLOCK)?;
+    installation.hanse(&["create", "train", "--template", "gpu"])?;
+    installation.hanse(&["connect", "train"])?;
+    installation.hanse(&["connect", "--management"])?;
+    let tenant = installation.client("hanse_train_default").await?;
+    let management = installation.client("hanse_management").await?;
+    let mut times = Vec::new();
+    for index in 0..launches {
+        let before = count_launches(&management).await?;
+        // The host port gives each pod a node of its own.
+        let container = json!({
+            "name": "main",
+            "image": "registry.k8s.io/pause:3.10",
+            "ports": [{ "containerPort": 8080, "hostPort": 8080 }],
+            "resources": { "limits": { "nvidia.com/gpu": "1" } },
+        });
+        let spec = json!({ "containers": [container], "tolerations": [{ "operator": "Exists" }] });
+        let pod = json!({ "metadata": { "name": format!("job-{index}") }, "spec": spec });
+        let request = Request::post(PODS).header("content-type", "application/json");
+        let request = request.body(pod.to_string().into_bytes())?;
+        tenant.request_text(request).await.context("create a pod")?;
+        let started = Instant::now();
+        while count_launches(&management).await? == before {
+            ensure!(started.elapsed() < LAUNCH_TIMEOUT, "pod job-{index} got no node");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        times.push(started.elapsed());
+    }
+    println!("from a pod to its provider: median {:.2?} (target 2s)", median(times)?);
+    installation.finish()
+}
+
+/// Returns the number of claims whose provider has been called.
+async fn count_launches(client: &Client) -> Result<usize> {
+    #[derive(Deserialize)]
+    struct List {
+        items: Vec<NodeClaim>,
+    }
+    let response = client.request_text(Request::get(CLAIMS).body(Vec::new())?).await;
+    let list: List = serde_json::from_str(&response.context("list the node claims")?)?;
+    let is_launching = |claim: &&NodeClaim| {
+        let mut conditions = claim.status.conditions.iter();
+        conditions.any(|c| c.kind == LAUNCHED && (c.is_true() || c.reason == "Launching"))
+    };
+    Ok(list.items.iter().filter(is_launching).count())
+}
+
+fn median(mut times: Vec<Duration>) -> Result<Duration> {
+    times.sort();
+    times.get(times.len() / 2).copied().context("nothing was timed")
+}
