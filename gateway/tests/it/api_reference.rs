@@ -20,6 +20,7 @@ fn parse_command(command: &str) -> (&str, Option<Value>) {
 #[tokio::test]
 async fn every_example_request_is_accepted() {
     let fixture = Fixture::start().await;
+    crate::nodes::put_provider(&fixture).await;
     let admin = fixture.admin();
     let pages = api_reference();
     let mut sent = 0;

@@ -42,6 +42,7 @@ mod helm;
 mod kubectl;
 mod kubernetes_versions;
 mod limits;
+mod nodes;
 mod objects;
 mod oidc;
 mod oidc_browser;

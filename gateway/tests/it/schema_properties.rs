@@ -211,6 +211,7 @@ async fn start() -> Fixture {
     let fixture = Fixture::start().await;
     fixture.user("ann", &[]).await;
     make_bob_an_editor(&fixture).await;
+    crate::nodes::put_provider(&fixture).await;
     fixture
 }
 

@@ -1,0 +1,408 @@
+//! Tests of the kinds of node pools: who may read and write them, and what admission checks. No node controller runs,
+//! so the tests store what it would.
+
+use crate::fixture::{API, Client, Fixture, TestResponse, until};
+use crate::schema_checks::make_bob_an_editor;
+use hanse_api::kinds::{
+    KindName, NODE_CLAIMS, NODE_LOGS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, SERVERS, VIRTUAL_CLUSTER_INSTANCES,
+};
+use hanse_api::resources::node_catalog::node_types;
+use hanse_gateway::access_key;
+use hanse_state::objects::{ObjectKey, Op};
+use serde_json::{Value, json};
+
+const HANSE: &str = "/kubernetes/management/apis/hanse.dev/v1";
+const PROJECT: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/lab";
+const TENANTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-lab/virtualclusterinstances";
+const CLAIMS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-lab/nodeclaims";
+const PROVIDER: &str = "/kubernetes/management/apis/management.loft.sh/v1/nodeproviders/simulated";
+/// A setting of the provider that members must never see.
+const SETTING: &str = "internal-image";
+
+/// Stores the provider `simulated`, which the examples of claims and reservations refer to. It has 16 H100 GPUs.
+pub async fn put_provider(fixture: &Fixture) {
+    let node_type = |model: &str, gpus: &str| {
+        json!({
+            "name": model, "maxCapacity": 2, "properties": { "hanse.dev/gpu-model": model },
+            "resources": { "cpu": "8", "memory": "64Gi", "nvidia.com/gpu": gpus },
+        })
+    };
+    let spec = json!({
+        "properties": { "metal3.vcluster.com/image-url": SETTING, "subnet": "private" },
+        "simulated": { "nodeTypes": [node_type("h100", "8"), node_type("b200", "4")] },
+    });
+    fixture.put(&NODE_PROVIDERS, "", "simulated", spec.clone()).await;
+    let provider = json!({ "metadata": { "name": "simulated" }, "spec": spec });
+    for node_type in node_types(&serde_json::from_value(provider).unwrap()) {
+        fixture
+            .put(&NODE_TYPES, "", &node_type.metadata.name, json!(node_type.spec))
+            .await;
+    }
+}
+
+async fn user(fixture: &Fixture, name: &str) -> Client {
+    fixture.user(name, &[]).await;
+    fixture.key(name, name).await;
+    fixture.client(Some(access_key(name, &format!("{name}-secret"))))
+}
+
+/// Starts a gateway with the project `lab`, which may use H100 GPUs. `bob` and `eve` are its users, `vic` is a viewer
+/// and `pat` its administrator. `bob` owns the tenant cluster `train`.
+async fn start() -> Fixture {
+    let fixture = Fixture::start().await;
+    put_provider(&fixture).await;
+    let members = [("bob", "user"), ("eve", "user"), ("vic", "viewer"), ("pat", "admin")].map(
+        |(name, role)| json!({ "kind": "User", "name": name, "clusterRole": format!("loft-management-project-{role}") }),
+    );
+    let spec = json!({
+        "members": members, "requireTemplate": { "disabled": true }, "allowedClusters": [{ "name": "*" }],
+        "allowedNodeTypes": [{ "name": "simulated.h100" }],
+    });
+    let project = named("lab", &spec);
+    fixture.admin().post(&format!("{API}/projects"), &project).await.ok();
+    until("bob is a member", async || fixture.bob().get(PROJECT).await.code == 200).await;
+    let private = json!({ "template": { "helmRelease": { "values": "privateNodes: {enabled: true}" } } });
+    fixture.bob().post(TENANTS, &named("train", &private)).await.ok();
+    fixture
+}
+
+fn named(name: &str, spec: &Value) -> Value {
+    json!({ "metadata": { "name": name }, "spec": spec })
+}
+
+/// Returns a claim of an H100 machine for `train`, with the fields of `changes` in its spec.
+fn claim(name: &str, changes: &Value) -> Value {
+    let mut spec = json!({ "typeRef": "simulated.h100", "vClusterRef": "train" });
+    spec.as_object_mut()
+        .unwrap()
+        .extend(changes.as_object().unwrap().clone());
+    named(name, &spec)
+}
+
+/// Sets the status of an object, as a controller would.
+async fn set_status(fixture: &Fixture, kind: &KindName, namespace: &str, name: &str, status: Value) {
+    let key = ObjectKey::new(kind, namespace, name);
+    let stored = fixture.objects.get(&key).await.unwrap().unwrap();
+    let mut object: Value = serde_json::from_slice(&stored.value).unwrap();
+    object["status"] = status;
+    let (value, expected) = (object.to_string().into(), stored.revision);
+    fixture
+        .objects
+        .commit(vec![Op::Update { key, value, expected }])
+        .await
+        .unwrap();
+}
+
+/// Stores a claim that holds eight H100 GPUs.
+async fn put_allocated(fixture: &Fixture, namespace: &str, name: &str) {
+    fixture
+        .put(&NODE_CLAIMS, namespace, name, json!({ "providerRef": "simulated" }))
+        .await;
+    let allocation = json!({ "nodeType": "simulated.h100", "gpuModel": "h100", "gpus": 8 });
+    set_status(
+        fixture,
+        &NODE_CLAIMS,
+        namespace,
+        name,
+        json!({ "allocation": allocation }),
+    )
+    .await;
+}
+
+/// Returns the values at a JSON pointer in each item of a list.
+fn each<'a>(list: &'a Value, pointer: &str) -> Vec<&'a str> {
+    let items = list.as_array().unwrap().iter();
+    items
+        .map(|item| item.pointer(pointer).unwrap().as_str().unwrap())
+        .collect()
+}
+
+#[track_caller]
+fn assert_invalid(response: &TestResponse, field: &str) {
+    let status = response.fails(422);
+    assert_eq!(status["details"]["causes"][0]["field"], field, "{status}");
+}
+
+#[tokio::test]
+async fn only_those_who_may_update_a_tenant_cluster_change_its_nodes() {
+    let fixture = start().await;
+    let (bob, eve, pat) = (fixture.bob(), user(&fixture, "eve").await, user(&fixture, "pat").await);
+    let created = bob.post(CLAIMS, &claim("a", &json!({}))).await.ok();
+    let tenant = bob.get(&format!("{TENANTS}/train")).await.ok();
+    assert_eq!(created["status"]["tenantUID"], tenant["metadata"]["uid"]);
+    assert_eq!(created["spec"]["providerRef"], "simulated");
+
+    // The response is the same whether or not the tenant cluster exists.
+    for tenant in ["train", "missing"] {
+        eve.post(CLAIMS, &claim("b", &json!({ "vClusterRef": tenant })))
+            .await
+            .fails(403);
+    }
+    eve.delete(&format!("{CLAIMS}/a")).await.fails(403);
+    let standalone = claim("c", &json!({ "vClusterRef": "" }));
+    bob.post(CLAIMS, &standalone).await.fails(403);
+    pat.post(CLAIMS, &standalone).await.ok();
+    bob.delete(&format!("{CLAIMS}/c")).await.fails(403);
+
+    bob.delete(&format!("{CLAIMS}/a")).await.ok();
+    let deleted = bob.get(&format!("{CLAIMS}/a")).await.ok();
+    assert!(deleted["metadata"]["deletionTimestamp"].is_string(), "{deleted}");
+}
+
+#[tokio::test]
+async fn claims_stay_within_what_the_project_and_the_provider_allow() {
+    let fixture = start().await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    bob.post(TENANTS, &named("plain", &json!({}))).await.ok();
+    for (changes, field) in [
+        (json!({ "vClusterRef": "plain" }), "spec.vClusterRef"),
+        (json!({ "typeRef": "" }), "spec.providerRef"),
+        (json!({ "typeRef": "other.h100" }), "spec.providerRef"),
+        (json!({ "typeRef": "simulated.t4" }), "spec.typeRef"),
+        (json!({ "profileRef": "missing" }), "spec.profileRef"),
+        (json!({ "properties": { "subnet": "public" } }), "spec.properties"),
+        (
+            json!({ "properties": { "vcluster.com/os-image": "mine" } }),
+            "spec.properties[vcluster.com/os-image]",
+        ),
+        (
+            json!({ "nodeLabels": { "hanse.dev/gpu-model": "t4" } }),
+            "spec.nodeLabels[hanse.dev/gpu-model]",
+        ),
+    ] {
+        assert_invalid(&bob.post(CLAIMS, &claim("a", &changes)).await, field);
+    }
+    bob.post(CLAIMS, &claim("a", &json!({ "typeRef": "simulated.b200" })))
+        .await
+        .fails(403);
+
+    for name in ["lab.gpu", "other"] {
+        admin
+            .post(&format!("{API}/nodeprofiles"), &named(name, &json!({})))
+            .await
+            .ok();
+    }
+    let profiles = json!({ "spec": { "allowedNodeProfiles": [{ "name": "lab.*" }], "defaultNodeProfile": "lab.gpu" } });
+    user(&fixture, "pat").await.merge(PROJECT, &profiles).await.fails(403);
+    admin.merge(PROJECT, &profiles).await.ok();
+    bob.post(CLAIMS, &claim("a", &json!({ "profileRef": "other" })))
+        .await
+        .fails(403);
+    let created = bob.post(CLAIMS, &claim("a", &json!({}))).await.ok();
+    assert_eq!(created["spec"]["profileRef"], "lab.gpu");
+}
+
+#[tokio::test]
+async fn project_administrator_cannot_forge_or_drop_an_allocation() {
+    let fixture = start().await;
+    let (pat, path) = (user(&fixture, "pat").await, format!("{CLAIMS}/a"));
+    let mut forged = claim("a", &json!({}));
+    forged["status"] = json!({ "allocation": { "gpus": 0 }, "pool": "free" });
+    let status = pat.post(CLAIMS, &forged).await.ok()["status"].take();
+    assert!(status["allocation"].is_null() && status["pool"].is_null(), "{status}");
+
+    let change = json!({ "status": forged["status"], "spec": { "displayName": "A" } });
+    assert_eq!(pat.merge(&path, &change).await.ok()["status"], status);
+    fixture
+        .admin()
+        .merge(&format!("{path}/status"), &change)
+        .await
+        .fails(404);
+    assert_invalid(
+        &pat.merge(&path, &json!({ "spec": { "vClusterRef": "x" } })).await,
+        "spec",
+    );
+    let finalizers = |names: &[&str]| json!({ "metadata": { "finalizers": names } });
+    assert_invalid(
+        &pat.merge(&path, &finalizers(&["example.com/keep"])).await,
+        "metadata.finalizers",
+    );
+    pat.delete(&path).await.ok();
+    pat.merge(&path, &finalizers(&[])).await.fails(403);
+
+    let pools = format!("{HANSE}/namespaces/p-lab/nodepoolsets");
+    pat.post(&pools, &named("train", &json!({}))).await.fails(405);
+    let environments = CLAIMS.replace("nodeclaims", "nodeenvironments");
+    pat.post(&environments, &named("train", &json!({}))).await.fails(405);
+    pat.get(&pools.replace("nodepoolsets", "nodelogs")).await.fails(404);
+}
+
+#[tokio::test]
+async fn members_read_their_projects_machines_but_no_provider() {
+    let fixture = start().await;
+    let (vic, outsider) = (user(&fixture, "vic").await, user(&fixture, "out").await);
+    put_allocated(&fixture, "p-default", "theirs").await;
+    let mut watch = vic.watch(&format!("{API}/nodeclaims?watch=true")).await;
+    put_allocated(&fixture, "p-lab", "ours").await;
+    assert_eq!(watch.brief().await, "ADDED ours");
+    let all = vic.get(&format!("{API}/nodeclaims")).await.ok();
+    assert_eq!(each(&all["items"], "/metadata/name"), ["ours"]);
+    outsider.get(CLAIMS).await.fails(403);
+    vic.post(CLAIMS, &claim("a", &json!({}))).await.fails(403);
+
+    let log = format!("{CLAIMS}/ours/log");
+    assert_eq!(vic.get(&log).await.text, "");
+    fixture
+        .put(&NODE_LOGS, "p-lab", "uid-ours", json!({ "lines": ["one", "two"] }))
+        .await;
+    assert_eq!(vic.get(&log).await.text, "one\ntwo\n");
+    outsider.get(&log).await.fails(403);
+    vic.get(&format!("{CLAIMS}/theirs/log")).await.fails(404);
+
+    fixture.put(&NODE_POOL_SETS, "p-lab", "train", Value::Null).await;
+    let pools = json!({ "pools": [{ "name": "gpu", "nodes": 3, "ready": 2 }], "waiting": [{ "count": 5 }] });
+    set_status(&fixture, &NODE_POOL_SETS, "p-lab", "train", pools).await;
+    let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+    let request = vic.request("GET", &format!("{HANSE}/namespaces/p-lab/nodepoolsets"), &accept, "");
+    let table = vic.send(request).await.ok();
+    assert_eq!(
+        table["rows"][0]["cells"].as_array().unwrap()[..4],
+        ["train", "1", "2/3", "5"]
+    );
+
+    let types = vic.get(&format!("{PROJECT}/nodetypes")).await;
+    assert_eq!(each(&types.ok()["nodeTypes"], "/metadata/name"), ["simulated.h100"]);
+    assert!(!types.text.contains(SETTING), "{}", types.text);
+    outsider.get(&format!("{PROJECT}/nodetypes")).await.fails(403);
+    user(&fixture, "pat").await.get(PROVIDER).await.fails(403);
+}
+
+#[tokio::test]
+async fn permission_to_write_providers_is_not_enough_to_run_modules() {
+    let fixture = Fixture::start().await;
+    make_bob_an_editor(&fixture).await;
+    let providers = format!("{API}/nodeproviders");
+    let provider = named(
+        "mine",
+        &json!({ "terraform": { "nodeTemplate": { "inline": "locals {}" } } }),
+    );
+    fixture.bob().post(&providers, &provider).await.fails(403);
+    fixture.admin().post(&providers, &provider).await.ok();
+    let change = json!({ "spec": { "terraform": { "credentialsSecret": "root" } } });
+    fixture
+        .bob()
+        .merge(&format!("{providers}/mine"), &change)
+        .await
+        .fails(403);
+}
+
+#[tokio::test]
+async fn provider_profile_and_project_outlive_their_claims() {
+    let fixture = start().await;
+    let (admin, profile) = (fixture.admin(), format!("{API}/nodeprofiles/gpu"));
+    admin
+        .post(&format!("{API}/nodeprofiles"), &named("gpu", &json!({})))
+        .await
+        .ok();
+    admin
+        .post(CLAIMS, &claim("a", &json!({ "profileRef": "gpu" })))
+        .await
+        .ok();
+    fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-lab", "train").await;
+
+    admin.delete(PROJECT).await.ok();
+    let is_deleted = async || admin.get(&format!("{CLAIMS}/a")).await.ok()["metadata"]["deletionTimestamp"].is_string();
+    until("the claim is being deleted", is_deleted).await;
+    admin
+        .post(CLAIMS, &claim("b", &json!({ "vClusterRef": "" })))
+        .await
+        .fails(403);
+    admin.get(PROJECT).await.ok();
+    admin.delete(PROVIDER).await.fails(409);
+    admin.delete(&profile).await.fails(409);
+
+    fixture.remove(&NODE_CLAIMS, "p-lab", "a").await;
+    admin.wait_deleted(PROJECT).await;
+    admin.delete(PROVIDER).await.ok();
+    admin.delete(&profile).await.ok();
+}
+
+#[tokio::test]
+async fn concurrent_reservations_never_exceed_the_capacity() {
+    let fixture = start().await;
+    let (admin, path) = (fixture.admin(), format!("{HANSE}/gpureservations"));
+    let spec = |project: &str| json!({ "project": project, "model": "h100", "gpus": 8, "end": "2090-01-01T00:00:00Z" });
+    user(&fixture, "pat")
+        .await
+        .post(&path, &named("r", &spec("lab")))
+        .await
+        .fails(403);
+    assert_invalid(&admin.post(&path, &named("r", &spec("missing"))).await, "spec.project");
+
+    let reservations = ["a", "b", "c", "d", "e"].map(|name| named(name, &spec("lab")));
+    let responses = futures::future::join_all(reservations.iter().map(|body| admin.post(&path, body))).await;
+    let mut codes: Vec<u16> = responses.iter().map(|response| response.code.as_u16()).collect();
+    codes.sort_unstable();
+    assert_eq!(codes, [201, 201, 422, 422, 422]);
+
+    let list = admin.get(&path).await.ok();
+    let one = format!("{path}/{}", each(&list["items"], "/metadata/name")[0]);
+    assert_invalid(
+        &admin.merge(&one, &json!({ "spec": { "gpus": 16 } })).await,
+        "spec.gpus",
+    );
+    admin.merge(&one, &json!({ "spec": { "gpus": 4 } })).await.ok();
+
+    fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-lab", "train").await;
+    admin.delete(PROJECT).await.ok();
+    admin.wait_deleted(&one).await;
+}
+
+#[tokio::test]
+async fn gpu_report_and_quota_status_show_only_the_callers_projects() {
+    let fixture = start().await;
+    let (admin, bob, path) = (fixture.admin(), fixture.bob(), format!("{HANSE}/gpucapacities"));
+    let limits = json!({ "gpu.hanse.dev/h100": "24", "nodeclaims": "5" });
+    admin
+        .merge(PROJECT, &json!({ "spec": { "quotas": { "project": limits } } }))
+        .await
+        .ok();
+    put_allocated(&fixture, "p-lab", "ours").await;
+    put_allocated(&fixture, "p-default", "theirs").await;
+    bob.post(CLAIMS, &claim("pending", &json!({}))).await.ok();
+
+    let used = bob.get(PROJECT).await.ok()["status"]["quotas"]["project"]["used"].take();
+    assert_eq!(used, json!({ "gpu.hanse.dev/h100": "8", "nodeclaims": "1" }));
+    assert_eq!(each(&admin.get(&path).await.ok()["items"], "/model"), ["b200", "h100"]);
+    assert_eq!(each(&bob.get(&path).await.ok()["items"], "/model"), ["h100"]);
+    bob.get(&format!("{path}/b200")).await.fails(404);
+    let h100 = bob.get(&format!("{path}/h100")).await.ok();
+    assert_eq!(
+        json!([h100["capacity"], h100["allocated"], h100["projects"][0]["quota"]]),
+        json!([16, 16, 24])
+    );
+    assert_eq!(each(&h100["projects"], "/project"), ["lab"]);
+    assert_eq!(user(&fixture, "out").await.get(&path).await.ok()["items"], json!([]));
+}
+
+#[tokio::test]
+async fn node_token_creates_one_claim_for_the_owner_only() {
+    let fixture = start().await;
+    let (bob, path) = (fixture.bob(), format!("{TENANTS}/train/nodetoken"));
+    fixture
+        .put(&SERVERS, "", "eu-1", json!({ "tunnel": "hanse.example:4433" }))
+        .await;
+    let request = json!({ "spec": { "nodeName": "desk", "nodeLabels": { "room": "4" } } });
+    user(&fixture, "eve").await.post(&path, &request).await.fails(403);
+    bob.get(&path).await.fails(405);
+    assert_invalid(
+        &bob.post(&path, &json!({ "spec": { "ttlSeconds": -1 } })).await,
+        "spec.ttlSeconds",
+    );
+    bob.post(&path, &json!({ "spec": { "providerRef": "simulated" } }))
+        .await
+        .fails(422);
+    let dry_run = bob.post(&format!("{path}?dryRun=All"), &request).await.ok();
+    assert_eq!(dry_run["status"]["command"], "");
+
+    let created = bob.post(&path, &request).await.ok();
+    let command = created["status"]["command"].as_str().unwrap();
+    assert!(command.contains("hanse node join") && command.contains("hanse.example:4433"));
+    let claim = bob.get(&format!("{CLAIMS}/desk")).await.ok();
+    assert_eq!(
+        claim["spec"],
+        json!({ "vClusterRef": "train", "nodeLabels": { "room": "4" } })
+    );
+    assert!(command.contains(claim["metadata"]["uid"].as_str().unwrap()));
+    bob.post(&path, &request).await.fails(409);
+}
