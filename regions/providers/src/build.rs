@@ -1,30 +1,13 @@
 //! Creates the provider that a NodeProvider object describes.
 
-use crate::provider::{ClusterApi, NodeProvider, ProviderError, Records};
+use crate::deps::ProviderDeps;
+use crate::kubevirt::KubeVirt;
+use crate::metal3::Metal3;
+use crate::provider::{NodeProvider, ProviderError};
 use crate::simulated::Simulated;
-use crate::terraform::Tofu;
+use crate::terraform::Terraform;
 use hanse_api::resources;
-use hanse_runtime::clock::SharedClock;
-use hanse_runtime::rng::SharedRng;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// What a provider needs from its server. It has no `Debug`, because it contains credentials.
-#[derive(Clone)]
-pub struct ProviderDeps {
-    /// The storage of this provider. No other provider may see its keys.
-    pub records: Arc<dyn Records>,
-    /// The connected clusters.
-    pub clusters: Arc<dyn ClusterApi>,
-    /// The decoded data of the SharedSecret that `spec.terraform.credentialsSecret` names. Empty if it names none.
-    pub credentials: BTreeMap<String, String>,
-    /// The server's OpenTofu installation, which all providers share.
-    pub tofu: Arc<Tofu>,
-    /// The clock.
-    pub clock: SharedClock,
-    /// The source of passwords.
-    pub rng: SharedRng,
-}
 
 /// Returns the provider that `object` describes. It does no I/O and keeps no state, so it can be called for each
 /// operation.
@@ -35,6 +18,15 @@ pub struct ProviderDeps {
 pub fn build(object: &resources::NodeProvider, deps: ProviderDeps) -> Result<Arc<dyn NodeProvider>, ProviderError> {
     if let Some(spec) = &object.spec.simulated {
         return Ok(Arc::new(Simulated::new(spec.clone(), deps.records, deps.clock)));
+    }
+    if let Some(spec) = &object.spec.terraform {
+        return Ok(Arc::new(Terraform::new(object, spec, deps)?));
+    }
+    if let Some(spec) = &object.spec.kube_virt {
+        return Ok(Arc::new(KubeVirt::new(object, spec, &deps)));
+    }
+    if let Some(spec) = &object.spec.metal3 {
+        return Ok(Arc::new(Metal3::new(object, spec, deps)));
     }
     Err(ProviderError::Invalid(
         "set one of spec.simulated, spec.terraform, spec.kubeVirt and spec.metal3 in the NodeProvider".to_owned(),

@@ -1,20 +1,28 @@
 //! Node providers, which create and release machines (docs/design/0042-node-pools.md).
 //!
 //! - `provider`: the interface between the controllers and a provider.
-//! - `build`: creates the provider that a NodeProvider object describes.
+//! - `build`, `deps`: create the provider that a NodeProvider object describes.
+//! - `simulated`, `terraform`, `kubevirt`, `metal3`: the providers.
 //! - `records`: typed access to a provider's storage, and an implementation in memory.
-//! - `simulated`, `terraform`: the providers.
+//! - `tofu`: the OpenTofu installation that the `terraform` providers of a server share.
+//! - `namespace`: a client for the objects of a provider in a connected cluster.
 
 mod build;
+mod deps;
+mod kubevirt;
+mod metal3;
+mod namespace;
 mod provider;
 mod records;
 mod simulated;
 mod terraform;
+mod tofu;
 
-pub use build::{ProviderDeps, build};
+pub use build::build;
+pub use deps::ProviderDeps;
 pub use provider::{
     ClusterApi, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, OperationLog, ProviderError,
     Record, Records,
 };
 pub use records::MemoryRecords;
-pub use terraform::Tofu;
+pub use tofu::Tofu;

@@ -27,8 +27,8 @@ pub struct Tofu {
 }
 
 /// Permission to run, with a private directory that is removed on drop.
-pub(super) struct Slot<'a> {
-    pub(super) dir: TempDir,
+pub(crate) struct Slot<'a> {
+    pub(crate) dir: TempDir,
     _permit: SemaphorePermit<'a>,
     _running: GaugeGuard,
 }
@@ -58,17 +58,17 @@ impl Tofu {
     }
 
     /// Returns the server's `PATH`, the only variable that a run inherits.
-    pub(super) fn search_path(&self) -> &OsString {
+    pub(crate) fn search_path(&self) -> &OsString {
         &self.search_path
     }
 
     /// Returns the absolute path of `tofu`.
-    pub(super) fn program(&self) -> Result<PathBuf, ProviderError> {
+    pub(crate) fn program(&self) -> Result<PathBuf, ProviderError> {
         self.find(&self.program)
     }
 
     /// Returns the absolute path of a program. A bare name is searched in `PATH`.
-    pub(super) fn find(&self, program: &Path) -> Result<PathBuf, ProviderError> {
+    pub(crate) fn find(&self, program: &Path) -> Result<PathBuf, ProviderError> {
         let candidates = match program.components().count() {
             1 => Vec::from_iter(std::env::split_paths(&self.search_path).map(|dir| dir.join(program))),
             _ => vec![program.to_owned()],
@@ -84,12 +84,12 @@ impl Tofu {
     }
 
     /// Returns the directory in which the runs of one provider share downloaded plugins.
-    pub(super) fn plugin_cache(&self, provider: &str) -> Result<PathBuf, ProviderError> {
+    pub(crate) fn plugin_cache(&self, provider: &str) -> Result<PathBuf, ProviderError> {
         private_dir(&self.dir.join("plugins").join(provider)).map_err(file_error)
     }
 
     /// Waits until fewer than [`MAX_RUNS`] runs are in progress.
-    pub(super) async fn slot(&self, operation: &Operation) -> Result<Slot<'_>, ProviderError> {
+    pub(crate) async fn slot(&self, operation: &Operation) -> Result<Slot<'_>, ProviderError> {
         if self.slots.available_permits() == 0 {
             operation.log.line("Waiting for other OpenTofu runs to end");
         }
@@ -113,7 +113,7 @@ impl Tofu {
     }
 
     /// Counts a command that has ended.
-    pub(super) fn count(&self, command: &str, result: &str) {
+    pub(crate) fn count(&self, command: &str, result: &str) {
         self.commands.with_label_values(&[command, result]).inc();
     }
 }
@@ -125,7 +125,7 @@ fn private_dir(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Describes a failure of the server's file system.
-pub(super) fn file_error(error: io::Error) -> ProviderError {
+pub(crate) fn file_error(error: io::Error) -> ProviderError {
     ProviderError::Failed(format!(
         "cannot prepare the files of OpenTofu: {error}; check the server's data directory"
     ))

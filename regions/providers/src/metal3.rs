@@ -1,0 +1,326 @@
+//! The provider that claims a Metal3 BareMetalHost for each claim, and has it provisioned with an image.
+//!
+//! One conditional patch claims a host, so no two claims get the same one. The chosen host and its version are recorded
+//! before the patch is sent. A call that follows an interrupted one repeats that patch, and chooses again only after it
+//! has become impossible, so no claim gets two hosts.
+
+use crate::deps::ProviderDeps;
+use crate::namespace::{
+    self, CLAIM_LABEL, Namespace, PROVIDER_LABEL, Resource, SECRETS, field_of_items, object_name, text,
+};
+use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
+use crate::records;
+use async_trait::async_trait;
+use hanse_api::nodes::Labels;
+use hanse_api::resources;
+use hanse_api::resources::node_provider::{Metal3Provider, ProviderNodeType};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const HOSTS: Resource = Resource {
+    api: "/apis/metal3.io/v1alpha1",
+    plural: "baremetalhosts",
+};
+/// Prefix of the key of a claim's choice. The UID of the claim follows.
+const PREFIX: &str = "host.";
+/// The properties that describe the image, with their fields in `spec.image`.
+const IMAGE_PROPERTIES: [(&str, &str); 4] = [
+    ("metal3.vcluster.com/image-url", "url"),
+    ("metal3.vcluster.com/image-checksum", "checksum"),
+    ("metal3.vcluster.com/image-checksum-type", "checksumType"),
+    ("metal3.vcluster.com/image-format", "format"),
+];
+/// Annotations of hosts that must not be claimed.
+const UNUSABLE_ANNOTATIONS: [&str; 3] = [
+    "baremetalhost.metal3.io/detached",
+    "baremetalhost.metal3.io/paused",
+    "capi.metal3.io/unhealthy",
+];
+/// Maximum number of hosts that one call tries while other claims take them first.
+const MAX_CHOICES: usize = 20;
+/// Maximum time for a host to be provisioned or cleaned.
+const TIMEOUT: Duration = Duration::from_secs(60 * 60);
+
+/// A version of a free host.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Choice {
+    name: String,
+    resource_version: String,
+}
+
+pub(crate) struct Metal3 {
+    spec: Metal3Provider,
+    properties: Labels,
+    namespace: Namespace,
+    records: Arc<dyn Records>,
+}
+
+impl Metal3 {
+    pub(crate) fn new(object: &resources::NodeProvider, spec: &Metal3Provider, deps: ProviderDeps) -> Self {
+        Self {
+            spec: spec.clone(),
+            properties: object.spec.properties.clone(),
+            namespace: Namespace::new(object, &spec.cluster_ref, &deps),
+            records: deps.records,
+        }
+    }
+
+    async fn find(&self, claim_uid: &str) -> Result<Option<Value>, ProviderError> {
+        let hosts = self.namespace.owned(HOSTS, Some(claim_uid)).await?;
+        Ok(hosts.into_iter().find(is_consumed_by_its_claim))
+    }
+
+    /// Returns the spec of a claimed host. It takes the image only from the administrator's properties.
+    fn host_spec(&self, declared: &ProviderNodeType, request: &MachineRequest) -> Result<Value, ProviderError> {
+        let mut image = Map::new();
+        for (property, field) in IMAGE_PROPERTIES {
+            if let Some(value) = declared.properties.get(property).or(self.properties.get(property)) {
+                image.insert(field.to_owned(), json!(value));
+            }
+        }
+        if !image.contains_key("url") {
+            let message = "the node type has no image; set the property metal3.vcluster.com/image-url";
+            return Err(ProviderError::Invalid(message.to_owned()));
+        }
+        let claim = &request.claim.metadata;
+        let secret = json!({ "name": object_name(&claim.uid), "namespace": self.namespace.name() });
+        Ok(json!({
+            "consumerRef": {
+                "apiVersion": "management.loft.sh/v1",
+                "kind": "NodeClaim",
+                "namespace": claim.namespace,
+                "name": claim.name,
+                "uid": claim.uid,
+            },
+            "image": image,
+            "userData": (!request.user_data.is_empty()).then_some(secret),
+            "online": true,
+            // The next claim may belong to another tenant.
+            "automatedCleaningMode": "metadata",
+        }))
+    }
+
+    async fn choose(&self, declared: &ProviderNodeType, claim_uid: &str) -> Result<Choice, ProviderError> {
+        let selector = declared.bare_metal_hosts.clone().unwrap_or_default().selector;
+        let terms = Vec::from_iter(
+            selector
+                .match_labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        );
+        let hosts = self.namespace.list(HOSTS, &terms.join(",")).await?;
+        // Each claim prefers other hosts, so the claims of a gang rarely compete, and a faulty host is not always first.
+        let rank = |host: &&Value| Sha256::digest(format!("{claim_uid}/{}", namespace::name(host))).to_vec();
+        let Some(host) = hosts.iter().filter(|host| is_free(host)).min_by_key(rank) else {
+            return Err(ProviderError::NoCapacity(format!(
+                "none of the {} BareMetalHosts that bareMetalHosts.selector matches is available",
+                hosts.len()
+            )));
+        };
+        Ok(Choice {
+            name: namespace::name(host).to_owned(),
+            resource_version: text(&host["metadata"]["resourceVersion"]).to_owned(),
+        })
+    }
+
+    async fn claim_host(&self, request: &MachineRequest) -> Result<(), ProviderError> {
+        let uid = request.claim.metadata.uid.as_str();
+        let declared = request.declared_type(&self.spec.node_types)?;
+        let (spec, key) = (self.host_spec(declared, request)?, format!("{PREFIX}{uid}"));
+        for _ in 0..=MAX_CHOICES {
+            let record = self.records.get(&key).await?;
+            if let Some(record) = &record {
+                let choice: Choice = records::decode(&key, record)?;
+                if !request.user_data.is_empty() {
+                    let secret = self.namespace.user_data_secret(uid, "userData", &request.user_data);
+                    self.namespace.create(SECRETS, secret).await?;
+                }
+                let metadata =
+                    json!({ "resourceVersion": choice.resource_version, "labels": self.namespace.labels(uid) });
+                let patch = json!({ "metadata": metadata, "spec": spec });
+                if self.namespace.patch(HOSTS, &choice.name, patch).await? || self.find(uid).await?.is_some() {
+                    return Ok(());
+                }
+            }
+            let choice = records::encode(&self.choose(declared, uid).await?)?;
+            self.records
+                .put(&key, choice, record.map(|record| record.revision))
+                .await?;
+        }
+        Err(ProviderError::Failed(
+            "other claims took each BareMetalHost first; the next attempt chooses again".to_owned(),
+        ))
+    }
+
+    async fn provision(&self, request: &MachineRequest, operation: &Operation) -> Result<Machine, ProviderError> {
+        let uid = request.claim.metadata.uid.as_str();
+        if self.find(uid).await?.is_none() {
+            self.claim_host(request).await?;
+        }
+        let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
+        loop {
+            let Some(host) = self.find(uid).await? else {
+                let message = "the BareMetalHost was removed or reassigned while it was being provisioned";
+                return Err(ProviderError::Failed(message.to_owned()));
+            };
+            poll.observe(progress(&host));
+            if state(&host) == "provisioned" {
+                return Ok(self.describe(&host));
+            }
+            if host["status"]["operationalStatus"] == "error" {
+                // The operator's message can contain the addresses of the management network.
+                return Err(ProviderError::Failed(format!(
+                    "the BareMetalHost {} reports {:?}; read its status.errorMessage in the cluster",
+                    namespace::name(&host),
+                    text(&host["status"]["errorType"])
+                )));
+            }
+            poll.pause().await?;
+        }
+    }
+
+    async fn release(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
+        let mut poll = self.namespace.poll(TIMEOUT, operation.log.clone());
+        while let Some(host) = self.namespace.owned(HOSTS, Some(claim_uid)).await?.pop() {
+            poll.observe(progress(&host));
+            if let Some(patch) = release_patch(&host) {
+                // After a conflict, the next round reads the host again.
+                self.namespace.patch(HOSTS, namespace::name(&host), patch).await?;
+            }
+            poll.pause().await?;
+        }
+        self.namespace.delete(SECRETS, &object_name(claim_uid)).await?;
+        self.records.delete(&format!("{PREFIX}{claim_uid}")).await
+    }
+
+    fn describe(&self, host: &Value) -> Machine {
+        let provider_id = (state(host) == "provisioned").then(|| self.namespace.provider_id("metal3", host));
+        Machine {
+            claim_uid: namespace::claim_uid(host).to_owned(),
+            provider_id: provider_id.unwrap_or_default(),
+            addresses: field_of_items(&host["status"]["hardware"]["nics"], "ip"),
+        }
+    }
+}
+
+fn state(host: &Value) -> &str {
+    text(&host["status"]["provisioning"]["state"])
+}
+
+fn progress(host: &Value) -> String {
+    format!("The BareMetalHost {} is {}", namespace::name(host), state(host))
+}
+
+/// Returns true if a host has no image on it. Older operators call this state `ready`.
+fn is_clean(host: &Value) -> bool {
+    matches!(state(host), "available" | "ready")
+}
+
+fn is_consumed_by_its_claim(host: &Value) -> bool {
+    host["spec"]["consumerRef"]["uid"] == namespace::claim_uid(host)
+}
+
+fn is_free(host: &Value) -> bool {
+    let (metadata, spec) = (&host["metadata"], &host["spec"]);
+    is_clean(host)
+        && host["status"]["operationalStatus"] == "OK"
+        && metadata["deletionTimestamp"].is_null()
+        && metadata["labels"][CLAIM_LABEL].is_null()
+        && UNUSABLE_ANNOTATIONS
+            .iter()
+            .all(|key| metadata["annotations"][*key].is_null())
+        && ["consumerRef", "image", "customDeploy"]
+            .iter()
+            .all(|field| spec[*field].is_null())
+        && spec["externallyProvisioned"] != true
+}
+
+/// Returns the next step in the release of a host, or `None` while the operator cleans it.
+fn release_patch(host: &Value) -> Option<Value> {
+    let version = &host["metadata"]["resourceVersion"];
+    let unlabelled = json!({ "resourceVersion": version, "labels": { PROVIDER_LABEL: null, CLAIM_LABEL: null } });
+    if !is_consumed_by_its_claim(host) {
+        // An administrator has given the host to another consumer, whose image must stay.
+        Some(json!({ "metadata": unlabelled }))
+    } else if !host["spec"]["image"].is_null() {
+        Some(json!({ "metadata": { "resourceVersion": version }, "spec": { "image": null, "userData": null } }))
+    } else {
+        let spec = json!({ "consumerRef": null, "userData": null, "online": false });
+        is_clean(host).then(|| json!({ "metadata": unlabelled, "spec": spec }))
+    }
+}
+
+#[async_trait]
+impl NodeProvider for Metal3 {
+    async fn create(&self, request: &MachineRequest, operation: &Operation) -> Result<Machine, ProviderError> {
+        operation.run(self.provision(request, operation)).await?
+    }
+
+    async fn delete(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
+        operation.run(self.release(claim_uid, operation)).await?
+    }
+
+    async fn list(&self) -> Result<Vec<Machine>, ProviderError> {
+        // A claim without a host may still have a Secret.
+        let mut machines = BTreeMap::new();
+        for key in self.records.list(PREFIX).await?.into_keys() {
+            let machine = Machine {
+                claim_uid: key.trim_start_matches(PREFIX).to_owned(),
+                ..Machine::default()
+            };
+            machines.insert(machine.claim_uid.clone(), machine);
+        }
+        for host in self.namespace.owned(HOSTS, None).await? {
+            machines.insert(namespace::claim_uid(&host).to_owned(), self.describe(&host));
+        }
+        Ok(machines.into_values().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(state: &str, spec: Value) -> Value {
+        let status = json!({ "operationalStatus": "OK", "provisioning": { "state": state } });
+        json!({ "metadata": { "resourceVersion": "7" }, "spec": spec, "status": status })
+    }
+
+    #[test]
+    fn only_a_clean_and_unused_host_is_free() {
+        assert!(is_free(&host("available", json!({}))));
+        assert!(!is_free(&host("deprovisioning", json!({}))));
+        assert!(!is_free(&host(
+            "available",
+            json!({ "consumerRef": { "kind": "Metal3Machine" } })
+        )));
+        assert!(!is_free(&host("available", json!({ "image": { "url": "x" } }))));
+        let mut changed = host("available", json!({}));
+        changed["status"]["operationalStatus"] = json!("error");
+        assert!(!is_free(&changed));
+        let mut changed = host("available", json!({}));
+        changed["metadata"]["annotations"] = json!({ "baremetalhost.metal3.io/paused": "" });
+        assert!(!is_free(&changed));
+    }
+
+    #[test]
+    fn host_is_given_up_only_after_it_is_clean() {
+        let step = |state: &str, consumer: &str, image: Value| {
+            let mut host = host(state, json!({ "consumerRef": { "uid": consumer }, "image": image }));
+            host["metadata"]["labels"] = json!({ CLAIM_LABEL: "u" });
+            release_patch(&host).map(|patch| patch["spec"].clone())
+        };
+        let image = json!({ "url": "x" });
+        let removal = json!({ "image": null, "userData": null });
+        assert_eq!(step("provisioned", "u", image.clone()), Some(removal));
+        assert_eq!(step("provisioned", "u", Value::Null), None);
+        assert_eq!(step("deprovisioning", "u", Value::Null), None);
+        assert_eq!(step("available", "u", Value::Null).unwrap()["online"], false);
+        assert_eq!(step("provisioned", "other", image), Some(Value::Null));
+    }
+}

@@ -1,0 +1,200 @@
+//! Runs a program in a process group that cannot outlive the server.
+
+use crate::provider::ProviderError;
+use futures::future::BoxFuture;
+use hanse_runtime::clock::{Clock, timeout};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::io;
+use std::pin::pin;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
+
+/// Time between SIGINT and SIGKILL, in which OpenTofu stops its plugins and saves the state.
+const STOP_GRACE: Duration = Duration::from_secs(30);
+/// Time to wait for the end of the output after the program has ended. A daemon may have inherited the pipe.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum length of a line in bytes. A longer one is omitted, because cutting it could leave a part of a secret.
+const MAX_LINE_BYTES: u64 = 256 << 10;
+const OMITTED_LINE: &str = "(a line that is too long was omitted)";
+
+/// Receives the lines that a program prints.
+pub(super) trait LineSink: Send {
+    fn push(&mut self, line: &str);
+}
+
+/// A process group, which is killed on drop.
+///
+/// Its leader is a shell that reads from a pipe, and kills the group when the pipe is closed. The kernel closes it
+/// however the server ends. Unlike `PR_SET_PDEATHSIG`, this also reaches plugins and provisioners.
+struct Group {
+    leader: Child,
+}
+
+impl Group {
+    fn start() -> io::Result<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", "read -r line; kill -s KILL 0"]).env_clear();
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let leader = shell.process_group(0).spawn()?;
+        Ok(Self { leader })
+    }
+
+    /// Returns the ID of the group. The leader is not reaped before the drop, so no other group can get the same ID.
+    fn id(&self) -> io::Result<Pid> {
+        pid(&self.leader).ok_or_else(|| io::Error::other("the leader of the process group has ended"))
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let kill = |id| kill_process_group(id, Signal::KILL).map_err(io::Error::from);
+        if let Err(error) = self.id().and_then(kill) {
+            tracing::warn!(%error, "cannot kill the processes of an OpenTofu run");
+        }
+    }
+}
+
+fn pid(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
+}
+
+/// Runs `command`, and passes its standard output and standard error to `sink`.
+///
+/// When `stop` completes, the program is interrupted, and that error is returned. When the program ends or this future
+/// is dropped, all processes that remain in its group are killed.
+pub(super) async fn run(
+    command: Command,
+    stop: BoxFuture<'_, ProviderError>,
+    clock: &dyn Clock,
+    sink: &mut dyn LineSink,
+) -> Result<ExitStatus, ProviderError> {
+    let (group, child, output) = spawn(command).map_err(process_error)?;
+    let mut reading = pin!(read_lines(output, sink));
+    let mut waiting = pin!(wait(group, child, stop, clock));
+    tokio::select! {
+        read = &mut reading => {
+            let status = waiting.await?;
+            read.map(|()| status).map_err(process_error)
+        }
+        status = &mut waiting => {
+            let read = timeout(clock, DRAIN_TIMEOUT, reading).await.unwrap_or(Ok(()));
+            read.map_err(process_error).and(status)
+        }
+    }
+}
+
+/// Starts the program. It takes the command, whose copies of the pipe would otherwise keep the output open.
+fn spawn(mut command: Command) -> io::Result<(Group, Child, pipe::Receiver)> {
+    let group = Group::start()?;
+    let (reader, writer) = io::pipe()?;
+    command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
+    let child = command.process_group(group.id()?.as_raw_nonzero().get()).spawn()?;
+    Ok((group, child, pipe::Receiver::from_owned_fd(reader.into())?))
+}
+
+async fn wait(
+    group: Group,
+    mut child: Child,
+    stop: BoxFuture<'_, ProviderError>,
+    clock: &dyn Clock,
+) -> Result<ExitStatus, ProviderError> {
+    let reason = tokio::select! {
+        status = child.wait() => return status.map_err(process_error),
+        reason = stop => reason,
+    };
+    // Only the program gets the signal. If its plugins got it too, they could end before they report a new resource.
+    if let Some(Err(error)) = pid(&child).map(|pid| kill_process(pid, Signal::INT)) {
+        tracing::warn!(%error, "cannot interrupt OpenTofu");
+    }
+    if timeout(clock, STOP_GRACE, child.wait()).await.is_err() {
+        tracing::warn!("OpenTofu did not stop after an interrupt, and is killed");
+    }
+    drop(group);
+    child.wait().await.map_err(process_error)?;
+    Err(reason)
+}
+
+async fn read_lines(output: impl AsyncRead + Unpin, sink: &mut dyn LineSink) -> io::Result<()> {
+    let mut output = BufReader::new(output);
+    let (mut line, mut is_omitting) = (Vec::new(), false);
+    loop {
+        line.clear();
+        let size = (&mut output).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await?;
+        if size == 0 {
+            return Ok(());
+        }
+        let is_cut = size as u64 == MAX_LINE_BYTES && line.last() != Some(&b'\n');
+        match (is_omitting, is_cut) {
+            (false, false) => sink.push(String::from_utf8_lossy(&line).trim_end()),
+            (false, true) => sink.push(OMITTED_LINE),
+            (true, _) => {}
+        }
+        is_omitting = is_cut;
+    }
+}
+
+fn process_error(error: io::Error) -> ProviderError {
+    ProviderError::Failed(format!("cannot run a program on the server: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+    use hanse_runtime::clock::testing::ManualClock;
+    use tokio::sync::mpsc;
+
+    impl LineSink for Vec<String> {
+        fn push(&mut self, line: &str) {
+            Vec::push(self, line.to_owned());
+        }
+    }
+
+    impl LineSink for mpsc::Sender<String> {
+        fn push(&mut self, line: &str) {
+            self.try_send(line.to_owned()).unwrap();
+        }
+    }
+
+    fn shell(script: &str) -> Command {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", script]);
+        command
+    }
+
+    #[tokio::test]
+    async fn long_line_is_omitted_completely() {
+        let output = format!("first\n{}secret\nlast", "x".repeat(600 << 10));
+        let mut lines: Vec<String> = Vec::new();
+        read_lines(output.as_bytes(), &mut lines).await.unwrap();
+        assert_eq!(lines, ["first", OMITTED_LINE, "last"]);
+    }
+
+    #[tokio::test]
+    async fn group_ends_when_its_pipe_is_closed() {
+        let (mut group, mut child, mut output) = spawn(shell("sleep 600 & sleep 600")).unwrap();
+        drop(group.leader.stdin.take());
+        assert!(!child.wait().await.unwrap().success());
+        // The output ends only when the background process has ended too.
+        assert_eq!(output.read_to_end(&mut Vec::new()).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn program_that_ignores_the_interrupt_is_killed_after_the_grace_period() {
+        let clock = ManualClock::default();
+        let (mut sink, mut lines) = mpsc::channel::<String>(8);
+        let command = shell("trap 'echo interrupted' INT; echo ready; while :; do sleep 600 & wait; done");
+        let stop = clock.sleep(Duration::from_secs(1)).map(|()| ProviderError::Cancelled);
+        let steps = async {
+            assert_eq!(lines.recv().await.unwrap(), "ready");
+            clock.advance(Duration::from_secs(1));
+            assert_eq!(lines.recv().await.unwrap(), "interrupted");
+            clock.advance(STOP_GRACE);
+        };
+        let (result, ()) = tokio::join!(run(command, stop.boxed(), &clock, &mut sink), steps);
+        assert_eq!(result, Err(ProviderError::Cancelled));
+    }
+}
