@@ -49,10 +49,10 @@ pub(super) fn pack(
 ) -> Packing {
     let packer = Packer::new(shapes, catalog, offerings, demand);
     let cheapest = packer.run(Goal::Cheapest, effort);
-    if cheapest.is_cut_short || packer.items.iter().all(|item| cheapest.left[*item].1 == 0) {
+    if cheapest.is_cut_short || packer.candidates.iter().all(|c| cheapest.headroom.permits(c.offering)) {
         return cheapest;
     }
-    // A limit was reached. If it counts nodes, larger ones hold more pods.
+    // A limit was reached. If it counts nodes, larger ones may hold more pods, or cost less than the fallback did.
     let densest = packer.run(Goal::Densest, effort);
     match (densest.pods_left(), densest.cost) < (cheapest.pods_left(), cheapest.cost) {
         true => densest,
