@@ -42,6 +42,10 @@ const PRIORITY_INTERACTIVE: i32 = 1;
 /// Priority of the control stream, which is above all others.
 pub(crate) const PRIORITY_CONTROL: i32 = 2;
 
+/// Initial stream limit of a peer that opens relayed connections. A limit grows when three quarters of it are in use,
+/// and the control stream would keep a lower one from getting there.
+const RELAY_INITIAL_STREAMS: u32 = 32;
+
 /// Minimum time for which a draining server rejects calls before it closes its connections.
 const DRAIN_NOTICE: Duration = Duration::from_millis(250);
 

@@ -4,7 +4,7 @@
 //! streams have grammars in which a report, a store call or an intent is a protocol violation.
 
 use super::renewal::AgentCertificate;
-use super::{Hub, Inner, PRIORITY_CONTROL};
+use super::{Hub, Inner, PRIORITY_CONTROL, RELAY_INITIAL_STREAMS};
 use crate::error::{DialError, TunnelError, printable};
 use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
@@ -319,6 +319,7 @@ async fn next_certificate(inner: &Inner, certificate: &AgentCertificate) -> Stri
 async fn accept(inner: &Arc<Inner>, events: &Arc<dyn NodeEvents>, session: &Arc<Session>) -> Result<(), TunnelError> {
     // QUIC's own limit does not bound the tasks: a stream that the node has reset no longer counts.
     let permits = Arc::new(Semaphore::new(NODE_STREAMS_MAX as usize));
+    session.conn.set_stream_limit(RELAY_INITIAL_STREAMS);
     loop {
         let ((send, recv), guard) = session.conn.accept(2 * NODE_STREAMS_MAX).await?;
         let permit = Arc::clone(&permits).try_acquire_owned().ok();

@@ -1,7 +1,7 @@
 //! Lifecycle of one agent connection at the server.
 
 use super::renewal::AgentCertificate;
-use super::{Inner, PRIORITY_CONTROL, nodes};
+use super::{Inner, PRIORITY_CONTROL, RELAY_INITIAL_STREAMS, nodes};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
@@ -200,6 +200,9 @@ impl Inner {
         if session.protocol == Protocol::Store {
             session.conn.set_stream_limit(self.settings.store_streams);
         } else {
+            if session.level >= wire::RELAY_LEVEL {
+                session.conn.set_stream_limit(RELAY_INITIAL_STREAMS);
+            }
             self.changes.send_modify(|n| *n += 1);
         }
         Ok(())
@@ -330,8 +333,7 @@ async fn read_control(mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelErr
 /// Accepts the streams that the agent opens: reports, relayed connections or store calls. The stream limit bounds their
 /// concurrency.
 async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelError> {
-    // Reports are small and rare, so a higher stream limit would only help a misbehaving agent that
-    // cannot relay.
+    // An agent that cannot relay sends only reports, which are rare.
     let stream_limit = if session.protocol == Protocol::Store || session.level >= wire::RELAY_LEVEL {
         hub.settings.streams_max
     } else {
