@@ -53,3 +53,41 @@ fn not_accepting(reason: &dyn std::fmt::Display) -> DialError {
         "the API server of the tenant cluster does not accept connections: {reason}"
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api_proxy::ApiTarget;
+    use hanse_api::intent::TenantPki;
+    use hanse_runtime::clock::SystemClock;
+    use hanse_runtime::pki::Ca;
+    use hanse_runtime::supervisor::Supervisor;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    #[tokio::test]
+    async fn node_reaches_an_api_server_only_while_it_serves() {
+        let (clock, targets) = (SystemClock::shared(), Targets::default());
+        let pair = Ca::generate("t1", 1, clock.wall()).unwrap().key_pair();
+        let pki = TenantPki {
+            ca: pair.clone(),
+            admin: pair.clone(),
+            controller_manager: pair.clone(),
+            scheduler: pair.clone(),
+            kubelet_client: pair.clone(),
+            service_account: pair,
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let target = targets.set(ApiTarget::new("t1", address, &pki, clock.clone(), Supervisor::default()).unwrap());
+        assert!(dial_api_server(&targets, "t1", &*clock).await.is_err());
+        target.open();
+        assert!(dial_api_server(&targets, "t2", &*clock).await.is_err());
+        let mut upstream = dial_api_server(&targets, "t1", &*clock).await.unwrap();
+        upstream.io.write_u8(7).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().0.read_u8().await.unwrap(), 7);
+        assert!((&mut upstream.until).now_or_never().is_none());
+        targets.remove("t1");
+        assert!(upstream.until.now_or_never().is_some());
+    }
+}

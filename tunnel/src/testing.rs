@@ -241,6 +241,15 @@ impl TestPki {
         self.issue(&Identity::Agent(cluster.to_owned()))
     }
 
+    /// Issues credentials for the node of the claim with this UID.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate cannot be issued.
+    pub fn node(&self, claim: &str) -> Result<Credentials, TunnelError> {
+        self.issue(&Identity::Node(claim.to_owned()))
+    }
+
     fn issue(&self, identity: &Identity) -> Result<Credentials, TunnelError> {
         let spec = LeafSpec {
             common_name: identity.to_string(),

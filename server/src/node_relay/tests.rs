@@ -1,1 +1,313 @@
 //! Tests of the relay with a real hub, agents and nodes on loopback.
+
+use super::*;
+use bytes::Bytes;
+use hanse_nodes::credentials::{Issuer, MANUAL_TOKEN_LIFETIME};
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::cpu_isolation::CpuIsolation;
+use hanse_runtime::pki::{generate_key_pair, sha256_hex};
+use hanse_runtime::rng::SystemRng;
+use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use hanse_tunnel::testing::TestPki;
+use hanse_tunnel::{
+    AgentEvents, AgentHub, Body, Credentials, Dialer, DialerConfig, EnrolledAgent, HubConfig, RequestHead,
+    ServerAddress, ServerEvents, Servers, Settings, StoreHead, TunnelDeps, TunnelError, UpgradeOutcome, Uplink,
+    enrol_node,
+};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+
+async fn soon<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap()
+}
+
+/// The host and epoch of each tenant. Only `t1` has keys.
+struct Placement {
+    hosts: Mutex<BTreeMap<String, (String, u64)>>,
+    sealed_pki: String,
+}
+
+impl Tenants for Placement {
+    fn host(&self, tenant: &str) -> Option<(String, u64)> {
+        self.hosts.lock().unwrap().get(tenant).cloned()
+    }
+
+    fn settings(&self, tenant: &str) -> Option<(String, String)> {
+        (tenant == "t1").then(|| (self.sealed_pki.clone(), "172.20.0.0/16".to_owned()))
+    }
+}
+
+/// An agent or a node. Each connection to it starts with a line that says who was asked for what, and stays open.
+struct Peer(String);
+
+#[async_trait]
+impl AgentEvents for Peer {
+    async fn request(&self, _server: &str, _head: RequestHead, _body: Body) -> http::Response<Body> {
+        panic!("unexpected request")
+    }
+
+    async fn upgrade(&self, _server: &str, _head: RequestHead) -> UpgradeOutcome {
+        panic!("unexpected upgrade")
+    }
+
+    fn intent(&self, _server: &str, _intent: Bytes) {}
+
+    async fn dial(&self, head: DialHead) -> Result<Upstream, DialError> {
+        let (near, mut far) = tokio::io::duplex(1024);
+        let line = format!("{} {}{}\n", self.0, head.tenant, head.address);
+        far.write_all(line.as_bytes()).await.unwrap();
+        let until = Box::pin(async move {
+            let _open = far;
+            std::future::pending::<()>().await;
+        });
+        let io = TunnelIo::new(near);
+        Ok(Upstream { io, until })
+    }
+}
+
+struct NoStore;
+
+#[async_trait]
+impl ServerEvents for NoStore {
+    async fn report(&self, _cluster: &str, _report: Bytes) {}
+
+    async fn store_call(&self, _cluster: &str, _head: StoreHead, _body: Body) -> http::Response<Body> {
+        panic!("unexpected store call")
+    }
+
+    async fn enrol(&self, _token: &str, _csr_pem: &str) -> Result<EnrolledAgent, String> {
+        Err("not an agent's token".to_owned())
+    }
+}
+
+/// One server. The agent `eu` hosts the tenant `t1` at epoch 3, and `us` hosts `t2` at epoch 1.
+struct Fixture {
+    deps: TunnelDeps,
+    pki: TestPki,
+    hub: Hub,
+    objects: Objects,
+    issuer: Issuer,
+    placement: Arc<Placement>,
+    tenant_ca: String,
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let (clock, rng, supervisor) = (SystemClock::shared(), SystemRng::shared(), Supervisor::default());
+        let store = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: clock.clone(),
+            rng: rng.clone(),
+            supervisor: supervisor.clone(),
+        };
+        let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, store).unwrap());
+        let (pki, sealer) = (TestPki::new(clock.wall()).unwrap(), Sealer::from_key(&[7; 32]).unwrap());
+        let keys = tenant_pki::generate("t1", clock.wall()).unwrap();
+        let hosts = [("t1", "eu", 3), ("t2", "us", 1)].map(|(id, host, epoch)| (id.into(), (host.into(), epoch)));
+        let placement = Arc::new(Placement {
+            hosts: Mutex::new(BTreeMap::from(hosts)),
+            sealed_pki: tenant_pki::seal(&sealer, &*rng, "t1", &keys).unwrap(),
+        });
+        let config = HubConfig {
+            listen: "127.0.0.1:0".parse().unwrap(),
+            credentials: pki.server("s1").unwrap(),
+            version: "test".into(),
+            settings: Settings::default(),
+            cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),
+        };
+        let deps = TunnelDeps { clock, rng, supervisor };
+        let hub = Hub::start(config, deps.clone(), Arc::new(NoStore)).unwrap();
+        let ca = pki.authority().key_pair();
+        let relay = NodeRelay {
+            objects: objects.clone(),
+            tenants: placement.clone(),
+            ca: Arc::new(Ca::load(&ca.cert, &ca.key).unwrap()),
+            sealer: sealer.clone(),
+            clock: deps.clock.clone(),
+            metrics: Metrics::new(&Registry::new()),
+            from_node: Direction::new("from_node"),
+            to_node: Direction::new("to_node"),
+        };
+        relay.serve(&hub, &deps.supervisor);
+        let server = json!({ "spec": { "tunnel": hub.local_addr().unwrap().to_string() } });
+        create(&objects, ObjectKey::new(&SERVERS, "", "s1"), &server).await;
+        Self {
+            issuer: Issuer {
+                sealer,
+                rng: deps.rng.clone(),
+                ca_sha256: sha256_hex(&pki.ca().unwrap()),
+            },
+            tenant_ca: keys.ca.cert.clone(),
+            deps,
+            pki,
+            hub,
+            objects,
+            placement,
+        }
+    }
+
+    /// Creates the claim `name` of the tenant `t1`, with the UID `uid-<name>`.
+    async fn claim(&self, name: &str) -> EnrolmentToken {
+        let metadata = json!({ "namespace": "p", "name": name, "uid": format!("uid-{name}") });
+        let claim = json!({ "metadata": metadata, "spec": {}, "status": { "tenantUID": "t1" } });
+        create(&self.objects, ObjectKey::new(&NODE_CLAIMS, "p", name), &claim).await;
+        let (claim, now) = (serde_json::from_value(claim).unwrap(), self.deps.clock.wall());
+        let issued = self.issuer.issue(&self.objects, &claim, MANUAL_TOKEN_LIFETIME, now);
+        let (join, ops) = issued.await.unwrap();
+        self.objects.commit(ops).await.unwrap();
+        join.token
+    }
+
+    /// Enrols a new key.
+    async fn enrol(&self, token: &EnrolmentToken) -> Result<(Credentials, Bytes), TunnelError> {
+        let (address, key) = (self.hub.local_addr()?.to_string(), generate_key_pair().unwrap().key);
+        let node = enrol_node(&address, token, &key, &Settings::default(), &self.deps.clock).await?;
+        Ok((
+            Credentials::from_pem(&node.cert_pem, &key, &node.ca_pem)?,
+            node.join_info,
+        ))
+    }
+
+    async fn connect(&self, name: &str, credentials: Credentials) -> Dialer {
+        let server = ServerAddress {
+            name: "s1".into(),
+            address: self.hub.local_addr().unwrap().to_string(),
+        };
+        let config = DialerConfig {
+            servers: Servers {
+                all: vec![server],
+                ..Servers::default()
+            },
+            credentials,
+            version: "test".into(),
+            store: false,
+            local: None,
+            settings: Settings::default(),
+        };
+        let dialer = Dialer::start(config, self.deps.clone(), Arc::new(Peer(name.into()))).unwrap();
+        let mut changes = dialer.changes();
+        while dialer.connections().is_empty() {
+            soon(changes.changed()).await.unwrap();
+        }
+        dialer
+    }
+
+    async fn node(&self, name: &str) -> Dialer {
+        let (credentials, _) = self.enrol(&self.claim(name).await).await.unwrap();
+        self.connect(name, credentials).await
+    }
+
+    async fn agent(&self, cluster: &str) -> Dialer {
+        let mut changes = self.hub.changes();
+        let dialer = self.connect(cluster, self.pki.agent(cluster).unwrap()).await;
+        while !self.hub.sessions().iter().any(|session| session.cluster == cluster) {
+            soon(changes.changed()).await.unwrap();
+        }
+        dialer
+    }
+}
+
+async fn create(objects: &Objects, key: ObjectKey, value: &Value) {
+    let value = value.to_string().into();
+    objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+}
+
+/// Returns the first line of a connection, and the connection.
+async fn dial(dialer: &Dialer, head: DialHead) -> Result<(String, BufReader<TunnelIo>), DialError> {
+    let (mut io, mut line) = (BufReader::new(dialer.dial(head).await?), String::new());
+    soon(io.read_line(&mut line)).await.unwrap();
+    Ok((line.trim_end().to_owned(), io))
+}
+
+fn kubelet(tenant: &str, epoch: u64, node: &str) -> DialHead {
+    DialHead {
+        tenant: tenant.into(),
+        epoch,
+        node: node.into(),
+        address: "127.0.0.1:10250".into(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_joins_one_machine_and_reveals_no_key_of_the_tenant() {
+    let fixture = Fixture::new().await;
+    let token = fixture.claim("n1").await;
+    let (_, join_info) = fixture.enrol(&token).await.unwrap();
+    let node: NodeBootstrap = serde_json::from_slice(&join_info).unwrap();
+    assert_eq!((node.name.as_str(), node.cluster_dns.as_str()), ("n1", "172.20.0.10"));
+    assert_eq!(node.ca_pem, fixture.tenant_ca);
+    assert_eq!(node.servers.servers[0].name, "s1");
+    assert!(!String::from_utf8_lossy(&join_info).contains("PRIVATE KEY"));
+    let error = fixture.enrol(&token).await.unwrap_err();
+    assert!(
+        !error.retryable() && error.to_string().contains("used by another machine"),
+        "{error}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_current_host_reaches_a_node() {
+    let fixture = Fixture::new().await;
+    let (eu, us) = (fixture.agent("eu").await, fixture.agent("us").await);
+    let _nodes = (fixture.node("n1").await, fixture.node("n2").await);
+    assert_eq!(dial(&eu, kubelet("t1", 3, "n2")).await.unwrap().0, "n2 127.0.0.1:10250");
+    for (agent, head, retryable, want) in [
+        (&us, kubelet("t1", 3, "n1"), false, "does not host"),
+        (&eu, kubelet("t1", 2, "n1"), false, "does not host"),
+        (&eu, kubelet("t1", 4, "n1"), true, "does not know host epoch 4"),
+        (&us, kubelet("t2", 1, "n1"), true, "node n1 is not connected"),
+        (&eu, kubelet("t3", 3, "n1"), true, "knows of no host"),
+    ] {
+        let error = dial(agent, head).await.unwrap_err();
+        assert!(
+            error.retryable() == retryable && error.to_string().contains(want),
+            "{error:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_reaches_only_its_own_tenant_and_follows_it_to_another_host() {
+    let fixture = Fixture::new().await;
+    let (eu, _us) = (fixture.agent("eu").await, fixture.agent("us").await);
+    let (node, _sibling) = (fixture.node("n1").await, fixture.node("n2").await);
+    for head in [kubelet("t2", 1, ""), kubelet("t1", 3, "n2")] {
+        assert!(matches!(dial(&node, head).await, Err(DialError::Failed(_))));
+    }
+    let (line, mut to_api_server) = dial(&node, DialHead::default()).await.unwrap();
+    assert_eq!(line, "eu t1");
+    let (_, mut to_kubelet) = dial(&eu, kubelet("t1", 3, "n1")).await.unwrap();
+    let moved = ("us".to_owned(), 4);
+    fixture.placement.hosts.lock().unwrap().insert("t1".into(), moved);
+    assert!(soon(to_api_server.read_u8()).await.is_err());
+    assert!(soon(to_kubelet.read_u8()).await.is_err());
+    assert_eq!(dial(&node, DialHead::default()).await.unwrap().0, "us t1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_the_claim_or_the_credential_disconnects_only_that_node() {
+    let fixture = Fixture::new().await;
+    let (_eu, stays) = (fixture.agent("eu").await, fixture.node("n0").await);
+    for (name, key) in [
+        ("n1", ObjectKey::new(&NODE_CLAIMS, "p", "n1")),
+        ("n2", credentials::key("uid-n2")),
+    ] {
+        let node = fixture.node(name).await;
+        let (_, mut io) = dial(&node, DialHead::default()).await.unwrap();
+        let expected = fixture.objects.get(&key).await.unwrap().unwrap().revision;
+        fixture
+            .objects
+            .commit(vec![Op::Delete { key, expected }])
+            .await
+            .unwrap();
+        assert!(soon(io.read_u8()).await.is_err());
+        let mut revoked = node.revoked();
+        assert!(soon(revoked.wait_for(|revoked| *revoked)).await.is_ok());
+    }
+    assert_eq!(fixture.hub.node_count(), 1);
+    assert_eq!(dial(&stays, DialHead::default()).await.unwrap().0, "eu t1");
+}

@@ -3,6 +3,7 @@
 mod bodies;
 mod certificates;
 mod enrolment;
+mod nodes;
 mod relay;
 mod sessions;
 mod store;

@@ -1,1 +1,240 @@
 //! Tests of node credentials on an in-memory store.
+
+use super::*;
+use hanse_api::kinds::{NODE_CLAIMS, NODE_PROFILES};
+use hanse_api::resources::node_credential::TOKEN_REUSED;
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::pki::{Ca, csr_key_sha256, generate_csr, load_certs};
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
+use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use hanse_tunnel::{Identity, NodeGrant};
+use serde_json::{Value, json};
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
+use std::sync::Arc;
+
+const NOW: Timestamp = Timestamp::from_millis(1_700_000_000_000);
+const UID: &str = "0f8fad5b-d9cb-469f-a165-70867728950e";
+
+struct Fixture {
+    objects: Objects,
+    ca: Ca,
+    issuer: Issuer,
+    join: Join,
+}
+
+fn claim_key() -> ObjectKey {
+    ObjectKey::new(&NODE_CLAIMS, "p-ml", "gpu-1")
+}
+
+fn claim_json(uid: &str) -> Value {
+    json!({
+        "metadata": { "namespace": "p-ml", "name": "gpu-1", "uid": uid },
+        "spec": {
+            "profileRef": "gpu",
+            "nodeLabels": { "team": "ml", "tier": "claim" },
+            "taints": [{ "key": "gpu", "value": "claim" }],
+            "startupTaints": [{ "key": "driver" }],
+        },
+        "status": { "tenantUID": "t1" },
+    })
+}
+
+fn csr() -> String {
+    generate_csr("ignored").unwrap().1
+}
+
+/// Creates or replaces an object.
+async fn put(objects: &Objects, key: ObjectKey, value: &Value) {
+    let value = value.to_string().into();
+    let op = match objects.get(&key).await.unwrap() {
+        Some(stored) => Op::Update {
+            key,
+            value,
+            expected: stored.revision,
+        },
+        None => Op::Create { key, value },
+    };
+    objects.commit(vec![op]).await.unwrap();
+}
+
+impl Fixture {
+    async fn new() -> Self {
+        let deps = LocalStoreDeps {
+            writer: LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap(),
+            clock: SystemClock::shared(),
+            rng: SystemRng::shared(),
+            supervisor: Supervisor::default(),
+        };
+        let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps).unwrap());
+        let server = json!({ "spec": { "tunnel": "eu.example.com:8445" } });
+        put(&objects, ObjectKey::new(&SERVERS, "", "eu-1"), &server).await;
+        put(&objects, claim_key(), &claim_json(UID)).await;
+        let issuer = Issuer {
+            sealer: Sealer::from_key(&[7; 32]).unwrap(),
+            rng: SystemRng::shared(),
+            ca_sha256: "a".repeat(64),
+        };
+        let claim = serde_json::from_value(claim_json(UID)).unwrap();
+        let (join, ops) = issuer
+            .issue(&objects, &claim, MANUAL_TOKEN_LIFETIME, NOW)
+            .await
+            .unwrap();
+        objects.commit(ops).await.unwrap();
+        let ca = Ca::generate("test", 30, NOW).unwrap();
+        Self {
+            objects,
+            ca,
+            issuer,
+            join,
+        }
+    }
+
+    async fn enrol(&self, csr: &str, now: Timestamp) -> Result<Enrolment, CredentialError> {
+        enrol(
+            &self.objects,
+            (&self.ca, &self.issuer.sealer),
+            &self.join.token,
+            csr,
+            now,
+        )
+        .await
+    }
+
+    async fn grant(&self, csr: &str) -> Option<NodeGrant> {
+        let key_sha256 = csr_key_sha256(csr).unwrap();
+        authorize(&self.objects, UID, &key_sha256).await.unwrap()
+    }
+
+    async fn claim(&self) -> (NodeClaim, i64) {
+        let stored = self.objects.get(&claim_key()).await.unwrap().unwrap();
+        (serde_json::from_slice(&stored.value).unwrap(), stored.revision)
+    }
+}
+
+#[tokio::test]
+async fn user_data_stays_the_same_and_no_token_is_stored_in_the_clear() {
+    let fixture = Fixture::new().await;
+    let (objects, issuer) = (&fixture.objects, &fixture.issuer);
+    let added = json!({ "spec": { "tunnel": "us.example.com:8445" } });
+    put(objects, ObjectKey::new(&SERVERS, "", "us-1"), &added).await;
+    let enrolment = fixture.enrol(&csr(), NOW).await.unwrap();
+    let (claim, _) = fixture.claim().await;
+    let (again, ops) = issuer.issue(objects, &claim, Duration::ZERO, NOW).await.unwrap();
+    assert!(ops.is_empty());
+    assert_eq!(again.user_data(), fixture.join.user_data());
+
+    let stored = objects.get(&key(UID)).await.unwrap().unwrap();
+    let mut credential: NodeCredential = serde_json::from_slice(&stored.value).unwrap();
+    let token = bootstrap_token(&issuer.sealer, &credential).unwrap();
+    assert_eq!(token, enrolment.bootstrap.bootstrap_token);
+    assert_eq!(Vec::from_iter(token.split('.').map(str::len)), [6, 16]);
+    let visible = format!("{} {again:?}", String::from_utf8_lossy(&stored.value));
+    assert!(!visible.contains(again.token.secret()) && !visible.contains(&token[7..]));
+    credential.metadata.name = "another-claim".into();
+    assert!(bootstrap_token(&issuer.sealer, &credential).is_err());
+}
+
+#[tokio::test]
+async fn enrolment_names_the_claim_and_merges_its_profile() {
+    let fixture = Fixture::new().await;
+    let taints = json!([{ "key": "gpu", "value": "profile" }]);
+    let profile = json!({ "spec": { "nodeLabels": { "tier": "profile" }, "taints": taints } });
+    put(&fixture.objects, ObjectKey::new(&NODE_PROFILES, "", "gpu"), &profile).await;
+    let enrolment = fixture.enrol(&csr(), NOW).await.unwrap();
+    let identity = Identity::from_cert(&load_certs(&enrolment.cert_pem).unwrap()[0]).unwrap();
+    assert_eq!(identity, Identity::Node(UID.into()));
+    let node = enrolment.bootstrap;
+    assert_eq!((enrolment.tenant.as_str(), node.name.as_str()), ("t1", "gpu-1"));
+    assert_eq!(json!(node.labels), json!({ "team": "ml", "tier": "profile" }));
+    assert_eq!(
+        json!(node.taints),
+        json!([{ "key": "gpu", "value": "profile" }, { "key": "driver" }])
+    );
+}
+
+#[tokio::test]
+async fn second_machine_is_rejected_and_shown_on_the_claim_once() {
+    let fixture = Fixture::new().await;
+    let (first, second) = (csr(), csr());
+    let (a, b) = tokio::join!(fixture.enrol(&first, NOW), fixture.enrol(&second, NOW));
+    let (winner, loser, error) = match (a, b) {
+        (Ok(_), Err(error)) => (first, second, error),
+        (Err(error), Ok(_)) => (second, first, error),
+        _ => panic!("exactly one machine must join"),
+    };
+    assert!(matches!(error, CredentialError::Used(_)) && error.to_string().contains("hanse node token"));
+    let (claim, revision) = fixture.claim().await;
+    assert_eq!(claim.status.conditions[0].kind, TOKEN_REUSED);
+    assert!(fixture.enrol(&csr(), NOW).await.is_err());
+    assert_eq!(fixture.claim().await.1, revision);
+    assert_eq!(fixture.grant(&loser).await, None);
+    assert_eq!(fixture.grant(&winner).await.unwrap().tenant, "t1");
+    // The winner may have lost the response.
+    assert!(fixture.enrol(&winner, fixture.join.expires).await.is_ok());
+}
+
+#[tokio::test]
+async fn rejected_request_does_not_use_up_the_token() {
+    let fixture = Fixture::new().await;
+    let wrong = EnrolmentToken::compose(UID, "guess", &fixture.issuer.ca_sha256).unwrap();
+    let keys = (&fixture.ca, &fixture.issuer.sealer);
+    let guessed = enrol(&fixture.objects, keys, &wrong, &csr(), NOW).await;
+    assert!(matches!(guessed, Err(CredentialError::InvalidToken)));
+    let garbage = fixture.enrol("garbage", NOW).await;
+    assert!(matches!(garbage, Err(CredentialError::InvalidCsr(_))));
+    let late = fixture.enrol(&csr(), fixture.join.expires).await;
+    assert!(matches!(late, Err(CredentialError::Expired(_))));
+    assert_eq!(authorize(&fixture.objects, UID, "").await.unwrap(), None);
+    assert!(fixture.enrol(&csr(), NOW).await.is_ok());
+    assert!(fixture.claim().await.0.status.conditions.is_empty());
+}
+
+#[tokio::test]
+async fn key_outlasts_the_drain_but_not_its_claim() {
+    let fixture = Fixture::new().await;
+    let (objects, csr) = (&fixture.objects, csr());
+    let mut draining = claim_json(UID);
+    draining["metadata"]["deletionTimestamp"] = json!(NOW);
+    put(objects, claim_key(), &draining).await;
+    assert!(matches!(
+        fixture.enrol(&csr, NOW).await,
+        Err(CredentialError::InvalidToken)
+    ));
+    put(objects, claim_key(), &claim_json(UID)).await;
+    assert!(fixture.enrol(&csr, NOW).await.is_ok());
+    put(objects, claim_key(), &draining).await;
+    assert!(fixture.grant(&csr).await.is_some());
+
+    put(objects, claim_key(), &claim_json("same-name")).await;
+    assert_eq!(fixture.grant(&csr).await, None);
+    put(objects, claim_key(), &claim_json(UID)).await;
+    objects.commit(delete_ops(objects, UID).await.unwrap()).await.unwrap();
+    assert_eq!(fixture.grant(&csr).await, None);
+    assert!(matches!(
+        fixture.enrol(&csr, NOW).await,
+        Err(CredentialError::InvalidToken)
+    ));
+}
+
+#[test]
+fn script_passes_values_as_data_and_the_token_on_standard_input() {
+    let dir = tempfile::tempdir().unwrap();
+    for program in ["hanse", "kubelet", "containerd", "ip"] {
+        let path = dir.path().join(program);
+        std::fs::write(&path, "#!/bin/sh\nprintf '%s\\n' \"$@\" \"stdin: $(cat)\"\n").unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let hostile = "a'; echo $(id) `id` \"b:1";
+    let join = Join {
+        token: EnrolmentToken::compose(UID, "secret", &"a".repeat(64)).unwrap(),
+        servers: vec![hostile.into(), "[::1]:8445".into()],
+        expires: NOW,
+    };
+    let mut shell = Command::new("/bin/sh");
+    let output = shell.arg("-c").arg(join.user_data()).env("PATH", dir.path()).output();
+    let want = format!("node\njoin\n{hostile}\n[::1]:8445\nstdin: {}\n", join.token.text());
+    assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap(), want);
+}
