@@ -2,6 +2,7 @@
 //! requests, the reconcilers of what the agent maintains inside the tenant.
 
 use super::health::{self, Health, Probe};
+use super::nodes::NodeSyncer;
 use super::simulated_nodes::DesiredNodes;
 use super::{Host, objects, roles, secret_sync};
 use crate::api_proxy::{self, ApiTarget};
@@ -20,6 +21,7 @@ pub(crate) struct ApiTasks {
     admin: KeyPair,
     target: Arc<ApiTarget>,
     client: kube::Client,
+    client_without_retries: kube::Client,
     pub(crate) health: watch::Receiver<Health>,
     nodes: watch::Sender<DesiredNodes>,
     stop: CancellationToken,
@@ -70,6 +72,7 @@ impl ApiTasks {
             address,
             admin: pki.admin.clone(),
             client: health::renewing_client(&target, address, pki, None)?,
+            client_without_retries: health::client_without_retries(&target, address, pki)?,
             target,
             health,
             nodes,
@@ -131,6 +134,8 @@ impl ApiTasks {
         let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
         self.spawn(host, "objects", object_syncer.run(self.client.clone()));
         self.spawn(host, "secrets", secret_syncer.run(self.client.clone()));
+        let node_syncer = NodeSyncer::new(host, tenant, desired, &self.health);
+        self.spawn(host, "nodes", node_syncer.run(self.client_without_retries.clone()));
         host.targets.switch(self.target.clone())
     }
 

@@ -213,12 +213,34 @@ pub(super) fn renewing_client(
     pki: &TenantPki,
     read_timeout: Option<Duration>,
 ) -> Result<Client, AgentError> {
-    let mut current = client(target.tenant(), address, pki, read_timeout)?;
+    renewing(target, pki, move |tenant, pki| {
+        client(tenant, address, pki, read_timeout)
+    })
+}
+
+/// Builds a client like [`renewing_client`] that never repeats a request. The default client waits and retries after
+/// status 429, which is also how the API server refuses an eviction.
+pub(super) fn client_without_retries(
+    target: &Arc<ApiTarget>,
+    address: SocketAddr,
+    pki: &TenantPki,
+) -> Result<Client, AgentError> {
+    renewing(target, pki, move |tenant, pki| {
+        build_client(tenant, address, pki, None, false)
+    })
+}
+
+fn renewing(
+    target: &Arc<ApiTarget>,
+    pki: &TenantPki,
+    build: impl Fn(&str, &TenantPki) -> Result<Client, AgentError> + Send + 'static,
+) -> Result<Client, AgentError> {
+    let mut current = build(target.tenant(), pki)?;
     let (target, mut pki) = (Arc::clone(target), pki.clone());
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         if let Some(admin) = target.renewed_identity().filter(|admin| *admin != pki.admin) {
             pki.admin = admin;
-            match client(target.tenant(), address, &pki, read_timeout) {
+            match build(target.tenant(), &pki) {
                 Ok(renewed) => current = renewed,
                 Err(error) => tracing::error!(tenant = target.tenant(), %error, "cannot use a renewed certificate"),
             }
@@ -243,6 +265,16 @@ pub fn client(
     pki: &TenantPki,
     read_timeout: Option<Duration>,
 ) -> Result<Client, AgentError> {
+    build_client(tenant, address, pki, read_timeout, true)
+}
+
+fn build_client(
+    tenant: &str,
+    address: SocketAddr,
+    pki: &TenantPki,
+    read_timeout: Option<Duration>,
+    retries: bool,
+) -> Result<Client, AgentError> {
     // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
     let malformed = |fault: String| AgentError::Malformed {
@@ -256,6 +288,7 @@ pub fn client(
     let roots = load_certs(&pki.ca.cert).map_err(AgentError::keys(&format!("tenant {tenant}")))?;
     config.root_cert = Some(roots.iter().map(|cert| cert.to_vec()).collect());
     config.connect_timeout = Some(PROBE_TIMEOUT);
+    config.default_retry = retries;
     config.read_timeout = read_timeout;
     config.write_timeout = Some(BOOTSTRAP_TIMEOUT);
     config.auth_info.client_certificate_data = Some(STANDARD.encode(&pki.admin.cert));

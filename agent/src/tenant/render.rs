@@ -26,6 +26,10 @@ pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CI
 const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 /// Nodes with this label are simulated; others, such as private nodes, are left alone.
 pub const SIMULATED_LABEL: &str = "hanse.dev/simulated";
+/// Pod annotation: time for which a Job's pod runs on a simulated node, such as `90s` or `2h`.
+const DURATION_ANNOTATION: &str = "hanse.dev/simulated-duration";
+/// The same time for a pod without the annotation.
+const DEFAULT_JOB_MILLIS: u32 = 10_000;
 /// Time after which a node is considered lost. It exceeds two status heartbeats of a simulated node, which are ten
 /// minutes apart because each one writes to the replicated store.
 const NODE_GRACE_PERIOD: &str = "1500s";
@@ -271,6 +275,7 @@ impl RenderContext<'_> {
         };
         let log = self.pod_log_path();
         let mut documents = vec![
+            kind("Stage", job_stage()),
             kind("ClusterLogs", json!({ "logs": [{ "logsFile": log, "follow": true }] })),
             kind("ClusterAttach", json!({ "attaches": [{ "logsFile": log }] })),
             kind(
@@ -419,7 +424,7 @@ impl RenderContext<'_> {
             .tools
             .kwok
             .as_ref()
-            .filter(|_| self.intent.simulated_nodes > 0)?;
+            .filter(|_| self.intent.simulated_nodes > 0 || self.intent.private_nodes)?;
         let address = self.host_info.address;
         let mut args = vec![
             format!("--kubeconfig={}", self.kubeconfig_path("kwok").display()),
@@ -437,6 +442,43 @@ impl RenderContext<'_> {
         args.extend(configs.map(|path| format!("--config={}", path.display())));
         Some(self.spec(Component::Kwok, &kwok.program, args, vec![self.ports.kubelet]))
     }
+}
+
+/// Returns the kwok stage that completes a Job's pod after its simulated duration. Its weight makes kwok prefer it to
+/// the standard stage, which completes the pod at once.
+fn job_stage() -> serde_json::Value {
+    let status = "phase: Succeeded
+conditions:
+- {type: Ready, status: 'False', reason: PodCompleted}
+- {type: ContainersReady, status: 'False', reason: PodCompleted}
+containerStatuses:
+{{ range .status.containerStatuses }}
+- name: {{ Quote .name }}
+  image: {{ Quote .image }}
+  ready: false
+  restartCount: 0
+  state:
+    terminated:
+      reason: Completed
+      exitCode: 0
+      startedAt: {{ Quote $.status.startTime }}
+      finishedAt: {{ Quote Now }}
+{{ end }}
+";
+    json!({
+        "resourceRef": { "apiGroup": "v1", "kind": "Pod" },
+        "selector": { "matchExpressions": [
+            { "key": ".metadata.ownerReferences.[].kind", "operator": "In", "values": ["Job"] },
+            { "key": ".status.phase", "operator": "In", "values": ["Running"] },
+            { "key": ".metadata.deletionTimestamp", "operator": "DoesNotExist" },
+        ] },
+        "weight": 1,
+        "delay": {
+            "durationMilliseconds": DEFAULT_JOB_MILLIS,
+            "durationFrom": { "expressionFrom": format!(".metadata.annotations[\"{DURATION_ANNOTATION}\"]") },
+        },
+        "next": { "statusTemplate": status },
+    })
 }
 
 /// Returns the output of `kubectl logs` for any simulated pod, in the CRI log format.

@@ -1,8 +1,9 @@
-//! Simulated nodes of a tenant.
+//! The fixed simulated nodes of a tenant. Those of node claims belong to the module `nodes`.
 
 use super::bootstrap::create_if_absent;
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
+use hanse_api::nodes::labels::CLAIM_UID;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams};
@@ -41,7 +42,7 @@ enum NodeChange {
 /// Returns an error if a request to the API server fails.
 pub async fn reconcile(client: &Client, desired: &DesiredNodes) -> Result<(), kube::Error> {
     let api: Api<Node> = Api::all(client.clone());
-    let selector = ListParams::default().labels(&format!("{SIMULATED_LABEL}=true"));
+    let selector = ListParams::default().labels(&format!("{SIMULATED_LABEL}=true,!{CLAIM_UID}"));
     let present: BTreeMap<String, u32> = api
         .list(&selector)
         .await?

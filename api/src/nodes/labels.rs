@@ -8,6 +8,8 @@ pub const INSTANCE_TYPE: &str = "node.kubernetes.io/instance-type";
 pub const NODE_PROFILE: &str = "vcluster.com/node-profile";
 /// Node label: name of the pool.
 pub const NODE_POOL: &str = "karpenter.sh/nodepool";
+/// Node label: UID of the NodeClaim. The agent sets it, and deletes the node when that claim is gone.
+pub const CLAIM_UID: &str = "hanse.dev/node-claim-uid";
 /// Node label: [`ON_DEMAND`] (the default) or [`SPOT`].
 pub const CAPACITY_TYPE: &str = "karpenter.sh/capacity-type";
 /// Capacity type of machines that the provider does not take back.

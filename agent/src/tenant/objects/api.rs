@@ -1,7 +1,7 @@
 //! Requests to a tenant's API server. Its administrator can register webhooks and aggregated APIs, and so controls the
-//! responses. Each is bounded in time and size, and only metadata is decoded.
+//! responses. Each is bounded in time and size, and only the fields that the caller needs are decoded.
 
-use bytes::BytesMut;
+use crate::tenant::lines::Lines;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hanse_api::tenant_config::objects::ObjectId;
@@ -27,14 +27,19 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 const MAX_MESSAGE_CHARS: usize = 200;
 
 const JSON: &str = "application/json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 /// Characters that are escaped in a segment of a path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
+/// The media type and the body of a request.
+type Content<'a> = (&'a str, &'a Value);
+
 /// A failed request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ApiError {
+pub(crate) enum ApiError {
     #[error("{message} (status {code})")]
     Rejected { code: u16, message: String },
     #[error("the connection to the API server failed")]
@@ -46,7 +51,7 @@ pub(super) enum ApiError {
 }
 
 /// Turns the error for an object that does not exist into `None`.
-pub(super) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+pub(crate) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match result {
         Err(ApiError::Rejected { code: 404, .. }) => Ok(None),
         other => other.map(Some),
@@ -86,7 +91,7 @@ pub(super) struct Change {
 
 /// The resource that serves a kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Resource {
+pub(crate) struct Resource {
     /// Path of its group and version.
     prefix: String,
     plural: String,
@@ -95,7 +100,7 @@ pub(super) struct Resource {
 
 impl Resource {
     /// Returns a resource of the core group.
-    pub(super) fn core(plural: &str, is_namespaced: bool) -> Self {
+    pub(crate) fn core(plural: &str, is_namespaced: bool) -> Self {
         Self {
             prefix: "/api/v1".to_owned(),
             plural: plural.to_owned(),
@@ -104,12 +109,12 @@ impl Resource {
     }
 
     /// Returns the path of its objects in all namespaces.
-    pub(super) fn collection(&self) -> String {
+    pub(crate) fn collection(&self) -> String {
         format!("{}/{}", self.prefix, self.plural)
     }
 
     /// Returns the path of one object.
-    pub(super) fn path(&self, namespace: &str, name: &str) -> String {
+    pub(crate) fn path(&self, namespace: &str, name: &str) -> String {
         let (prefix, plural, name) = (&self.prefix, &self.plural, utf8_percent_encode(name, ESCAPED));
         if self.is_namespaced {
             format!(
@@ -124,13 +129,13 @@ impl Resource {
 
 /// Client of one tenant's API server.
 #[derive(Clone)]
-pub(super) struct TenantApi {
+pub(crate) struct TenantApi {
     client: Client,
     pub(super) clock: SharedClock,
 }
 
 impl TenantApi {
-    pub(super) const fn new(client: Client, clock: SharedClock) -> Self {
+    pub(crate) const fn new(client: Client, clock: SharedClock) -> Self {
         Self { client, clock }
     }
 
@@ -159,7 +164,7 @@ impl TenantApi {
         }))
     }
 
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
         self.call(Method::GET, path, JSON, None).await
     }
 
@@ -188,15 +193,43 @@ impl TenantApi {
     /// Applies an object, and takes over the fields that it sets. Returns the object's resource version.
     pub(super) async fn apply(&self, path: &str, body: &Value) -> Result<String, ApiError> {
         let path = format!("{path}?fieldManager=hanse&force=true");
-        let object: Object = self.call(Method::PATCH, &path, METADATA, Some(body)).await?;
+        let object: Object = self
+            .call(Method::PATCH, &path, METADATA, Some((APPLY_PATCH, body)))
+            .await?;
         Ok(object.metadata.resource_version)
     }
 
+    /// Sends a JSON merge patch (RFC 7386).
+    pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<(), ApiError> {
+        let patched = self.call(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await;
+        patched.map(|_object: IgnoredAny| ())
+    }
+
+    /// Creates an object.
+    pub(crate) async fn create(&self, path: &str, object: &Value) -> Result<(), ApiError> {
+        let created = self.call(Method::POST, path, JSON, Some((JSON, object))).await;
+        created.map(|_object: IgnoredAny| ())
+    }
+
     /// Deletes an object, unless it has been replaced by another of the same name.
-    pub(super) async fn delete(&self, path: &str, uid: &str) -> Result<(), ApiError> {
+    pub(crate) async fn delete(&self, path: &str, uid: &str) -> Result<(), ApiError> {
         let options = json!({ "preconditions": { "uid": uid }, "propagationPolicy": "Background" });
-        let deleted: Result<IgnoredAny, ApiError> = self.call(Method::DELETE, path, JSON, Some(&options)).await;
+        self.delete_with(path, &options).await
+    }
+
+    /// Deletes an object with the given `DeleteOptions`, if it exists.
+    pub(crate) async fn delete_with(&self, path: &str, options: &Value) -> Result<(), ApiError> {
+        let deleted: Result<IgnoredAny, ApiError> = self.call(Method::DELETE, path, JSON, Some((JSON, options))).await;
         optional(deleted).map(|_gone| ())
+    }
+
+    /// Starts a watch of whole objects. `path` includes the query.
+    pub(crate) async fn watch_objects(&self, path: &str) -> Result<Lines<Body>, ApiError> {
+        let started = timeout(&*self.clock, REQUEST_TIMEOUT, self.send(Method::GET, path, JSON, None)).await;
+        Ok(Lines::new(
+            started.unwrap_or(Err(ApiError::Timeout))?,
+            MAX_RESPONSE_BYTES,
+        ))
     }
 
     /// Starts a watch, of all objects or only of those with [`APPLIED_LABEL`]. The stream ends at the first error.
@@ -217,9 +250,9 @@ impl TenantApi {
         )
         .await;
         let body = started.unwrap_or(Err(ApiError::Timeout))?;
-        let changes = futures::stream::unfold((body, BytesMut::new()), |(mut body, mut buffer)| async move {
-            let change = next_change(&mut body, &mut buffer).await?;
-            Some((change, (body, buffer)))
+        let changes = futures::stream::unfold(Lines::new(body, MAX_RESPONSE_BYTES), |mut lines| async move {
+            let change = next_change(&mut lines).await?;
+            Some((change, lines))
         });
         Ok(changes.boxed())
     }
@@ -229,7 +262,7 @@ impl TenantApi {
         method: Method,
         path: &str,
         accept: &str,
-        body: Option<&Value>,
+        body: Option<Content<'_>>,
     ) -> Result<T, ApiError> {
         let exchange = async { read(self.send(method, path, accept, body).await?).await };
         let bytes = timeout(&*self.clock, REQUEST_TIMEOUT, exchange).await;
@@ -238,17 +271,19 @@ impl TenantApi {
     }
 
     /// Sends a request, and returns the body of a successful response.
-    async fn send(&self, method: Method, path: &str, accept: &str, body: Option<&Value>) -> Result<Body, ApiError> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<Content<'_>>,
+    ) -> Result<Body, ApiError> {
         #[derive(Default, Deserialize)]
         struct Status {
             message: String,
         }
-        let content_type = if method == Method::PATCH {
-            "application/apply-patch+yaml"
-        } else {
-            JSON
-        };
-        let bytes = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
+        let content_type = body.map_or(JSON, |(content_type, _)| content_type);
+        let bytes = body.map(|(_, body)| body.to_string().into_bytes()).unwrap_or_default();
         let request = http::Request::builder().method(method).uri(path);
         let request = request
             .header(ACCEPT, accept)
@@ -282,25 +317,14 @@ async fn read(body: Body) -> Result<bytes::Bytes, ApiError> {
 }
 
 /// Reads the next event of a watch. Returns `None` if the watch has ended or failed.
-async fn next_change(body: &mut Body, buffer: &mut BytesMut) -> Option<Change> {
+async fn next_change(lines: &mut Lines<Body>) -> Option<Change> {
     #[derive(Deserialize)]
     struct Event {
         #[serde(rename = "type")]
         kind: String,
         object: Object,
     }
-    let mut searched = 0;
-    while !buffer[searched..].contains(&b'\n') {
-        searched = buffer.len();
-        if searched > MAX_RESPONSE_BYTES {
-            return None;
-        }
-        if let Ok(data) = body.frame().await?.ok()?.into_data() {
-            buffer.extend_from_slice(&data);
-        }
-    }
-    let end = buffer.iter().position(|byte| *byte == b'\n')?;
-    let event: Event = serde_json::from_slice(&buffer.split_to(end + 1)).ok()?;
+    let event: Event = serde_json::from_slice(&lines.next().await.ok()??).ok()?;
     (event.kind != "ERROR").then(|| Change {
         is_deleted: event.kind == "DELETED",
         metadata: event.object.metadata,

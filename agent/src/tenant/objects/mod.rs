@@ -7,7 +7,7 @@
 //! - `inventory`: the list of applied objects, which is kept in the tenant cluster.
 //! - `applier`: one pass over the objects, and the watches that make the next one necessary.
 
-mod api;
+pub(super) mod api;
 mod applier;
 mod inventory;
 

@@ -1,0 +1,193 @@
+//! The two store calls: one streams the intent from a server, and the other delivers a report.
+
+use super::report::{Observed, Reporter};
+use super::session::{self, RETRY_MAX, Session};
+use crate::tenant::lines::{LineError, Lines};
+use hanse_api::nodes::intent::{NodesIntent, WATCH_PATH};
+use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
+use hanse_runtime::clock::timeout;
+use hanse_runtime::supervisor::error_chain;
+use hanse_tunnel::{Body, StoreHead, TunnelError, full_body};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum size of one intent in bytes.
+const MAX_INTENT_BYTES: usize = 16 << 20;
+/// Time within which a server must respond to a call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Number of consecutive failures that are not logged as warnings. A server may be restarting, or briefly lag behind.
+const QUIET_FAILURES: u32 = 3;
+/// Time between a change and its report, so that the pods of one job are usually planned together.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// Pause after a report, and its increase per KiB. The servers store each report.
+const REPORT_PAUSE: Duration = Duration::from_millis(150);
+const PAUSE_PER_KIB: Duration = Duration::from_millis(4);
+/// Interval at which the report is computed during a drain, whose end also depends on the time.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A failed call. It never quotes a response, which may contain bootstrap tokens.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error("no server accepts the call")]
+    Tunnel(#[from] TunnelError),
+    #[error("the server responded with status {0}")]
+    Rejected(http::StatusCode),
+    #[error("the server did not respond in time")]
+    Timeout,
+    #[error("the connection to the server ended")]
+    Closed,
+    #[error("a message is not understood; check that the agent and the servers have the same version")]
+    Malformed,
+}
+
+async fn call(session: &Session, path: &str, body: Vec<u8>) -> Result<Body, CallError> {
+    let head = StoreHead {
+        tenant: session.tenant.clone(),
+        epoch: session.epoch,
+        path: path.to_owned(),
+        headers: http::HeaderMap::new(),
+        needs_leader: false,
+    };
+    let response = timeout(
+        &*session.clock,
+        CALL_TIMEOUT,
+        session.uplink.store_call(head, full_body(body)),
+    )
+    .await;
+    let response = response.map_err(|_elapsed| CallError::Timeout)??;
+    if !response.status().is_success() {
+        return Err(CallError::Rejected(response.status()));
+    }
+    Ok(response.into_body())
+}
+
+fn log_failure(session: &Session, path: &str, failures: u32, error: &CallError) {
+    let (tenant, error) = (session.tenant.as_str(), error_chain(error));
+    if failures < QUIET_FAILURES {
+        tracing::debug!(tenant, path, error, "retrying a call for node pools");
+    } else {
+        tracing::warn!(tenant, path, error, "a call for node pools keeps failing");
+    }
+}
+
+/// Publishes the intents of a server until the future is dropped. The latest stays in effect while none is reachable.
+pub(super) async fn watch_intent(session: &Session) {
+    let mut backoff = session::backoff();
+    loop {
+        let started_at = session.clock.mono();
+        let Err(error) = receive_intents(session).await;
+        if session.clock.mono().saturating_sub(started_at) > 2 * RETRY_MAX {
+            backoff.reset();
+        }
+        log_failure(session, WATCH_PATH, backoff.attempts(), &error);
+        session.clock.sleep(backoff.next(&*session.rng)).await;
+    }
+}
+
+async fn receive_intents(session: &Session) -> Result<std::convert::Infallible, CallError> {
+    let mut lines = Lines::new(call(session, WATCH_PATH, Vec::new()).await?, MAX_INTENT_BYTES);
+    let mut is_first = true;
+    loop {
+        let line = match lines.next().await {
+            Ok(Some(line)) if line.trim_ascii().is_empty() => continue,
+            Ok(Some(line)) => line,
+            Ok(None) | Err(LineError::Connection) => return Err(CallError::Closed),
+            Err(LineError::TooLong) => return Err(CallError::Malformed),
+        };
+        let intent: NodesIntent = serde_json::from_slice(&line).map_err(|_may_quote_secret| CallError::Malformed)?;
+        session.intent.send_if_modified(|latest| {
+            let is_new = latest
+                .as_deref()
+                .is_none_or(|old| old.revision <= intent.revision && *old != intent);
+            if is_new {
+                *latest = Some(Arc::new(intent));
+            }
+            is_new
+        });
+        if std::mem::take(&mut is_first) {
+            session.connections.send_modify(|count| *count += 1);
+        }
+    }
+}
+
+/// Returns the report, and true if a node is being drained. Returns `None` while a part of the state is unknown.
+fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, bool)> {
+    let intent = session.intent.borrow().clone()?;
+    let (pods, nodes, refusals) = (session.pods.borrow(), session.nodes.borrow(), session.refusals.borrow());
+    let (daemon_sets, budgets) = (session.daemon_sets.borrow(), session.budgets.borrow());
+    if !(pods.is_synced && nodes.is_synced && daemon_sets.is_synced && budgets.is_synced) {
+        return None;
+    }
+    let observed = Observed {
+        intent: &intent,
+        pods: &pods,
+        nodes: &nodes,
+        daemon_sets: &daemon_sets,
+        budgets: &budgets,
+        refusals: &refusals,
+        now: session.clock.wall(),
+    };
+    let mut report = reporter.report(&observed);
+    report.intent_revision = *session.applied_revision.borrow();
+    Some((report, intent.nodes.iter().any(|node| node.drain.is_some())))
+}
+
+/// Sends a report, and returns the pause that must follow it.
+async fn send(session: &Session, report: &NodesReport) -> Result<Duration, CallError> {
+    let body = serde_json::to_vec(report).map_err(|_unlikely| CallError::Malformed)?;
+    let pause = REPORT_PAUSE + PAUSE_PER_KIB * u32::try_from(body.len() >> 10).unwrap_or(u32::MAX);
+    call(session, REPORT_PATH, body).await?;
+    Ok(pause)
+}
+
+/// Reports each new state until the future is dropped. After a reconnect, the state is reported even if it is the same.
+pub(super) async fn send_reports(session: &Session) {
+    let (mut pods, mut nodes) = (session.pods.subscribe(), session.nodes.subscribe());
+    let (mut daemon_sets, mut budgets) = (session.daemon_sets.subscribe(), session.budgets.subscribe());
+    let (mut intent, mut connections) = (session.intent.subscribe(), session.connections.subscribe());
+    let (mut applied, mut refusals) = (session.applied_revision.subscribe(), session.refusals.subscribe());
+    let (mut reporter, mut backoff) = (Reporter::default(), session::backoff());
+    let mut sent: Option<(u64, NodesReport)> = None;
+    loop {
+        pods.mark_unchanged();
+        nodes.mark_unchanged();
+        daemon_sets.mark_unchanged();
+        budgets.mark_unchanged();
+        intent.mark_unchanged();
+        applied.mark_unchanged();
+        refusals.mark_unchanged();
+        let connection = *connections.borrow_and_update();
+        let (built, mut pause) = session.measure(|| build(session, &mut reporter));
+        let is_draining = built.as_ref().is_some_and(|(_, is_draining)| *is_draining);
+        let current = built.map(|(report, _)| (connection, report));
+        if let Some(current) = current.filter(|current| sent.as_ref() != Some(current)) {
+            match send(session, &current.1).await {
+                Ok(after_report) => {
+                    backoff.reset();
+                    sent = Some(current);
+                    pause = pause.max(after_report);
+                }
+                Err(error) => {
+                    // The server may have stored it, so the previous report no longer counts as sent.
+                    sent = None;
+                    log_failure(session, REPORT_PATH, backoff.attempts(), &error);
+                    session.clock.sleep(pause.max(backoff.next(&*session.rng))).await;
+                    continue;
+                }
+            }
+        }
+        session.clock.sleep(pause).await;
+        tokio::select! {
+            _ = pods.changed() => {}
+            _ = nodes.changed() => {}
+            _ = daemon_sets.changed() => {}
+            _ = budgets.changed() => {}
+            _ = intent.changed() => {}
+            _ = connections.changed() => {}
+            _ = applied.changed() => {}
+            _ = refusals.changed() => {}
+            () = session.clock.sleep(DRAIN_INTERVAL), if is_draining => {}
+        }
+        session.clock.sleep(DEBOUNCE).await;
+    }
+}

@@ -1,0 +1,192 @@
+//! Records the notices of the intent as events on pending pods. Each event is a write to the replicated store, so only
+//! the oldest pods of a shape get one, at a limited rate.
+
+use super::session::{CONCURRENCY, Session};
+use super::summary::{Pod, hash};
+use super::table::Table;
+use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
+use futures::StreamExt;
+use hanse_api::Timestamp;
+use hanse_api::nodes::intent::PodNotice;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Pause after a round, and the maximum number of events in one.
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+const MAX_EVENTS: usize = 10;
+/// Maximum number of pods of one shape that get events.
+const MAX_PODS_PER_SHAPE: usize = 20;
+/// Time after which an event is repeated. The API server deletes events after an hour.
+const REPEAT_AFTER: Duration = Duration::from_secs(600);
+/// Minimum time between two events with the same reason for one pod, and before a failed event is sent again.
+const UPDATE_AFTER: Duration = Duration::from_secs(30);
+/// Maximum number of characters of a message.
+const MAX_MESSAGE_CHARS: usize = 1024;
+
+/// The latest event of a pod.
+struct Recorded {
+    reason: u64,
+    /// Hash of the message. `None` if the request has failed.
+    message: Option<u64>,
+    at: Timestamp,
+}
+
+impl Recorded {
+    fn is_due(&self, notice: &PodNotice, now: Timestamp) -> bool {
+        let is_same = self.message == Some(hash(&notice.message));
+        let interval = if is_same { REPEAT_AFTER } else { UPDATE_AFTER };
+        self.reason != hash(&notice.reason) || now.since(self.at) >= interval
+    }
+}
+
+/// An event to create.
+struct Event {
+    pod_uid: String,
+    namespace: String,
+    object: Value,
+}
+
+/// The latest event of each pending pod, by UID.
+#[derive(Default)]
+struct Recorder(BTreeMap<String, Recorded>);
+
+impl Recorder {
+    /// Returns the events of one round, and remembers them.
+    fn round(&mut self, notices: &[PodNotice], pods: &Table<Pod>, now: Timestamp) -> Vec<Event> {
+        let mut shapes = BTreeMap::from_iter(notices.iter().map(|notice| (&notice.shape, (notice, Vec::new()))));
+        let mut previous = std::mem::take(&mut self.0);
+        for (key, pod) in pods.entries().iter().filter(|(_, pod)| pod.node.is_empty()) {
+            self.0.extend(previous.remove_entry(&pod.uid));
+            if let Some((_, pods)) = shapes.get_mut(&pod.shape.id) {
+                pods.push((pod.created_at, key, &pod.uid));
+            }
+        }
+        let mut due = Vec::new();
+        for (notice, mut pods) in shapes.into_values() {
+            pods.sort_unstable();
+            for (rank, (_, key, uid)) in pods.into_iter().take(MAX_PODS_PER_SHAPE).enumerate() {
+                if self.0.get(uid).is_none_or(|recorded| recorded.is_due(notice, now)) {
+                    due.push((rank, key, uid, notice));
+                }
+            }
+        }
+        // Every shape gets its first event before any gets its second.
+        due.sort_by_key(|(rank, ..)| *rank);
+        let events = due.into_iter().take(MAX_EVENTS).map(|(_, key, uid, notice)| {
+            let recorded = Recorded {
+                reason: hash(&notice.reason),
+                message: Some(hash(&notice.message)),
+                at: now,
+            };
+            self.0.insert(uid.clone(), recorded);
+            event(key, uid, notice, now)
+        });
+        events.collect()
+    }
+}
+
+fn event(key: &str, uid: &str, notice: &PodNotice, now: Timestamp) -> Event {
+    let (namespace, name) = key.split_once('/').unwrap_or_default();
+    let kind = if notice.is_warning { "Warning" } else { "Normal" };
+    let message = String::from_iter(notice.message.chars().take(MAX_MESSAGE_CHARS));
+    let object = json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": { "namespace": namespace, "name": format!("{uid}.{:x}", now.as_millis()) },
+        "involvedObject": { "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid },
+        "type": kind,
+        "reason": notice.reason,
+        "message": message,
+        "source": { "component": "hanse-autoscaler" },
+        "firstTimestamp": now,
+        "lastTimestamp": now,
+        "count": 1,
+    });
+    Event {
+        pod_uid: uid.to_owned(),
+        namespace: namespace.to_owned(),
+        object,
+    }
+}
+
+/// Creates an event. Returns the error with the UID of the pod.
+async fn create(api: TenantApi, event: Event) -> Option<(String, ApiError)> {
+    let namespace = Resource::core("namespaces", false).path("", &event.namespace);
+    let created = api.create(&format!("{namespace}/events"), &event.object).await;
+    created.err().map(|error| (event.pod_uid, error))
+}
+
+/// Records events until the future is dropped.
+pub(super) async fn run(session: &Session) {
+    let (mut intents, mut pods) = (session.intent.subscribe(), session.pods.subscribe());
+    let mut recorder = Recorder::default();
+    loop {
+        let intent = intents.borrow_and_update().clone();
+        let intent = intent.filter(|intent| !intent.notices.is_empty());
+        let mut is_limited = false;
+        if let Some(intent) = &intent {
+            let (events, pause) =
+                session.measure(|| recorder.round(&intent.notices, &pods.borrow_and_update(), session.clock.wall()));
+            is_limited = events.len() == MAX_EVENTS;
+            let requests = futures::stream::iter(events).map(|event| create(session.api.clone(), event));
+            let failures: Vec<_> = requests.buffer_unordered(CONCURRENCY).collect().await;
+            for (uid, error) in failures.into_iter().flatten() {
+                // The tenant's own quotas and webhooks are the usual cause.
+                tracing::debug!(tenant = session.tenant, %error, "failed to record an event on a pending pod");
+                if let Some(recorded) = recorder.0.get_mut(&uid) {
+                    recorded.message = None;
+                }
+            }
+            session.clock.sleep(pause + ROUND_PAUSE).await;
+        }
+        if !is_limited {
+            tokio::select! {
+                _ = intents.changed() => {}
+                _ = pods.changed(), if intent.is_some() => {}
+                () = session.clock.sleep(UPDATE_AFTER), if intent.is_some() => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tenant::nodes::fixtures::{at, pending, running, table};
+
+    fn notice(pods: &Table<Pod>, reason: &str, message: &str) -> [PodNotice; 1] {
+        [PodNotice {
+            shape: pods.entries().values().next().unwrap().shape.id.clone(),
+            is_warning: true,
+            reason: reason.to_owned(),
+            message: message.to_owned(),
+        }]
+    }
+
+    #[test]
+    fn event_is_repeated_only_after_a_change_or_a_long_time() {
+        let (pods, mut recorder) = (table([pending("p"), running("r", "n")]), Recorder::default());
+        for (now, reason, message, expected) in [
+            (0, "A", "one", 1),
+            (1, "A", "one", 0),
+            (2, "A", "two", 0),
+            (30, "A", "two", 1),
+            (31, "B", "two", 1),
+            (630, "B", "two", 0),
+            (631, "B", "two", 1),
+        ] {
+            let events = recorder.round(&notice(&pods, reason, message), &pods, at(now));
+            assert_eq!(events.len(), expected, "at {now}");
+        }
+        recorder.round(&[], &table([running("p", "n")]), at(700));
+        assert!(recorder.0.is_empty());
+    }
+
+    #[test]
+    fn large_job_gets_a_bounded_number_of_events() {
+        let (pods, mut recorder) = (table((0..100).map(|n| pending(&format!("p{n}")))), Recorder::default());
+        let counts = [0, 1, 2].map(|now| recorder.round(&notice(&pods, "A", ""), &pods, at(now)).len());
+        assert_eq!(counts, [MAX_EVENTS, MAX_PODS_PER_SHAPE - MAX_EVENTS, 0]);
+    }
+}

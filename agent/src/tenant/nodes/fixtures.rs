@@ -1,0 +1,95 @@
+//! Objects for the tests of this module.
+
+use super::summary::MANAGED_ANNOTATION;
+use super::table::{Summary, Table};
+use super::wire::Object;
+use hanse_api::Timestamp;
+use hanse_api::nodes::intent::NodesIntent;
+use hanse_api::nodes::labels;
+use serde_json::{Value, json};
+
+/// Returns a time in seconds. Pods are created at 0.
+pub(super) const fn at(seconds: i64) -> Timestamp {
+    Timestamp::from_millis((1_790_000_000 + seconds) * 1000)
+}
+
+/// Applies a JSON merge patch.
+pub(super) fn with(mut object: Value, patch: Value) -> Value {
+    let Value::Object(fields) = patch else {
+        return patch;
+    };
+    if !object.is_object() {
+        object = json!({});
+    }
+    for (key, value) in fields {
+        let old = object.as_object_mut().unwrap().remove(&key).unwrap_or_default();
+        if !value.is_null() {
+            object[key] = with(old, value);
+        }
+    }
+    object
+}
+
+pub(super) fn pending(name: &str) -> Value {
+    json!({
+        "metadata": {
+            "namespace": "ml", "name": name, "uid": format!("uid-{name}"), "creationTimestamp": at(0),
+            "labels": { "app": "a" }, "ownerReferences": [{ "kind": "Job", "controller": true }],
+        },
+        "spec": { "containers": [{ "resources": { "requests": { "cpu": "1" } } }] },
+        "status": {
+            "phase": "Pending",
+            "conditions": [{ "type": "PodScheduled", "status": "False", "reason": "Unschedulable" }],
+        },
+    })
+}
+
+pub(super) fn running(name: &str, node: &str) -> Value {
+    let status = json!({ "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] });
+    with(pending(name), json!({ "spec": { "nodeName": node }, "status": status }))
+}
+
+/// Returns the patch that makes a pod part of a DaemonSet.
+pub(super) fn daemon() -> Value {
+    json!({ "metadata": { "ownerReferences": [{ "kind": "DaemonSet", "controller": true }] } })
+}
+
+/// Returns the patch that protects a pod or a node.
+pub(super) fn do_not_disrupt() -> Value {
+    json!({ "metadata": { "annotations": { labels::DO_NOT_DISRUPT: "true" } } })
+}
+
+pub(super) fn node(name: &str) -> Value {
+    json!({
+        "metadata": { "name": name, "uid": format!("uid-{name}"), "resourceVersion": "1" },
+        "status": { "allocatable": { "cpu": "8" }, "conditions": [{ "type": "Ready", "status": "True" }] },
+    })
+}
+
+/// Returns a node whose drain has started at 100.
+pub(super) fn cordoned(name: &str) -> Value {
+    let annotations = json!({ MANAGED_ANNOTATION: json!({ "drainingSince": at(100) }).to_string() });
+    with(
+        node(name),
+        json!({ "metadata": { "annotations": annotations }, "spec": { "unschedulable": true } }),
+    )
+}
+
+pub(super) fn summary<T: Summary>(object: Value) -> Option<T> {
+    T::of(serde_json::from_value(object).unwrap())
+}
+
+pub(super) fn table<T: Summary>(objects: impl IntoIterator<Item = Value>) -> Table<T> {
+    let mut table = Table::new();
+    for object in objects {
+        let object: Object<T::Spec, T::Status> = serde_json::from_value(object).unwrap();
+        table.set(object.metadata.key(), T::of(object));
+    }
+    table.is_synced = true;
+    table
+}
+
+/// Returns an intent at revision 10.
+pub(super) fn intent(nodes: Value) -> NodesIntent {
+    serde_json::from_value(json!({ "revision": 10, "nodes": nodes })).unwrap()
+}

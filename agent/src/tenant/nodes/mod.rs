@@ -1,0 +1,104 @@
+//! The private nodes of a tenant cluster (docs/design/0042-node-pools.md). This module reports the tenant's nodes and
+//! pending pods to a server, and applies the intent that the server derives from the tenant's node claims.
+//!
+//! The tenant's administrator controls every object that is read here, and the agent also serves other tenants. Only
+//! summaries are kept, within a memory budget, and every loop pauses in proportion to its work.
+//!
+//! - `wire`, `shape`, `summary`: the fields that are decoded, and what is kept of them.
+//! - `table`, `reflector`: the summaries of one resource, and the list and watch that maintain them.
+//! - `session`: the state that the tasks share.
+//! - `calls`, `report`: the two store calls, and the content of the report.
+//! - `apply`, `drain`, `events`: the changes inside the tenant cluster.
+
+mod apply;
+mod calls;
+mod drain;
+mod events;
+#[cfg(test)]
+mod fixtures;
+mod reflector;
+mod report;
+mod session;
+mod shape;
+mod summary;
+mod table;
+mod wire;
+
+use self::session::Session;
+use super::Host;
+use super::health::Health;
+use crate::error::AgentError;
+use hanse_api::intent::TenantIntent;
+use kube::Client;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Returns the host epoch if the tenant has private nodes.
+fn epoch_of(intent: Option<&TenantIntent>) -> Option<u64> {
+    intent.filter(|intent| intent.private_nodes).map(|intent| intent.epoch)
+}
+
+/// Task that manages the private nodes of one tenant. It is idle while the tenant has none.
+pub(crate) struct NodeSyncer {
+    host: Arc<Host>,
+    tenant: String,
+    desired: watch::Receiver<Option<TenantIntent>>,
+    health: watch::Receiver<Health>,
+}
+
+impl NodeSyncer {
+    pub(crate) fn new(
+        host: &Arc<Host>,
+        tenant: &str,
+        desired: &watch::Receiver<Option<TenantIntent>>,
+        health: &watch::Receiver<Health>,
+    ) -> Self {
+        Self {
+            host: host.clone(),
+            tenant: tenant.to_owned(),
+            desired: desired.clone(),
+            health: health.clone(),
+        }
+    }
+
+    /// Runs until the future is dropped or the tenant is no longer managed. Failures are logged and retried.
+    pub(crate) async fn run(mut self, client: Client) -> Result<(), AgentError> {
+        let mut desired = self.desired.clone();
+        loop {
+            let epoch = epoch_of(desired.borrow_and_update().as_ref());
+            let changed = async {
+                let changed = desired.wait_for(|intent| epoch_of(intent.as_ref()) != epoch);
+                changed.await.is_ok()
+            };
+            let is_managed = match epoch {
+                Some(epoch) => tokio::select! {
+                    () = Box::pin(self.run_session(&client, epoch)) => false,
+                    is_managed = changed => is_managed,
+                },
+                None => changed.await,
+            };
+            if !is_managed {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Runs all tasks for one host epoch. Returns only if the API server's health is no longer published.
+    async fn run_session(&mut self, client: &Client, epoch: u64) {
+        if self.health.wait_for(|health| health.ready).await.is_err() {
+            return;
+        }
+        let session = &Session::new(&self.host, &self.tenant, epoch, client.clone());
+        tokio::join!(
+            Box::pin(reflector::run(session, &session.pods)),
+            Box::pin(reflector::run(session, &session.nodes)),
+            Box::pin(reflector::run(session, &session.daemon_sets)),
+            Box::pin(reflector::run(session, &session.budgets)),
+            Box::pin(calls::watch_intent(session)),
+            Box::pin(calls::send_reports(session)),
+            Box::pin(apply::run(session)),
+            Box::pin(drain::run(session)),
+            Box::pin(events::run(session)),
+        );
+    }
+}

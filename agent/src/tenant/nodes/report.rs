@@ -1,0 +1,472 @@
+//! Computes the report from the tables. It always fits the server's limits, and what is left out never makes a node
+//! appear empty or drained.
+
+use super::drain::{delays_drain, has_settled};
+use super::shape::{Amounts, ID_DIGITS, Shape, add_amounts, format_amounts, json_bytes, limit_resources};
+use super::summary::{BlockingBudget, DaemonSet, Node, Owner, Pod, hash};
+use super::table::Table;
+use hanse_api::Timestamp;
+use hanse_api::nodes::intent::{NodeIntent, NodesIntent};
+use hanse_api::nodes::labels::DO_NOT_DISRUPT;
+use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeReport, NodesReport, PendingPods};
+use hanse_api::nodes::scheduling::Taint;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Part of the report that the nodes may take up, in bytes. The rest is left for shapes.
+const MAX_NODES_BYTES: usize = MAX_REPORT_BYTES / 8 * 7;
+/// Bytes that are set aside for the report's own fields, and for the shape of unreported pods.
+const ENVELOPE_BYTES: usize = 1024;
+/// Upper bound of the bytes of one reference to a shape, with its count.
+const REFERENCE_BYTES: usize = ID_DIGITS + 16;
+/// Maximum number of DaemonSets in a report.
+const MAX_DAEMON_SETS: usize = 100;
+/// Numbers of resources, and of taints and problems, that are kept of a node if the report would be too large.
+const COMPACT_RESOURCES: usize = 6;
+const COMPACT_ITEMS: usize = 2;
+/// Maximum number of comparisons between pods and PodDisruptionBudgets per report.
+const MAX_COMPARISONS: usize = 1_000_000;
+const TOO_MANY_PODS: &str = "the cluster has more pods than the agent tracks; delete some of them";
+const TOO_MANY_BUDGETS: &str = "the cluster has too many PodDisruptionBudgets to check; delete some of them";
+
+/// The state that a report describes.
+pub(super) struct Observed<'a> {
+    pub(super) intent: &'a NodesIntent,
+    pub(super) pods: &'a Table<Pod>,
+    pub(super) nodes: &'a Table<Node>,
+    pub(super) daemon_sets: &'a Table<DaemonSet>,
+    pub(super) budgets: &'a Table<BlockingBudget>,
+    pub(super) refusals: &'a BTreeMap<String, String>,
+    pub(super) now: Timestamp,
+}
+
+/// A pod with its `namespace/name`.
+type Named<'a> = (&'a str, &'a Pod);
+
+/// Returns true if the planner must find another node for `pod` before it removes the current one.
+fn is_workload(pod: &Pod) -> bool {
+    pod.owner != Owner::Node && pod.deleted_at.is_none()
+}
+
+/// The uses of one shape.
+struct Usage<'a> {
+    shape: &'a Shape,
+    daemon_sets: usize,
+    pending: Option<PendingPods>,
+    /// Number of nodes that run it.
+    nodes: usize,
+}
+
+/// The uses of all shapes, by ID.
+#[derive(Default)]
+struct Usages<'a>(BTreeMap<&'a str, Usage<'a>>);
+
+impl<'a> Usages<'a> {
+    fn of(&mut self, shape: &'a Shape) -> &mut Usage<'a> {
+        self.0.entry(&shape.id).or_insert(Usage {
+            shape,
+            daemon_sets: 0,
+            pending: None,
+            nodes: 0,
+        })
+    }
+
+    fn add_pending(&mut self, key: &str, pod: &'a Pod) {
+        let pending = self.of(&pod.shape).pending.get_or_insert_default();
+        pending.count += 1;
+        if pending.since.is_none_or(|since| pod.created_at < since) {
+            pending.since = Some(pod.created_at);
+            key.clone_into(&mut pending.example);
+        }
+    }
+
+    /// Returns the node labels that the shapes refer to.
+    fn label_keys(&self) -> BTreeSet<&'a str> {
+        let mut keys = BTreeSet::new();
+        for usage in self.0.values() {
+            let shape: &'a Shape = usage.shape;
+            keys.extend(shape.spec.terms.iter().flatten().map(|required| required.key.as_str()));
+            keys.extend(shape.spec.gang.iter().map(|gang| gang.topology_key.as_str()));
+        }
+        keys
+    }
+}
+
+/// Computes reports, and remembers when the pods of each node last changed.
+#[derive(Default)]
+pub(super) struct Reporter {
+    /// A hash of its pods and the time of their last change, by the UID of the node.
+    changes: BTreeMap<String, (u64, Timestamp)>,
+}
+
+impl Reporter {
+    pub(super) fn report(&mut self, observed: &Observed<'_>) -> NodesReport {
+        let mut claimed = BTreeMap::from_iter(observed.intent.nodes.iter().filter_map(|claim| {
+            let node = observed.nodes.entries().get(&claim.name)?;
+            let entry = (claim.name.as_str(), (claim, node, Vec::<Named<'_>>::new()));
+            node.belongs_to(&claim.claim_uid).then_some(entry)
+        }));
+        let mut usages = Usages::default();
+        for daemon_set in observed.daemon_sets.entries().values().take(MAX_DAEMON_SETS) {
+            usages.of(&daemon_set.shape).daemon_sets += 1;
+        }
+        for (key, pod) in observed.pods.entries() {
+            if pod.node.is_empty() {
+                usages.add_pending(key, pod);
+            } else if let Some((_, _, pods)) = claimed.get_mut(pod.node.as_str()) {
+                pods.push((key.as_str(), pod));
+                if is_workload(pod) {
+                    usages.of(&pod.shape);
+                }
+            }
+        }
+        let (label_keys, previous) = (usages.label_keys(), std::mem::take(&mut self.changes));
+        let (mut nodes, mut comparisons) = (Vec::new(), MAX_COMPARISONS);
+        for (claim, node, pods) in claimed.into_values() {
+            let mut report = node_report(claim, node, &pods, &label_keys);
+            let workload = pods.iter().filter(|(_, pod)| is_workload(pod));
+            let digest = hash(Vec::from_iter(workload.map(|(_, pod)| &pod.uid)));
+            let unchanged = previous.get(&node.uid).filter(|(old, _)| *old == digest);
+            let changed_at = unchanged.map_or(observed.now, |(_, at)| *at);
+            self.changes.insert(node.uid.clone(), (digest, changed_at));
+            report.pods_changed_at = Some(changed_at);
+            report.blocked = blocked(observed, claim, node, &pods, &mut comparisons).unwrap_or_default();
+            report.drained = claim.drain.is_some() && is_drained(observed, node, &pods);
+            for id in report.pods.keys() {
+                if let Some(usage) = usages.0.get_mut(id.as_str()) {
+                    usage.nodes += 1;
+                }
+            }
+            nodes.push(report);
+        }
+        assemble(nodes, usages)
+    }
+}
+
+fn node_report(claim: &NodeIntent, node: &Node, pods: &[Named<'_>], label_keys: &BTreeSet<&str>) -> NodeReport {
+    let (mut requested, mut counts) = (Amounts::new(), BTreeMap::<&str, u32>::new());
+    for (_, pod) in pods {
+        add_amounts(&mut requested, &pod.shape.requests);
+        if is_workload(pod) {
+            *counts.entry(&pod.shape.id).or_default() += 1;
+        }
+    }
+    // A pod that is bound by name can request anything.
+    requested.retain(|name, _| node.allocatable.contains_key(name));
+    let labels = node.labels.iter();
+    let labels =
+        labels.filter(|(key, value)| label_keys.contains(key.as_str()) && claim.labels.get(*key) != Some(*value));
+    let taints = node.taints.iter().map(|taint| Taint {
+        key: taint.key.clone(),
+        value: taint.value.clone(),
+        effect: taint.effect,
+    });
+    NodeReport {
+        name: claim.name.clone(),
+        ready: node.is_ready,
+        unschedulable: node.unschedulable,
+        labels: labels.map(|(key, value)| (key.clone(), value.clone())).collect(),
+        taints: taints.collect(),
+        allocatable: format_amounts(&node.allocatable),
+        requested: format_amounts(&requested),
+        pods: counts.into_iter().map(|(id, count)| (id.to_owned(), count)).collect(),
+        problems: node.problems.clone(),
+        ..NodeReport::default()
+    }
+}
+
+fn is_drained(observed: &Observed<'_>, node: &Node, pods: &[Named<'_>]) -> bool {
+    let is_empty = |since| !pods.iter().any(|(_, pod)| delays_drain(pod, since, observed.now));
+    let since = node.draining_since().filter(|since| has_settled(*since, observed.now));
+    observed.pods.is_complete && since.is_some_and(is_empty)
+}
+
+/// Returns why the node must not be removed voluntarily or, during a drain, what the drain waits for.
+fn blocked(
+    observed: &Observed<'_>,
+    claim: &NodeIntent,
+    node: &Node,
+    pods: &[Named<'_>],
+    comparisons: &mut usize,
+) -> Option<String> {
+    let workload = || pods.iter().filter(|(_, pod)| is_workload(pod));
+    if !observed.pods.is_complete {
+        return Some(TOO_MANY_PODS.to_owned());
+    }
+    if let Some((key, _)) = workload().find(|(_, pod)| pod.forbids_disruption) {
+        return Some(format!("pod {key} has the annotation {DO_NOT_DISRUPT}"));
+    }
+    if let Some(reason) = workload().find_map(|(key, pod)| budget_of(observed.budgets, key, pod, comparisons)) {
+        return Some(reason);
+    }
+    if claim.drain.is_some() {
+        return observed.refusals.get(&claim.name).cloned();
+    }
+    if node.forbids_disruption {
+        return Some(format!("the node has the annotation {DO_NOT_DISRUPT}"));
+    }
+    let (key, _) = workload().find(|(_, pod)| pod.owner == Owner::None)?;
+    Some(format!("pod {key} has no controller that would recreate it"))
+}
+
+/// Returns the reason if a PodDisruptionBudget may forbid the eviction of a pod.
+fn budget_of(budgets: &Table<BlockingBudget>, key: &str, pod: &Pod, comparisons: &mut usize) -> Option<String> {
+    if !budgets.is_complete {
+        return Some(TOO_MANY_BUDGETS.to_owned());
+    }
+    let (namespace, _) = key.split_once('/')?;
+    // `0` is the character after `/`.
+    for (name, budget) in budgets
+        .entries()
+        .range(format!("{namespace}/")..format!("{namespace}0"))
+    {
+        *comparisons = comparisons.saturating_sub(budget.cost());
+        if *comparisons == 0 {
+            return Some(TOO_MANY_BUDGETS.to_owned());
+        }
+        if budget.protects(pod) {
+            return Some(format!(
+                "PodDisruptionBudget {name} does not allow the eviction of pod {key}"
+            ));
+        }
+    }
+    None
+}
+
+/// Returns an upper bound of a node's size in the report, if it refers to a single shape.
+fn node_bytes(node: &mut NodeReport) -> usize {
+    let pods = std::mem::take(&mut node.pods);
+    let bytes = json_bytes(&*node) + 2 * REFERENCE_BYTES;
+    node.pods = pods;
+    bytes
+}
+
+fn compact(node: &mut NodeReport) {
+    node.labels.clear();
+    node.taints.truncate(COMPACT_ITEMS);
+    node.problems.truncate(COMPACT_ITEMS);
+    for problem in &mut node.problems {
+        problem.message.clear();
+    }
+    node.allocatable = limit_resources(std::mem::take(&mut node.allocatable), COMPACT_RESOURCES);
+    node.requested.retain(|name, _| node.allocatable.contains_key(name));
+}
+
+/// Makes the nodes fit their part of the report, at the expense of the largest. Returns their size.
+fn fit_nodes(nodes: &mut Vec<NodeReport>) -> usize {
+    let total: usize = nodes.iter_mut().map(node_bytes).sum();
+    if total <= MAX_NODES_BYTES {
+        return total;
+    }
+    let (share, mut total) = (MAX_NODES_BYTES / nodes.len(), 0);
+    nodes.retain_mut(|node| {
+        if node_bytes(node) > share {
+            compact(node);
+        }
+        let with_node = total + node_bytes(node);
+        if with_node <= MAX_NODES_BYTES {
+            total = with_node;
+        }
+        with_node <= MAX_NODES_BYTES
+    });
+    total
+}
+
+/// Builds the report from the nodes and from as many shapes as fit.
+fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
+    let mut free = MAX_REPORT_BYTES - ENVELOPE_BYTES - fit_nodes(&mut nodes);
+    let mut usages = Vec::from_iter(usages.0.into_values());
+    // DaemonSets come first, then the bound members of gangs, without which the planner would wait for a gang forever,
+    // then pending pods from the oldest, and then all other pods.
+    usages.sort_by_key(|usage| {
+        let is_bound_gang = usage.nodes > 0 && usage.shape.spec.gang.is_some();
+        let since = usage.pending.as_ref().map(|pending| pending.since);
+        (usage.daemon_sets == 0, !is_bound_gang, since.is_none(), since)
+    });
+    let mut report = NodesReport::default();
+    for usage in usages {
+        let references = 2 + usage.daemon_sets + usage.nodes;
+        let bytes = usage.shape.bytes + references * REFERENCE_BYTES + json_bytes(&usage.pending);
+        if bytes > free || report.shapes.len() + 1 >= MAX_SHAPES {
+            continue;
+        }
+        free -= bytes;
+        let id = &usage.shape.id;
+        report.shapes.insert(id.clone(), usage.shape.spec.clone());
+        report
+            .pending
+            .extend(usage.pending.map(|pending| (id.clone(), pending)));
+        report
+            .daemon_sets
+            .extend(std::iter::repeat_n(id.clone(), usage.daemon_sets));
+    }
+    let other = Shape::unsupported(
+        Amounts::new(),
+        "the cluster has too many different pods to report all of them",
+    );
+    for node in &mut nodes {
+        let unreported = node.pods.extract_if(.., |id, _| !report.shapes.contains_key(id));
+        let count: u32 = unreported.map(|(_, count)| count).sum();
+        if count > 0 {
+            node.pods.insert(other.id.clone(), count);
+            report.shapes.insert(other.id.clone(), other.spec.clone());
+        }
+    }
+    report.nodes = nodes;
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tenant::nodes::fixtures::{
+        at, cordoned, daemon, do_not_disrupt, intent, node, pending, running, table, with,
+    };
+    use hanse_api::nodes::labels;
+    use serde_json::{Value, json};
+
+    struct Cluster {
+        intent: NodesIntent,
+        pods: Table<Pod>,
+        nodes: Table<Node>,
+        daemon_sets: Table<DaemonSet>,
+        budgets: Table<BlockingBudget>,
+        reporter: Reporter,
+    }
+
+    impl Cluster {
+        /// Returns a cluster with the claim `n`.
+        fn new(node: Value, pods: Vec<Value>) -> Self {
+            Self {
+                intent: intent(json!([{ "name": "n", "labels": { "pool": "a" } }])),
+                pods: table(pods),
+                nodes: table([node]),
+                daemon_sets: Table::new(),
+                budgets: Table::new(),
+                reporter: Reporter::default(),
+            }
+        }
+
+        fn report(&mut self, now: i64) -> NodesReport {
+            self.reporter.report(&Observed {
+                intent: &self.intent,
+                pods: &self.pods,
+                nodes: &self.nodes,
+                daemon_sets: &self.daemon_sets,
+                budgets: &self.budgets,
+                refusals: &BTreeMap::new(),
+                now: at(now),
+            })
+        }
+    }
+
+    #[test]
+    fn bound_and_pending_members_of_a_gang_share_a_shape() {
+        let gang = json!({
+            "metadata": { "annotations": { labels::GANG_NAME: "g", labels::GANG_SIZE: "3" } },
+            "spec": { "nodeSelector": { "pool": "a", "disk": "ssd" } },
+        });
+        let oldest = with(pending("c"), json!({ "metadata": { "creationTimestamp": at(-5) } }));
+        let mut pods = Vec::from([running("a", "n"), pending("b"), oldest].map(|pod| with(pod, gang.clone())));
+        pods.extend([with(running("d", "n"), daemon()), running("e", "unclaimed")]);
+        let labels = json!({ "metadata": { "labels": { "pool": "a", "disk": "ssd", "unused": "x" } } });
+        let mut cluster = Cluster::new(with(node("n"), labels), pods);
+        cluster.daemon_sets = table([json!({ "spec": { "template": { "spec": { "containers": [{}] } } } })]);
+        let report = cluster.report(10);
+        let (id, pending) = report.pending.first_key_value().unwrap();
+        assert_eq!(
+            json!(pending),
+            json!({ "count": 2, "since": at(-5), "example": "ml/c" })
+        );
+        assert_eq!(report.shapes[id].gang.as_ref().unwrap().name, "ml/g");
+        assert_eq!((report.shapes.len(), report.daemon_sets.len()), (2, 1));
+        let expected = json!([{
+            "name": "n", "ready": true, "labels": { "disk": "ssd" }, "allocatable": { "cpu": "8" },
+            "requested": { "cpu": "2" }, "pods": { id: 1 }, "podsChangedAt": at(10),
+        }]);
+        assert_eq!(json!(report.nodes), expected);
+    }
+
+    #[test]
+    fn report_changes_with_the_pods_and_not_with_the_time() {
+        let mut cluster = Cluster::new(node("n"), vec![running("a", "n")]);
+        let first = cluster.report(10);
+        assert_eq!(cluster.report(20), first);
+        cluster.pods = table([running("b", "n")]);
+        assert_eq!(cluster.report(30).nodes[0].pods_changed_at, Some(at(30)));
+    }
+
+    #[test]
+    fn blocked_node_names_the_cause() {
+        let bare = json!({ "metadata": { "ownerReferences": [] } });
+        for (node_change, pod_change, budget_namespace, expected) in [
+            (json!({}), json!({}), "ml-2", ""),
+            (json!({}), json!({}), "ml", "PodDisruptionBudget ml/b does"),
+            (json!({}), with(daemon(), do_not_disrupt()), "ml", ""),
+            (json!({}), do_not_disrupt(), "other", "pod ml/p has the annotation"),
+            (do_not_disrupt(), json!({}), "other", "the node has the annotation"),
+            (json!({}), bare, "other", "pod ml/p has no controller"),
+        ] {
+            let mut cluster = Cluster::new(with(node("n"), node_change), vec![with(running("p", "n"), pod_change)]);
+            let metadata = json!({ "namespace": budget_namespace, "name": "b" });
+            cluster.budgets = table([json!({ "metadata": metadata, "spec": { "selector": {} } })]);
+            let blocked = cluster.report(0).nodes.remove(0).blocked;
+            assert!(blocked.starts_with(expected), "{expected}: {blocked}");
+            assert_eq!(blocked.is_empty(), expected.is_empty(), "{blocked}");
+        }
+    }
+
+    #[test]
+    fn node_is_drained_when_it_is_cordoned_and_empty() {
+        let terminating = with(
+            running("p", "n"),
+            json!({ "metadata": { "deletionTimestamp": at(130) } }),
+        );
+        for (case, node, pods, is_complete, now, expected) in [
+            ("empty", cordoned("n"), vec![], true, 102, true),
+            ("just cordoned", cordoned("n"), vec![], true, 101, false),
+            ("not cordoned", node("n"), vec![], true, 102, false),
+            ("pods unknown", cordoned("n"), vec![], false, 102, false),
+            (
+                "daemon",
+                cordoned("n"),
+                vec![with(running("p", "n"), daemon())],
+                true,
+                102,
+                true,
+            ),
+            ("running", cordoned("n"), vec![running("p", "n")], true, 102, false),
+            (
+                "terminating",
+                cordoned("n"),
+                vec![terminating.clone()],
+                true,
+                189,
+                false,
+            ),
+            ("stuck", cordoned("n"), vec![terminating], true, 190, true),
+        ] {
+            let mut cluster = Cluster::new(node, pods);
+            cluster.intent = intent(json!([{ "name": "n", "drain": {} }]));
+            cluster.pods.is_complete = is_complete;
+            assert_eq!(cluster.report(now).nodes[0].drained, expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn oversized_state_is_cut_without_hiding_bound_pods() {
+        for width in [1, 1000] {
+            let unique = |n: usize| json!({ "spec": { "nodeSelector": { "key": format!("{n:0width$}") } } });
+            let gang = json!({ "metadata": { "annotations": { labels::GANG_NAME: "g", labels::GANG_SIZE: "2" } } });
+            let mut pods = Vec::from_iter((0..1200).map(|n| with(pending(&format!("p{n}")), unique(n))));
+            pods.extend([with(running("a", "n"), unique(1200)), with(running("b", "n"), gang)]);
+            let taints = Vec::from_iter((0..5000).map(|n| json!({ "key": format!("{n:0200}") })));
+            let report = Cluster::new(with(node("n"), json!({ "spec": { "taints": taints } })), pods).report(0);
+            assert!(json_bytes(&report) <= MAX_REPORT_BYTES && report.shapes.len() <= MAX_SHAPES);
+            assert!(report.pending.len() > 500);
+            let bound = Vec::from_iter(report.nodes[0].pods.keys().map(|id| &report.shapes[id]));
+            assert_eq!(bound.len(), 2);
+            assert!(bound.iter().any(|shape| shape.gang.is_some()));
+            assert!(bound.iter().any(|shape| !shape.unsupported.is_empty()));
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The state that the tasks of one tenant share during one host epoch. Each channel has one task that writes to it.
+
+use super::summary::{BlockingBudget, DaemonSet, Node, Pod};
+use super::table::Table;
+use crate::tenant::Host;
+use crate::tenant::objects::api::{ApiError, TenantApi};
+use hanse_api::nodes::intent::NodesIntent;
+use hanse_runtime::backoff::Backoff;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::rng::SharedRng;
+use hanse_tunnel::Uplink;
+use kube::Client;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Bounds of the backoff after a failure.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(15);
+/// Number of requests that one task sends to the API server at the same time.
+pub(super) const CONCURRENCY: usize = 8;
+/// Length of a task's pause, as a multiple of the time for which it has computed.
+const PAUSE_FACTOR: u32 = 20;
+
+/// State of the tasks of one tenant.
+pub(super) struct Session {
+    pub(super) tenant: String,
+    pub(super) epoch: u64,
+    pub(super) api: TenantApi,
+    pub(super) uplink: Arc<dyn Uplink>,
+    pub(super) clock: SharedClock,
+    pub(super) rng: SharedRng,
+    /// The latest intent. `None` until a server has sent one.
+    pub(super) intent: watch::Sender<Option<Arc<NodesIntent>>>,
+    /// Number of calls that have delivered an intent.
+    pub(super) connections: watch::Sender<u64>,
+    /// Revision of the latest intent for which all changes to nodes have succeeded.
+    pub(super) applied_revision: watch::Sender<i64>,
+    /// The API server's reason for refusing an eviction, by the name of the node that is being drained.
+    pub(super) refusals: watch::Sender<BTreeMap<String, String>>,
+    pub(super) pods: watch::Sender<Table<Pod>>,
+    pub(super) nodes: watch::Sender<Table<Node>>,
+    pub(super) daemon_sets: watch::Sender<Table<DaemonSet>>,
+    pub(super) budgets: watch::Sender<Table<BlockingBudget>>,
+}
+
+impl Session {
+    pub(super) fn new(host: &Host, tenant: &str, epoch: u64, client: Client) -> Self {
+        Self {
+            tenant: tenant.to_owned(),
+            epoch,
+            api: TenantApi::new(client, host.clock.clone()),
+            uplink: host.uplink.clone(),
+            clock: host.clock.clone(),
+            rng: host.rng.clone(),
+            intent: watch::Sender::new(None),
+            connections: watch::Sender::new(0),
+            applied_revision: watch::Sender::new(0),
+            refusals: watch::Sender::new(BTreeMap::new()),
+            pods: watch::Sender::new(Table::new()),
+            nodes: watch::Sender::new(Table::new()),
+            daemon_sets: watch::Sender::new(Table::new()),
+            budgets: watch::Sender::new(Table::new()),
+        }
+    }
+
+    /// Returns the result of `compute`, and the pause that limits the tenant's share of the agent's CPU.
+    pub(super) fn measure<T>(&self, compute: impl FnOnce() -> T) -> (T, Duration) {
+        let started_at = self.clock.mono();
+        let result = compute();
+        (result, self.clock.mono().saturating_sub(started_at) * PAUSE_FACTOR)
+    }
+}
+
+pub(super) const fn backoff() -> Backoff {
+    Backoff::new(RETRY_MIN, RETRY_MAX)
+}
+
+/// Stores `value`, and notifies subscribers if it has changed.
+pub(super) fn publish<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+    channel.send_if_modified(|current| {
+        let is_changed = *current != value;
+        *current = value;
+        is_changed
+    });
+}
+
+/// Ignores the errors for an object that has been created, changed or deleted meanwhile. A watch event follows them.
+pub(super) fn ignore_race(result: Result<(), ApiError>) -> Result<(), ApiError> {
+    match result {
+        Err(ApiError::Rejected { code: 404 | 409, .. }) => Ok(()),
+        other => other,
+    }
+}

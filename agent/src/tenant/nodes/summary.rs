@@ -1,0 +1,443 @@
+//! What is kept of pods, nodes, DaemonSets and PodDisruptionBudgets.
+
+use super::shape::{self, Amounts, Shape};
+use super::table::{ENTRY_BYTES, Summary};
+use super::wire::{self, Condition, Metadata, NodeTaint, Object};
+use hanse_api::Timestamp;
+use hanse_api::nodes::report::NodeProblem;
+use hanse_api::nodes::scheduling::{Operator, Taint, TaintEffect};
+use hanse_api::nodes::{Labels, labels};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+/// Node annotation whose value is a [`Managed`] in JSON.
+pub(super) const MANAGED_ANNOTATION: &str = "hanse.dev/managed";
+/// Annotation of the API server's copy of a static pod.
+const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
+/// Key of the taint of a cordoned node.
+const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
+/// Priority of the class `system-cluster-critical`.
+const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+/// Maximum numbers of a node's resources and problems that are kept.
+const MAX_NODE_RESOURCES: usize = 64;
+const MAX_PROBLEMS: usize = 8;
+/// Maximum number of characters that are kept of a condition's type and message.
+const MAX_TEXT_CHARS: usize = 120;
+/// Conditions that indicate a fault when they are true: those of the kubelet and of node-problem-detector.
+const FAULTS: [&str; 3] = ["NetworkUnavailable", "KernelDeadlock", "ReadonlyFilesystem"];
+const FAULT_SUFFIXES: [&str; 3] = ["Pressure", "Problem", "Unhealthy"];
+
+/// Returns a hash of `value`. A collision would affect only the tenant that has caused it.
+pub(super) fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Sorted hashes of the keys and the pairs of labels or annotations. Their size does not depend on the values.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Fingerprints(Box<[u64]>);
+
+impl Fingerprints {
+    fn of(labels: &Labels) -> Self {
+        let mut hashes = Vec::from_iter(labels.iter().flat_map(|(key, value)| [hash(key), hash((key, value))]));
+        hashes.sort_unstable();
+        Self(hashes.into())
+    }
+
+    fn contains(&self, hash: u64) -> bool {
+        self.0.binary_search(&hash).is_ok()
+    }
+
+    pub(super) fn has_pair(&self, key: &str, value: &str) -> bool {
+        self.contains(hash((key, value)))
+    }
+}
+
+fn forbids_disruption(metadata: &Metadata) -> bool {
+    let annotation = metadata.annotations.get(labels::DO_NOT_DISRUPT);
+    annotation.is_some_and(|value| value == "true")
+}
+
+fn find<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
+    conditions.iter().find(|condition| condition.kind == kind)
+}
+
+fn is_ready(conditions: &[Condition]) -> bool {
+    find(conditions, "Ready").is_some_and(|ready| ready.status == "True")
+}
+
+/// What recreates a pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// A DaemonSet or the kubelet. The pod ends with its node.
+    Node,
+    Controller,
+    None,
+}
+
+/// An unfinished pod that is bound or unschedulable.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Pod {
+    pub(super) uid: String,
+    /// Name of its node. Empty if it is unschedulable.
+    pub(super) node: String,
+    pub(super) shape: Arc<Shape>,
+    labels: Fingerprints,
+    pub(super) owner: Owner,
+    pub(super) created_at: Timestamp,
+    /// End of its grace period, if it is terminating.
+    pub(super) deleted_at: Option<Timestamp>,
+    has_started: bool,
+    is_ready: bool,
+    pub(super) is_critical: bool,
+    pub(super) forbids_disruption: bool,
+    /// True if the scheduler may bind it to a node that is being drained.
+    pub(super) tolerates_drain: bool,
+}
+
+fn owner(metadata: &Metadata) -> Owner {
+    let controller = metadata.owner_references.iter().find(|owner| owner.controller);
+    match controller.map(|owner| owner.kind.as_str()) {
+        _ if metadata.annotations.contains_key(MIRROR_ANNOTATION) => Owner::Node,
+        Some("DaemonSet" | "Node") => Owner::Node,
+        Some(_) => Owner::Controller,
+        None => Owner::None,
+    }
+}
+
+impl Summary for Pod {
+    type Spec = wire::PodSpec;
+    type Status = wire::PodStatus;
+    const PATH: &'static str = "/api/v1/pods";
+    const FIELDS: &'static str = "status.phase%21%3DSucceeded%2Cstatus.phase%21%3DFailed";
+    /// Enough for about 50,000 pods.
+    const MAX_BYTES: usize = 24 << 20;
+
+    fn of(Object { metadata, spec, status }: Object<Self::Spec, Self::Status>) -> Option<Self> {
+        let owner = owner(&metadata);
+        let scheduled = find(&status.conditions, "PodScheduled");
+        // A nominated pod waits for the pods that it has preempted, and needs no new node.
+        let needs_node = scheduled.is_some_and(|scheduled| scheduled.reason == "Unschedulable")
+            && status.nominated_node_name.is_empty()
+            && metadata.deletion_timestamp.is_none()
+            && owner != Owner::Node;
+        if spec.node_name.is_empty() && !needs_node {
+            return None;
+        }
+        let tolerations = shape::tolerations(&spec);
+        let tolerates_drain = [labels::DISRUPTED_TAINT, UNSCHEDULABLE_TAINT].into_iter().all(|key| {
+            let taint = Taint {
+                key: key.to_owned(),
+                ..Taint::default()
+            };
+            tolerations.iter().any(|toleration| toleration.tolerates(&taint))
+        });
+        Some(Self {
+            shape: Arc::new(match owner {
+                Owner::Node => Shape::of_requests(&spec),
+                Owner::Controller | Owner::None => Shape::of(&metadata, &spec),
+            }),
+            labels: Fingerprints::of(&metadata.labels),
+            owner,
+            created_at: metadata.creation_timestamp.unwrap_or_default(),
+            deleted_at: metadata.deletion_timestamp,
+            has_started: status.phase != "Pending",
+            is_ready: is_ready(&status.conditions),
+            is_critical: spec.priority >= CRITICAL_PRIORITY,
+            forbids_disruption: forbids_disruption(&metadata),
+            tolerates_drain,
+            uid: metadata.uid,
+            node: spec.node_name,
+        })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
+    }
+
+    fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
+        Some(&mut self.shape)
+    }
+
+    fn is_optional(&self) -> bool {
+        self.node.is_empty()
+    }
+}
+
+/// What the agent has set on a node. It is stored there, so that a restarted agent removes its own keys and no others.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Managed {
+    /// Host epoch and revision of the intent that first listed the node.
+    pub(super) listed_at: (u64, i64),
+    pub(super) labels: Vec<String>,
+    pub(super) annotations: Vec<String>,
+    pub(super) taints: Vec<(String, TaintEffect)>,
+    /// True if the agent has cordoned the node.
+    pub(super) cordoned: bool,
+    /// Start of the node's drain.
+    pub(super) draining_since: Option<Timestamp>,
+}
+
+/// A node.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Node {
+    pub(super) uid: String,
+    pub(super) resource_version: String,
+    pub(super) is_deleted: bool,
+    pub(super) labels: Labels,
+    pub(super) annotations: Fingerprints,
+    pub(super) managed: Option<Managed>,
+    pub(super) forbids_disruption: bool,
+    pub(super) unschedulable: bool,
+    pub(super) taints: Vec<NodeTaint>,
+    pub(super) allocatable: Amounts,
+    pub(super) is_ready: bool,
+    pub(super) problems: Vec<NodeProblem>,
+}
+
+impl Node {
+    /// Returns false if the node is left over from an earlier claim of the same name.
+    pub(super) fn belongs_to(&self, claim_uid: &str) -> bool {
+        self.labels.get(labels::CLAIM_UID).is_none_or(|uid| uid == claim_uid)
+    }
+
+    /// Returns the start of its drain, if it is cordoned for one.
+    pub(super) fn draining_since(&self) -> Option<Timestamp> {
+        self.managed.as_ref()?.draining_since.filter(|_| self.unschedulable)
+    }
+}
+
+fn problem(condition: &Condition) -> Option<NodeProblem> {
+    let (kind, status) = (condition.kind.as_str(), condition.status.as_str());
+    let is_fault = match status {
+        "True" => FAULTS.contains(&kind) || FAULT_SUFFIXES.iter().any(|suffix| kind.ends_with(*suffix)),
+        "False" => kind.ends_with("Ready"),
+        _ => kind == "Ready",
+    };
+    let shorten = |text: &str| -> String { text.chars().take(MAX_TEXT_CHARS).collect() };
+    is_fault.then(|| NodeProblem {
+        condition: shorten(kind),
+        message: shorten(&format!("{}: {}", condition.reason, condition.message)),
+        since: condition.last_transition_time,
+    })
+}
+
+impl Summary for Node {
+    type Spec = wire::NodeSpec;
+    type Status = wire::NodeStatus;
+    const PATH: &'static str = "/api/v1/nodes";
+    /// Enough for 1,000 nodes with 150 labels each.
+    const MAX_BYTES: usize = 24 << 20;
+
+    fn of(Object { metadata, spec, status }: Object<Self::Spec, Self::Status>) -> Option<Self> {
+        // A malformed annotation is written again.
+        let managed = metadata.annotations.get(MANAGED_ANNOTATION);
+        Some(Self {
+            managed: managed.and_then(|json| serde_json::from_str(json).ok()),
+            annotations: Fingerprints::of(&metadata.annotations),
+            forbids_disruption: forbids_disruption(&metadata),
+            uid: metadata.uid,
+            resource_version: metadata.resource_version,
+            is_deleted: metadata.deletion_timestamp.is_some(),
+            labels: metadata.labels,
+            unschedulable: spec.unschedulable,
+            taints: spec.taints,
+            allocatable: shape::limit_resources(shape::parse_amounts(&status.allocatable), MAX_NODE_RESOURCES),
+            is_ready: is_ready(&status.conditions),
+            problems: status
+                .conditions
+                .iter()
+                .filter_map(problem)
+                .take(MAX_PROBLEMS)
+                .collect(),
+        })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let labels = self.labels.iter().map(|(key, value)| key.len() + value.len());
+        let taints = self.taints.iter().map(|taint| taint.key.len() + taint.value.len());
+        let problems = self
+            .problems
+            .iter()
+            .map(|problem| problem.condition.len() + problem.message.len());
+        let managed = self.managed.iter().flat_map(|managed| {
+            let taints = managed.taints.iter().map(|(key, _)| key);
+            managed.labels.iter().chain(&managed.annotations).chain(taints)
+        });
+        let names = managed.chain(self.allocatable.keys()).map(String::len);
+        let texts = labels.chain(taints).chain(problems).chain(names);
+        texts.map(|bytes| bytes + ENTRY_BYTES).sum::<usize>() + size_of_val(&*self.annotations.0)
+    }
+}
+
+/// A DaemonSet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct DaemonSet {
+    pub(super) shape: Arc<Shape>,
+}
+
+impl Summary for DaemonSet {
+    type Spec = wire::DaemonSetSpec;
+    type Status = IgnoredAny;
+    const PATH: &'static str = "/apis/apps/v1/daemonsets";
+    const MAX_BYTES: usize = 2 << 20;
+
+    fn of(object: Object<Self::Spec, Self::Status>) -> Option<Self> {
+        let mut template = object.spec.template;
+        template.metadata.namespace = object.metadata.namespace;
+        object.metadata.deletion_timestamp.is_none().then(|| Self {
+            shape: Arc::new(Shape::of(&template.metadata, &template.spec)),
+        })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        0
+    }
+
+    fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
+        Some(&mut self.shape)
+    }
+}
+
+/// A PodDisruptionBudget that currently allows no disruption.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct BlockingBudget {
+    /// Its requirements: whether a pod must have any of the fingerprints, or none of them.
+    selector: Vec<(bool, Vec<u64>)>,
+    allows_unready: bool,
+}
+
+impl BlockingBudget {
+    /// Returns true if it forbids the eviction of `pod`, which must be in its namespace.
+    pub(super) fn protects(&self, pod: &Pod) -> bool {
+        let has_any = |hashes: &[u64]| hashes.iter().any(|hash| pod.labels.contains(*hash));
+        let applies = pod.has_started && (pod.is_ready || !self.allows_unready);
+        applies
+            && self
+                .selector
+                .iter()
+                .all(|(expected, hashes)| has_any(hashes) == *expected)
+    }
+
+    /// Returns the number of comparisons that [`Self::protects`] makes at most.
+    pub(super) fn cost(&self) -> usize {
+        1 + self.selector.iter().map(|(_, hashes)| hashes.len()).sum::<usize>()
+    }
+}
+
+impl Summary for BlockingBudget {
+    type Spec = wire::BudgetSpec;
+    type Status = wire::BudgetStatus;
+    const PATH: &'static str = "/apis/policy/v1/poddisruptionbudgets";
+    const MAX_BYTES: usize = 2 << 20;
+
+    fn of(Object { spec, status, .. }: Object<Self::Spec, Self::Status>) -> Option<Self> {
+        let selector = spec.selector.as_ref().filter(|_| status.disruptions_allowed <= 0)?;
+        let selector = shape::requirements(selector).into_iter().map(|requirement| {
+            let pairs = || Vec::from_iter(requirement.values.iter().map(|value| hash((&requirement.key, value))));
+            match requirement.operator {
+                Operator::In => (true, pairs()),
+                Operator::NotIn => (false, pairs()),
+                Operator::DoesNotExist => (false, vec![hash(&requirement.key)]),
+                // Label selectors cannot compare numbers.
+                Operator::Exists | Operator::Gt | Operator::Lt => (true, vec![hash(&requirement.key)]),
+            }
+        });
+        Some(Self {
+            selector: selector.collect(),
+            allows_unready: spec.unhealthy_pod_eviction_policy == "AlwaysAllow",
+        })
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.selector.len() * ENTRY_BYTES + self.cost() * size_of::<u64>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tenant::nodes::fixtures::{daemon, node, pending, running, summary, with};
+    use serde_json::json;
+
+    #[test]
+    fn unbound_pod_is_kept_only_if_it_needs_a_new_node() {
+        let gated = json!([{ "type": "PodScheduled", "status": "False", "reason": "SchedulingGated" }]);
+        for (change, expected) in [
+            (json!({}), true),
+            (json!({ "status": { "conditions": [] } }), false),
+            (json!({ "status": { "conditions": gated } }), false),
+            (json!({ "status": { "nominatedNodeName": "n" } }), false),
+            (
+                json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
+                false,
+            ),
+            (daemon(), false),
+        ] {
+            let pod: Option<Pod> = summary(with(pending("p"), change.clone()));
+            assert_eq!(pod.is_some(), expected, "{change}");
+        }
+    }
+
+    #[test]
+    fn budget_protects_the_pods_that_it_selects() {
+        let expression = |key: &str, operator: &str| json!({ "selector": { "matchExpressions": [{ "key": key, "operator": operator, "values": ["a", "b"] }] } });
+        let always = json!({ "selector": {}, "unhealthyPodEvictionPolicy": "AlwaysAllow" });
+        let cases = [
+            (json!({ "selector": {} }), 0, json!({}), true),
+            (json!({ "selector": {} }), 1, json!({}), false),
+            (json!({ "selector": {} }), 0, json!({ "phase": "Pending" }), false),
+            (json!({}), 0, json!({}), false),
+            (
+                json!({ "selector": { "matchLabels": { "app": "a" } } }),
+                0,
+                json!({}),
+                true,
+            ),
+            (
+                json!({ "selector": { "matchLabels": { "app": "b" } } }),
+                0,
+                json!({}),
+                false,
+            ),
+            (expression("app", "In"), 0, json!({}), true),
+            (expression("app", "NotIn"), 0, json!({}), false),
+            (expression("tier", "Exists"), 0, json!({}), false),
+            (expression("tier", "DoesNotExist"), 0, json!({}), true),
+            (always.clone(), 0, json!({}), true),
+            (always, 0, json!({ "conditions": [] }), false),
+        ];
+        for (spec, allowed, status, expected) in cases {
+            let pod: Pod = summary(with(running("p", "n"), json!({ "status": status }))).unwrap();
+            let budget: Option<BlockingBudget> =
+                summary(json!({ "spec": spec, "status": { "disruptionsAllowed": allowed } }));
+            assert_eq!(
+                budget.is_some_and(|budget| budget.protects(&pod)),
+                expected,
+                "{spec} {status}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_faults_are_problems() {
+        for (kind, status, expected) in [
+            ("Ready", "True", 0),
+            ("Ready", "False", 1),
+            ("Ready", "Unknown", 1),
+            ("DiskPressure", "True", 1),
+            ("DiskPressure", "Unknown", 0),
+            ("GpuUnhealthy", "True", 1),
+            ("AcceleratedHardwareReady", "False", 1),
+            ("EtcdIsVoter", "True", 0),
+        ] {
+            let condition = json!({ "type": kind, "status": status, "lastTransitionTime": "9999-12-31T23:59:59Z" });
+            let node: Node = summary(with(node("n"), json!({ "status": { "conditions": [condition] } }))).unwrap();
+            assert_eq!(node.problems.len(), expected, "{kind}={status}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The fields of Kubernetes objects that are decoded. The complete types of `k8s-openapi` would let an object with many
+//! empty containers take up far more memory than its JSON does.
+
+use hanse_api::Timestamp;
+use hanse_api::nodes::scheduling::{Requirement, TaintEffect};
+use hanse_api::nodes::{Labels, ResourceList};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+
+/// Decodes a time. Kubernetes accepts years that [`Timestamp`] does not, and those must not stop a watch.
+fn lenient_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Timestamp>, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(deserializer)?).ok())
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Object<Spec: Default, Status: Default> {
+    pub(super) metadata: Metadata,
+    pub(super) spec: Spec,
+    pub(super) status: Status,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Metadata {
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) uid: String,
+    pub(super) resource_version: String,
+    #[serde(deserialize_with = "lenient_time")]
+    pub(super) creation_timestamp: Option<Timestamp>,
+    #[serde(deserialize_with = "lenient_time")]
+    pub(super) deletion_timestamp: Option<Timestamp>,
+    pub(super) labels: Labels,
+    pub(super) annotations: Labels,
+    pub(super) owner_references: Vec<Owner>,
+}
+
+impl Metadata {
+    /// Returns `namespace/name`, or the name of an object without a namespace.
+    pub(super) fn key(&self) -> String {
+        if self.namespace.is_empty() {
+            return self.name.clone();
+        }
+        format!("{}/{}", self.namespace, self.name)
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Owner {
+    pub(super) kind: String,
+    pub(super) controller: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Condition {
+    #[serde(rename = "type")]
+    pub(super) kind: String,
+    pub(super) status: String,
+    pub(super) reason: String,
+    pub(super) message: String,
+    #[serde(deserialize_with = "lenient_time")]
+    pub(super) last_transition_time: Option<Timestamp>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct PodSpec {
+    pub(super) node_name: String,
+    pub(super) priority: i32,
+    pub(super) host_network: bool,
+    pub(super) containers: Vec<Container>,
+    pub(super) init_containers: Vec<Container>,
+    pub(super) resources: Resources,
+    pub(super) overhead: ResourceList,
+    pub(super) resource_claims: Vec<IgnoredAny>,
+    pub(super) node_selector: Labels,
+    pub(super) affinity: Affinity,
+    pub(super) tolerations: Vec<Toleration>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct PodStatus {
+    pub(super) phase: String,
+    pub(super) nominated_node_name: String,
+    pub(super) conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Container {
+    pub(super) restart_policy: String,
+    pub(super) resources: Resources,
+    pub(super) ports: Vec<Port>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Resources {
+    pub(super) requests: ResourceList,
+    pub(super) limits: ResourceList,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Port {
+    pub(super) container_port: i32,
+    pub(super) host_port: i32,
+    pub(super) protocol: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Affinity {
+    pub(super) node_affinity: Required<Option<NodeSelector>>,
+    pub(super) pod_affinity: Required<Vec<IgnoredAny>>,
+    pub(super) pod_anti_affinity: Required<Vec<PodAffinityTerm>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Required<T: Default> {
+    #[serde(rename = "requiredDuringSchedulingIgnoredDuringExecution")]
+    pub(super) required: T,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct NodeSelector {
+    pub(super) node_selector_terms: Vec<NodeSelectorTerm>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct NodeSelectorTerm {
+    pub(super) match_expressions: Vec<Requirement>,
+    pub(super) match_fields: Vec<Requirement>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct PodAffinityTerm {
+    pub(super) label_selector: Option<LabelSelector>,
+    pub(super) namespaces: Vec<String>,
+    pub(super) namespace_selector: Option<IgnoredAny>,
+    pub(super) topology_key: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct LabelSelector {
+    pub(super) match_labels: Labels,
+    pub(super) match_expressions: Vec<Requirement>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Toleration {
+    pub(super) key: String,
+    pub(super) operator: String,
+    pub(super) value: String,
+    pub(super) effect: Option<TaintEffect>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeSpec {
+    pub(super) unschedulable: bool,
+    pub(super) taints: Vec<NodeTaint>,
+}
+
+/// A taint with all of its fields, because a patch replaces the whole list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct NodeTaint {
+    pub(super) key: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(super) value: String,
+    pub(super) effect: TaintEffect,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) time_added: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeStatus {
+    pub(super) allocatable: ResourceList,
+    pub(super) conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct DaemonSetSpec {
+    pub(super) template: Object<PodSpec, IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct BudgetSpec {
+    pub(super) selector: Option<LabelSelector>,
+    pub(super) unhealthy_pod_eviction_policy: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct BudgetStatus {
+    pub(super) disruptions_allowed: i32,
+}
