@@ -52,6 +52,7 @@ impl Hooks for Context {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), Box<Status>> {
+        super::nodes::claim::admit_dependent(kind.names(), new)?;
         limits::admit_change(AuthzContext::new(self, principal), kind.stored_as(), old, new).await?;
         hooks(kind)?
             .admit_change(AuthzContext::new(self, principal), old, new)

@@ -4,9 +4,10 @@ use super::redact::strings;
 use super::state::Outputs;
 use crate::provider::{EnvironmentRequest, MachineRequest};
 use hanse_api::meta::ObjectMeta;
+use hanse_api::nodes::Labels;
 use hanse_api::nodes::scheduling::Operator;
-use hanse_api::nodes::{Labels, catalog};
 use hanse_api::resources::NodeProvider;
+use hanse_api::resources::node_catalog;
 use hanse_api::resources::node_provider::{ProviderNodeType, TerraformTemplate};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -35,7 +36,7 @@ impl Inputs {
         environment: &Outputs,
     ) -> Self {
         let claim = &request.claim;
-        let mut node_type = catalog::node_type(provider, declared);
+        let mut node_type = node_catalog::node_type(provider, declared);
         // Unlike the NodeType object, a module also gets the properties that are not labels.
         let mut trusted = provider.spec.properties.clone();
         trusted.extend(declared.properties.clone());

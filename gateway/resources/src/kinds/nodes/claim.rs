@@ -9,6 +9,7 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_PROFILES, NODE_PROVIDERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::pool::MAX_NODES;
+use hanse_api::ownership::owners;
 use hanse_api::resources::node_catalog::{node_types, split_type_name};
 use hanse_api::resources::node_claim::{FINALIZER, NodeClaimSpec, NodeClaimStatus};
 use hanse_api::resources::node_validation::validate_claim;
@@ -192,6 +193,17 @@ impl KindHooks for NodeClaims {
 
 fn forbidden(claim: &Value, reason: &str) -> Box<Status> {
     Box::new(Status::forbidden(KIND.group, KIND.plural, object::name(claim), reason))
+}
+
+/// Rejects an object that would block the foreground deletion of a claim. A claim holds its GPUs until it is gone, so
+/// this could keep them from other projects.
+pub(in crate::kinds) fn admit_dependent(kind: &KindName, object: &Value) -> Result<(), Box<Status>> {
+    let references = owners(&object["metadata"]);
+    if references.iter().any(|owner| owner.kind == KIND.kind && owner.blocks()) {
+        let problem = "the deletion of a node claim cannot be blocked; remove blockOwnerDeletion";
+        return Err(invalid(kind, object, "metadata.ownerReferences", problem));
+    }
+    Ok(())
 }
 
 async fn project_of(backend: &Backend, claim: &Value) -> Result<Project, Box<Status>> {
