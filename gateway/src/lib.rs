@@ -11,6 +11,7 @@
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
+//! - `shared_secret`: opens a shared secret for the server itself.
 //! - `web_ui`: the files of the web UI, with their caching and security headers.
 //!
 //! The rest is in the crates nested in this folder: `apiserver`, `audit`, `auth`, `oidc` and `resources`. This crate
@@ -35,6 +36,7 @@ mod proxy;
 mod route;
 mod router;
 mod secret_sync;
+mod shared_secret;
 mod sleep;
 mod state;
 mod web_ui;

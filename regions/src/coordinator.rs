@@ -12,6 +12,7 @@ use hanse_controller::{
     Controller, ControllerStats, ExitReason, Fence, NoCache, Reconciler, Scope, SharedCache, SharedStats, StepCtx,
     StepError,
 };
+use hanse_nodes::{Nodes, NodesCache};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
@@ -53,6 +54,8 @@ pub struct CoordinatorDeps {
     pub tenants: Arc<dyn Store>,
     /// Cache of management objects.
     pub cache: Arc<SharedCache<ManagementCache>>,
+    /// Provides the controllers of node pools.
+    pub nodes: Nodes,
     /// Admits the deletions of the garbage collector.
     pub api_server: Arc<dyn ApiServer>,
     /// Metrics of the controllers that delete and purge tenant clusters.
@@ -321,6 +324,7 @@ impl Coordinators {
             ]);
         }
         statuses.extend(spawner.spawn_deletion());
+        statuses.extend(spawner.spawn_nodes());
         self.shared.lock().insert(scope.clone(), statuses);
         tenure
     }
@@ -388,25 +392,52 @@ impl ControllerSpawner<'_> {
         self.start(|ctx, stats| Controller::new(hanse_quota::QuotaController, cache, ctx, stats))
     }
 
+    /// Starts the controllers of node pools.
+    fn spawn_nodes(&self) -> Vec<RunningController> {
+        let (nodes, cancel) = (&self.deps.nodes, self.tenure.cancel.clone());
+        let reconcilers = nodes.reconcilers(self.step_context(), cancel, Arc::clone(self.running));
+        let mut running = vec![
+            self.spawn_with_nodes_cache(reconcilers.pools),
+            self.spawn_with_nodes_cache(reconcilers.claims),
+            self.spawn_with_nodes_cache(reconcilers.environments),
+        ];
+        if let Some((catalog, reservations, sweep)) = reconcilers.fleet {
+            running.extend([
+                self.spawn_with_nodes_cache(catalog),
+                self.spawn_with_nodes_cache(reservations),
+                self.spawn_with_nodes_cache(sweep),
+            ]);
+        }
+        running
+    }
+
+    fn spawn_with_nodes_cache<R: Reconciler<Cache = NodesCache>>(&self, reconciler: R) -> RunningController {
+        let cache = Arc::clone(self.deps.nodes.cache());
+        self.start(|ctx, stats| Controller::new(reconciler, cache, ctx, stats))
+    }
+
     /// Starts a controller whose cache exists only during this tenure.
     fn spawn_with_own_cache<R: Reconciler>(&self, reconciler: R, cache: R::Cache) -> RunningController {
         self.start(|ctx, stats| Controller::with_own_cache(reconciler, cache, ctx, stats))
     }
 
-    fn start<R: Reconciler>(&self, new: impl FnOnce(StepCtx, SharedStats) -> Controller<R>) -> RunningController {
+    fn step_context(&self) -> StepCtx {
         let deps = self.deps;
-        let token = self.tenure.held.token;
-        let ctx = StepCtx {
+        StepCtx {
             objects: deps.objects.clone(),
             tenants: Arc::clone(&deps.tenants),
             sealer: deps.sealer.clone(),
             fence: Fence {
                 scope: self.scope.clone(),
-                token,
+                token: self.tenure.held.token,
             },
             clock: Arc::clone(&deps.clock),
             rng: Arc::clone(&deps.rng),
-        };
+        }
+    }
+
+    fn start<R: Reconciler>(&self, new: impl FnOnce(StepCtx, SharedStats) -> Controller<R>) -> RunningController {
+        let (deps, token, ctx) = (self.deps, self.tenure.held.token, self.step_context());
         let status = SharedStats::default();
         let controller = new(ctx, Arc::clone(&status));
         let (cancel, lost, running) = (

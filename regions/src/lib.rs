@@ -1,5 +1,5 @@
 //! Hanse's controllers, and the coordinators that run them for each region. The generic machinery is in
-//! [`hanse_controller`].
+//! [`hanse_controller`], and the controllers of node pools are in [`hanse_nodes`].
 //!
 //! - [`service`]: starts everything on one server.
 //! - [`coordinator`]: acquires leases, and runs the controllers of each lease that this server holds.
@@ -47,6 +47,8 @@ pub mod upgrades;
 
 #[cfg(test)]
 mod deletion_tests;
+#[cfg(test)]
+mod node_tests;
 #[cfg(test)]
 mod simulation_tests;
 #[cfg(test)]

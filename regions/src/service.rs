@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use hanse_controller::{SharedCache, reflector};
+use hanse_nodes::Nodes;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -32,6 +33,8 @@ pub struct RegionsDeps {
     pub tenants: Arc<dyn Store>,
     /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
+    /// Provides the controllers of node pools.
+    pub nodes: Nodes,
     /// Admits the deletions of the garbage collector.
     pub api_server: Arc<dyn ApiServer>,
     /// Seals the tenants' private keys. All servers use the same seal key.
@@ -50,6 +53,7 @@ pub struct Regions {
     cache: Arc<SharedCache<ManagementCache>>,
     reports: Arc<Reports>,
     hosts: Hosts,
+    nodes: Nodes,
     deletion_metrics: DeletionMetrics,
     tenures: SharedTenures,
 }
@@ -70,6 +74,7 @@ impl Regions {
             objects,
             tenants,
             hub,
+            nodes,
             api_server,
             sealer,
             clock,
@@ -86,6 +91,7 @@ impl Regions {
         let tenures = SharedTenures::default();
         let regions = Self {
             hosts: Hosts::new(Arc::clone(&cache)),
+            nodes: nodes.clone(),
             reports,
             deletion_metrics: DeletionMetrics::default(),
             tenures: Arc::clone(&tenures),
@@ -103,6 +109,7 @@ impl Regions {
             objects,
             tenants,
             cache,
+            nodes,
             api_server,
             deletion_metrics: regions.deletion_metrics.clone(),
             sealer,
@@ -144,6 +151,11 @@ impl Regions {
     /// Returns the lookup of tenants' hosts.
     pub fn hosts(&self) -> &Hosts {
         &self.hosts
+    }
+
+    /// Returns the node pools.
+    pub fn nodes(&self) -> &Nodes {
+        &self.nodes
     }
 
     /// Returns the status of the controllers that run on this server.

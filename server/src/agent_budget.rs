@@ -11,6 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const MAX_REQUEST_BYTES_PER_AGENT: usize = 512 << 20;
 /// Maximum number of secret streams per tenant. An agent needs one, and a few more while it reconnects.
 const MAX_SECRET_STREAMS_PER_TENANT: usize = 4;
+/// Maximum number of concurrent calls about the nodes of one tenant, for each of the two calls. An agent needs one, and
+/// a few more while it reconnects.
+const MAX_NODE_CALLS_PER_TENANT: usize = 4;
 /// Maximum number of concurrent calls of one agent for the objects of its tenants.
 const MAX_OBJECT_CALLS_PER_AGENT: usize = 16;
 /// Size of the header of a gRPC message: a compression flag and the length.
@@ -39,6 +42,7 @@ pub(crate) struct AgentBudgets {
     request_bytes: Semaphores,
     secret_streams: Semaphores,
     object_calls: Semaphores,
+    node_calls: Semaphores,
 }
 
 impl AgentBudgets {
@@ -53,6 +57,14 @@ impl AgentBudgets {
     /// Reserves a call for the objects of a tenant of `cluster`. Returns `None` if its agent has too many.
     pub(crate) fn object_call(&self, cluster: &str) -> Option<OwnedSemaphorePermit> {
         let calls = self.object_calls.get(cluster, MAX_OBJECT_CALLS_PER_AGENT);
+        calls.try_acquire_owned().ok()
+    }
+
+    /// Reserves a call to `path` about the nodes of `tenant`. Returns `None` if it has too many.
+    pub(crate) fn node_call(&self, tenant: &str, path: &str) -> Option<OwnedSemaphorePermit> {
+        let calls = self
+            .node_calls
+            .get(&format!("{tenant}{path}"), MAX_NODE_CALLS_PER_TENANT);
         calls.try_acquire_owned().ok()
     }
 

@@ -1,11 +1,13 @@
-//! Connects the garbage collector to the gateway's API server. Neither crate depends on the other.
+//! Connects the garbage collector and the node providers to the gateway's API server, which they do not depend on.
 
 use async_trait::async_trait;
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::Status;
 use hanse_gateway::{Gateway, served_kinds};
+use hanse_nodes::SharedSecrets;
 use hanse_regions::controllers::ApiServer;
 use hanse_state::objects::{ObjectKey, Op};
+use std::collections::BTreeMap;
 
 /// The API server of this process.
 pub(crate) struct LocalApiServer(pub(crate) Gateway);
@@ -23,5 +25,12 @@ impl ApiServer for LocalApiServer {
         policy: Propagation,
     ) -> Result<Vec<Op>, Box<Status>> {
         self.0.prepare_delete(key, revision, policy).await
+    }
+}
+
+#[async_trait]
+impl SharedSecrets for LocalApiServer {
+    async fn read(&self, name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
+        self.0.read_shared_secret(name).await.map_err(|status| status.message)
     }
 }

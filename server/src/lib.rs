@@ -4,6 +4,7 @@
 //! - [`config`] defines `server.toml`. `startup` starts the components in order and shuts them down.
 //! - [`tunnel_handlers`] handles requests from agents and new servers: observations, store calls and enrolment.
 //!   `agent_budget` limits what one agent's calls may hold.
+//! - `node_calls` serves the calls in which agents report and follow the nodes of their tenant clusters.
 //! - `node_relay` enrols real nodes, and relays between them and the agents that host their tenant clusters.
 //! - `compaction` removes old revisions of both groups.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
@@ -17,7 +18,7 @@
 //!   membership.
 //! - `recovery` lets a member that lost data rejoin under a new ID.
 //! - `leader_placement` moves Raft leaders to their preferred regions.
-//! - `api_server` connects the garbage collector to the gateway.
+//! - `api_server` connects the garbage collector and the node providers to the gateway.
 //! - [`admin_etcd`] gives administrators etcd access to tenant stores. `etcd_listener` runs etcd listeners as tasks.
 //! - [`standalone`] is `hanse store`: the store alone, as a replacement for etcd.
 //! - [`error`], [`files`] and `signals` hold the error type, access to keys and the data directory, and signal
@@ -38,6 +39,7 @@ pub mod join;
 mod leader_placement;
 mod member_keys;
 mod membership;
+mod node_calls;
 mod node_relay;
 pub mod readiness;
 mod recovery;

@@ -30,6 +30,9 @@ use hanse_etcd::ListenerTls;
 use hanse_gateway::{
     AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate, WebFiles,
 };
+use hanse_nodes::credentials::Issuer;
+use hanse_nodes::{Nodes, NodesDeps, TunnelClusterApi};
+use hanse_providers::Tofu;
 use hanse_regions::audit::server_author;
 use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
@@ -353,7 +356,7 @@ async fn serve(
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
-        signer,
+        signer: Arc::clone(&signer),
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
         sealer: secrets.sealer.clone(),
@@ -377,20 +380,51 @@ async fn serve(
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
+        nodes: start_nodes(config, context, &secrets, (&objects, &gateway), (&hub, signer))?,
         api_server: Arc::new(LocalApiServer(gateway.clone())),
         sealer: secrets.sealer,
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
         supervisor: context.supervisor.clone(),
     });
-    regions.deletion_metrics().register(&context.metrics);
     install(context, &handlers, regions, gateway);
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
     signals::wait_for_shutdown(&context.supervisor.shutdown_token()).await
 }
 
+/// Starts what the controllers of node pools need, and exports their metrics.
+fn start_nodes(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    secrets: &Secrets,
+    (objects, gateway): (&Objects, &Gateway),
+    (hub, signer): (&Arc<Hub>, Arc<Signer>),
+) -> Result<Nodes, ServerError> {
+    let deps = NodesDeps {
+        issuer: Issuer {
+            sealer: secrets.sealer.clone(),
+            rng: Arc::clone(&context.rng),
+            ca_sha256: fingerprint(&secrets.ca_pem)?,
+        },
+        secrets: Arc::new(LocalApiServer(gateway.clone())),
+        clusters: Arc::new(TunnelClusterApi {
+            hub: Arc::clone(hub) as _,
+            signer,
+            clock: Arc::clone(&context.clock),
+            rng: Arc::clone(&context.rng),
+        }),
+        tofu: Arc::new(Tofu::new("tofu".into(), config.data_dir.join("tofu"), &context.metrics)),
+        build: Arc::new(hanse_providers::build),
+        supervisor: context.supervisor.clone(),
+    };
+    let nodes = Nodes::start(deps, objects.clone(), Arc::clone(&context.clock));
+    nodes.export_metrics(&context.metrics);
+    Ok(nodes)
+}
+
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
 fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
+    regions.deletion_metrics().register(&context.metrics);
     hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
     hanse_regions::controllers::sleep::export_metrics(&context.metrics, regions.cache());
     hanse_regions::upgrades::export_metrics(&context.metrics, regions.cache());

@@ -3,6 +3,7 @@
 
 use crate::agent_budget::AgentBudgets;
 use crate::join::JoinHandler;
+use crate::node_calls;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -220,6 +221,9 @@ impl ServerEvents for TunnelHandlers {
         }
         if head.path == tenant_objects::GET_OBJECTS_PATH {
             return self.get_objects(cluster, &head.tenant, body).await;
+        }
+        if let Some(regions) = self.regions.get().filter(|_| node_calls::handles(&head.path)) {
+            return node_calls::serve(regions, &self.budgets, head, body).await;
         }
         match self.call_etcd(cluster, head, body).await {
             Ok(response) => response,

@@ -1,3 +1,46 @@
-//! Controllers of node claims, pools and types (docs/design/0042-node-pools.md).
+//! Controllers of node claims, pools and types, and the calls that agents make about nodes
+//! (docs/design/0042-node-pools.md). The planner is in [`hanse_autoscaler`], and the providers in [`hanse_providers`].
+//!
+//! - `service`: the entry point on one server; `tenure`: its dependencies, and what the controllers of a lease share.
+//! - `cache`: the objects that everything else decides from.
+//! - `pools`, `claims`, `environments`: the controllers of each region. `release` is how they ask for a release.
+//! - `catalog`, `reservations`, `sweep`: the controllers of the fleet.
+//! - `operations`: runs the calls to providers, which `calls` describes.
+//! - `records`, `log`, `cluster_api`: the storage, the provisioning log and the connected clusters of a provider.
+//! - `agent_calls`: receives reports, and streams what `intent` derives.
+//! - [`credentials`]: the join tokens and keys of real nodes.
+//! - `writes`, `conditions`, `metrics`: commits, status conditions and metrics.
 
+mod agent_calls;
+mod cache;
+mod calls;
+mod catalog;
+mod claims;
+mod cluster_api;
+mod conditions;
 pub mod credentials;
+mod environments;
+mod intent;
+mod log;
+mod metrics;
+mod operations;
+mod pools;
+mod records;
+mod release;
+mod reservations;
+mod service;
+mod sweep;
+mod tenure;
+mod writes;
+
+pub use agent_calls::{AgentCalls, CallError, Caller};
+pub use cache::{Change, NodesCache};
+pub use catalog::Catalog;
+pub use claims::Claims;
+pub use cluster_api::{PROVIDER_USER, TunnelClusterApi};
+pub use environments::Environments;
+pub use pools::Pools;
+pub use reservations::Reservations;
+pub use service::{Nodes, Reconcilers};
+pub use sweep::Sweep;
+pub use tenure::{BuildProvider, NodesDeps, SharedSecrets};

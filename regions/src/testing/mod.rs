@@ -1,5 +1,6 @@
 //! Test helpers: caches built from plain objects, and a [`simulation`] of servers and agents that share one store.
 
+pub(crate) mod cloud;
 pub(crate) mod faulty_store;
 pub(crate) mod simulation;
 

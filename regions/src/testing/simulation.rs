@@ -25,6 +25,7 @@ use hanse_tunnel::{AgentEvents, Body, RequestHead, UpgradeOutcome, empty_body};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+use super::cloud::Cloud;
 use super::faulty_store::{FaultyStore, LinkState};
 use super::{NoApiServer, START, tenant_ref, vci};
 use crate::bootstrap::{ClusterSeed, Seed, bootstrap};
@@ -169,6 +170,7 @@ pub(crate) struct Simulation {
     pub(crate) objects: Objects,
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) agents: BTreeMap<String, Arc<Agent>>,
+    pub(crate) cloud: Arc<Cloud>,
     writes: Arc<AtomicU64>,
     ids: u64,
 }
@@ -189,6 +191,7 @@ impl Simulation {
             tenants,
             nodes: BTreeMap::new(),
             agents: BTreeMap::new(),
+            cloud: Arc::default(),
             writes: Arc::default(),
             ids: 0,
         }
@@ -217,6 +220,7 @@ impl Simulation {
             server_spec: ServerSpec {
                 id: self.nodes.len() as u64 + 1,
                 region: region.into(),
+                tunnel: format!("{server}.example.com:8445"),
                 ..Default::default()
             },
             admin: None,
@@ -230,7 +234,9 @@ impl Simulation {
             .await
             .unwrap();
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
+        let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, &supervisor);
         let regions = Regions::start(RegionsDeps {
+            nodes: hanse_nodes::Nodes::start(nodes_deps, objects.clone(), Arc::clone(&self.shared)),
             server: server.clone(),
             objects: objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng)),
             tenants: Arc::clone(&tenants) as Arc<dyn Store>,

@@ -1,0 +1,37 @@
+//! Calls to providers as the state machines see them, and the rules for retries.
+
+use std::time::Duration;
+
+use hanse_providers::{Machine, ProviderError};
+
+/// Maximum number of attempts to create a machine or an environment. A release is never given up.
+pub(crate) const MAX_ATTEMPTS: u32 = 5;
+/// Delay after the first failure. It doubles with each further one.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Maximum delay between attempts.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// What a call does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Create,
+    Delete,
+}
+
+/// One attempt to create or delete the machine or environment with a UID.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Call {
+    pub(crate) uid: String,
+    pub(crate) verb: Verb,
+    /// Number of earlier attempts that failed. Once a failure is recorded, its result no longer matches.
+    pub(crate) attempt: u32,
+}
+
+/// The result of a call. The machine is empty unless the call created one.
+pub(crate) type Outcome = Result<Machine, ProviderError>;
+
+/// Returns the delay after `failures` consecutive failures.
+pub(crate) fn retry_delay(failures: u32) -> Duration {
+    let factor = 2u32.saturating_pow(failures.saturating_sub(1));
+    FIRST_RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY)
+}

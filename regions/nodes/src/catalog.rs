@@ -1,0 +1,153 @@
+//! The `node_catalog` controller: keeps each provider's node types and phase current.
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::kinds::{NODE_PROVIDERS, NODE_TYPES};
+use hanse_api::nodes::catalog::node_types;
+use hanse_api::resources::node_type::NodeTypeCapacity;
+use hanse_api::resources::{NodeProvider, NodeType};
+use hanse_autoscaler::Ledger;
+use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
+
+use crate::cache::{Change, NodesCache, all};
+use crate::conditions;
+use crate::writes::{self, MAX_WRITES, Write};
+
+/// Condition of a provider: it accepts new claims.
+const READY: &str = "Ready";
+/// Condition of a provider: the latest sweep has read its inventory.
+pub(crate) const INVENTORY_READ: &str = "InventoryRead";
+/// Reason of that condition if the provider cannot work with its configuration.
+pub(crate) const INVALID_CONFIGURATION: &str = "InvalidConfiguration";
+/// Condition of a node type: another machine can be claimed.
+const HAS_CAPACITY: &str = "HasCapacity";
+
+/// Reconciler of providers and their node types. Its keys are the names of the providers.
+#[derive(Debug)]
+pub struct Catalog;
+
+#[async_trait]
+impl Reconciler for Catalog {
+    type Cache = NodesCache;
+    type Key = String;
+    type Step = Vec<Write>;
+
+    const NAME: &'static str = "node_catalog";
+
+    fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<String> {
+        match change {
+            Change::Provider(name) | Change::TypeStatus(name) => vec![name.clone()],
+            Change::Allocation | Change::All => self.keys(cache),
+            Change::Tenant(_) | Change::Pools(_) | Change::Claim(_) | Change::Environment(_) => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &NodesCache) -> Vec<String> {
+        let of_types = all(&cache.types).into_iter().map(|t| t.spec.provider_ref.clone());
+        let mut names = Vec::from_iter(cache.providers.iter().map(|(key, _)| key.name.clone()).chain(of_types));
+        names.sort();
+        names.dedup();
+        names
+    }
+
+    fn plan(&self, cache: &NodesCache, name: &String, now: Timestamp) -> Plan<Vec<Write>> {
+        cache.plan_if_settled(now, || {
+            let cached = cache.providers.get_by_name(name);
+            let provider = cached.map(|cached| cached.object.as_ref());
+            let offered = provider.filter(|provider| provider.metadata.deletion_timestamp.is_none());
+            let mut writes = type_writes(cache, name, offered.map(node_types).unwrap_or_default(), now);
+            if let Some(cached) = cached {
+                // This comes after the types, so that an available provider has all of them.
+                let next = with_status(&cached.object, now);
+                let is_changed = next != *cached.object;
+                writes.extend(is_changed.then(|| Write::put(NODE_PROVIDERS, &next, Some(cached.revision))));
+            }
+            let own_types = all(&cache.types).into_iter().filter(|t| t.spec.provider_ref == *name);
+            let pauses = own_types.filter_map(|t| t.status.unavailable_until);
+            let mut plan = Plan::converged().with_requeue(pauses.filter(|until| *until > now).min());
+            for batch in writes.chunks(MAX_WRITES) {
+                plan = plan.then("the provider or its claims have changed", batch.to_vec());
+            }
+            plan
+        })
+    }
+
+    async fn step(&self, ctx: &StepCtx, writes: &Vec<Write>) -> Result<StepOutcome, StepError> {
+        writes::commit(ctx, writes).await
+    }
+}
+
+/// Returns the writes that make `wanted` the node types of `provider`.
+fn type_writes(cache: &NodesCache, provider: &str, wanted: Vec<NodeType>, now: Timestamp) -> Vec<Write> {
+    let mut writes = Vec::new();
+    for (key, cached) in cache.types.iter() {
+        if cached.object.spec.provider_ref == provider && wanted.iter().all(|t| t.metadata.name != key.name) {
+            writes.push(Write::delete(key.key(NODE_TYPES), cached.revision));
+        }
+    }
+    let ledger = cache.ledger(now);
+    for mut node_type in wanted {
+        let cached = cache.types.get_by_name(&node_type.metadata.name);
+        node_type.metadata.generation = 1;
+        if let Some(before) = cached.map(|cached| cached.object.as_ref()) {
+            let spec = node_type.spec;
+            node_type = before.clone();
+            node_type.metadata.generation += i64::from(spec != before.spec);
+            node_type.spec = spec;
+        }
+        update_status(&mut node_type, &ledger, now);
+        if cached.is_none_or(|cached| *cached.object != node_type) {
+            writes.push(Write::put(NODE_TYPES, &node_type, cached.map(|c| c.revision)));
+        }
+    }
+    writes
+}
+
+fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
+    let NodeType {
+        metadata, spec, status, ..
+    } = node_type;
+    let (total, claimed) = (spec.max_capacity, ledger.claimed(&metadata.name));
+    status.capacity = NodeTypeCapacity { total, claimed };
+    status.unavailable_until = status.unavailable_until.filter(|until| *until > now);
+    let (reason, message) = match status.unavailable_until {
+        Some(_) => (
+            "ProviderExhausted",
+            "its provider had no capacity; it is tried again at status.unavailableUntil",
+        ),
+        None if total.is_some_and(|total| claimed >= total) => (
+            "AllClaimed",
+            "all of its machines are claimed; raise maxCapacity in the NodeProvider if there are more",
+        ),
+        None => (HAS_CAPACITY, ""),
+    };
+    let condition = (HAS_CAPACITY, Some(reason == HAS_CAPACITY));
+    conditions::set(
+        &mut status.conditions,
+        (metadata.generation, now),
+        condition,
+        reason,
+        message,
+    );
+}
+
+/// Returns a provider with its phase and `Ready` condition.
+fn with_status(before: &NodeProvider, now: Timestamp) -> NodeProvider {
+    let mut provider = before.clone();
+    let NodeProvider { metadata, status, .. } = &mut provider;
+    let inventory = conditions::find(&before.status.conditions, INVENTORY_READ);
+    let (phase, reason, message) = match inventory.filter(|c| c.reason == INVALID_CONFIGURATION) {
+        Some(invalid) => ("Failed", INVALID_CONFIGURATION, invalid.message.as_str()),
+        None => ("Available", READY, ""),
+    };
+    status.phase = phase.to_owned();
+    let condition = (READY, Some(reason == READY));
+    conditions::set(
+        &mut status.conditions,
+        (metadata.generation, now),
+        condition,
+        reason,
+        message,
+    );
+    provider
+}

@@ -1,0 +1,638 @@
+//! The state machine of a claim: a pure function from a claim and its inputs to its next version.
+//!
+//! The caller commits a changed claim, and calls the provider only for one that is unchanged. The stored claim
+//! therefore always shows a call before it starts.
+
+use std::time::Duration;
+
+use hanse_api::Timestamp;
+use hanse_api::nodes::labels::GPU_RESOURCES;
+use hanse_api::nodes::report::NodeReport;
+use hanse_api::nodes::scheduling::Taint;
+use hanse_api::nodes::{ResourceList, amount};
+use hanse_api::quantity::Quantity;
+use hanse_api::resources::node_claim::{
+    Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, NodeClaimStatus, REGISTERED, Release, SCHEDULED,
+    TERMINATING,
+};
+use hanse_api::resources::{NodeClaim, NodeEnvironment};
+use hanse_autoscaler::Blocker;
+use hanse_providers::ProviderError;
+
+use crate::cache::Owner;
+use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb, retry_delay};
+use crate::conditions::{self, clip, quote};
+use crate::release::{is_releasing, mark_deleted, release_machine};
+use crate::writes::Event;
+
+/// Time in which the node of a launched machine must register. It is Karpenter's.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// Time in which a registered node must become initialized. Installing a GPU driver can take a large part of it.
+pub(super) const INITIALIZATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Time after the deadline of a drain in which deleted pods may still stop.
+pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(30);
+/// Minimum time between changes of what a tenant controls, such as the condition `Healthy`. It could otherwise cause
+/// one write per claim with each report.
+pub(super) const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of addresses in the status.
+const MAX_ADDRESSES: usize = 16;
+/// Reason of a release after which a claim gets another node type.
+const NO_CAPACITY: &str = "NoCapacity";
+
+/// What the tenant cluster's report says about a claim's node.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Node<'a> {
+    /// There is no current report.
+    Unknown,
+    Absent,
+    Present(&'a NodeReport),
+}
+
+/// The environment that a claim's machine would be in.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Environment<'a> {
+    NotNeeded,
+    Missing,
+    Found(&'a NodeEnvironment),
+}
+
+/// Everything besides the claim that its next version depends on.
+pub(super) struct Inputs<'a> {
+    pub(super) now: Timestamp,
+    pub(super) owner: Owner<'a>,
+    pub(super) node: Node<'a>,
+    pub(super) environment: Environment<'a>,
+    /// The taints that its node registers with.
+    pub(super) startup_taints: Vec<Taint>,
+    /// Time at which a drain stops waiting for disruption budgets.
+    pub(super) drain_deadline: Option<Timestamp>,
+    /// Time at which its join token expires, if that is unused.
+    pub(super) token_expires: Option<Timestamp>,
+    /// The latest call to its provider that has ended.
+    pub(super) finished: Option<(Call, Outcome)>,
+    /// Chooses its node type, given the region of its tenant cluster.
+    pub(super) allocate: &'a dyn Fn(&str) -> Result<Allocation, Blocker>,
+}
+
+/// The next version of a claim, and what goes with it.
+#[derive(Debug, Default)]
+pub(super) struct Decision {
+    pub(super) claim: NodeClaim,
+    pub(super) events: Vec<Event>,
+    /// The call that should be running. Any other is cancelled.
+    pub(super) call: Option<Call>,
+    /// True if the claim waits for an environment that does not exist.
+    pub(super) needs_environment: bool,
+    /// The node type that its provider had no capacity for.
+    pub(super) exhausted_type: Option<String>,
+    /// True if nothing is left of its machine, so that its credential ends.
+    pub(super) is_released: bool,
+    pub(super) requeue_at: Option<Timestamp>,
+}
+
+/// Returns the next version of `claim`.
+pub(super) fn decide(claim: &NodeClaim, inputs: &Inputs<'_>) -> Decision {
+    let next = Decision {
+        claim: claim.clone(),
+        ..Decision::default()
+    };
+    let mut transition = Transition { inputs, next };
+    transition.run();
+    transition.next
+}
+
+/// Where the attempts of a call stand.
+enum Attempt<'a> {
+    /// The next one is not due yet.
+    Waiting,
+    Running,
+    Ended(&'a Outcome),
+}
+
+struct Transition<'a> {
+    inputs: &'a Inputs<'a>,
+    next: Decision,
+}
+
+impl<'a> Transition<'a> {
+    fn run(&mut self) {
+        let (now, claim) = (self.inputs.now, &mut self.next.claim);
+        if self.inputs.owner == Owner::Gone && claim.metadata.deletion_timestamp.is_none() {
+            let release = Release {
+                reason: "TenantDeleted".to_owned(),
+                message: "its tenant cluster or project was deleted".to_owned(),
+                deadline: Some(now),
+            };
+            mark_deleted(claim, release, now);
+        }
+        if !is_releasing(claim) && self.schedule() && self.launch() {
+            self.observe();
+        }
+        if is_releasing(&self.next.claim) && self.drain() && self.terminate() {
+            self.finish();
+        }
+    }
+
+    /// Binds the claim to its tenant cluster and allocates its machine. Returns true once it is scheduled.
+    fn schedule(&mut self) -> bool {
+        if self.is_true(SCHEDULED) {
+            return true;
+        }
+        let tenant = self.next.claim.spec.v_cluster_ref.clone();
+        let (uid, region) = match self.inputs.owner {
+            Owner::Awake { uid, region } => (uid, region),
+            Owner::Project => ("", ""),
+            Owner::Asleep => {
+                let message = format!("tenant cluster {tenant} is asleep; wake it with `hanse wake {tenant}`");
+                return self.wait("Pending", SCHEDULED, "TenantAsleep", &message);
+            }
+            Owner::Unavailable | Owner::Gone => {
+                let message = format!(
+                    "tenant cluster {tenant} does not exist, has no host yet, or does not set privateNodes.enabled; \
+                     check spec.vClusterRef"
+                );
+                return self.warn("Pending", SCHEDULED, "TenantUnavailable", &message);
+            }
+        };
+        let mut message = "it is a machine of the user's own".to_owned();
+        if self.has_provider() {
+            match (self.inputs.allocate)(region) {
+                Ok(allocation) => {
+                    message = format!("it has the node type {}", allocation.node_type);
+                    self.status().allocation = Some(allocation);
+                }
+                Err(blocker) => return self.warn("Pending", SCHEDULED, blocker.reason, &blocker.message),
+            }
+        }
+        let claim = &mut self.next.claim;
+        (claim.status.tenant_uid, claim.status.coordinator) = (uid.to_owned(), region.to_owned());
+        if !claim.metadata.finalizers.iter().any(|name| name == FINALIZER) {
+            claim.metadata.finalizers.push(FINALIZER.to_owned());
+        }
+        self.reach(SCHEDULED, &message)
+    }
+
+    /// Creates the machine. Returns true once it exists.
+    fn launch(&mut self) -> bool {
+        if self.is_true(LAUNCHED) || !self.has_provider() {
+            return true;
+        }
+        if self.status().phase == "Failed" || !self.enter_environment() {
+            return false;
+        }
+        let provider = self.next.claim.spec.provider_ref.clone();
+        let error = match self.attempt(Verb::Create) {
+            Attempt::Running if self.status().attempts == 0 => {
+                let message = format!("provider {provider} is creating the machine");
+                return self.wait("Provisioning", LAUNCHED, "Launching", &message);
+            }
+            // The condition keeps showing the previous failure.
+            Attempt::Waiting | Attempt::Running => return false,
+            Attempt::Ended(Ok(machine)) => {
+                let status = self.status();
+                status.provider_id = clip(&machine.provider_id);
+                status.addresses = machine.addresses.iter().take(MAX_ADDRESSES).map(|a| clip(a)).collect();
+                (status.attempts, status.retry_at) = (0, None);
+                return self.reach(LAUNCHED, &format!("provider {provider} has created the machine"));
+            }
+            Attempt::Ended(Err(error)) => error,
+        };
+        let text = error.to_string();
+        let (text, failures) = (quote(&text), self.count_failure());
+        match error {
+            ProviderError::NoCapacity(_) => {
+                self.next.exhausted_type = self.status().allocation.as_ref().map(|held| held.node_type.clone());
+                let message = format!("{text}; the next node type that fits is tried");
+                self.fail(LAUNCHED, NO_CAPACITY, &message)
+            }
+            ProviderError::Failed(_) | ProviderError::Cancelled if failures < MAX_ATTEMPTS => {
+                let message = format!("attempt {failures} of {MAX_ATTEMPTS} failed: {text}; see the claim's log");
+                self.warn("Provisioning", LAUNCHED, "Retrying", &message)
+            }
+            ProviderError::Failed(_) | ProviderError::Cancelled | ProviderError::Invalid(_) => {
+                let message = format!(
+                    "provider {provider} cannot create the machine: {text}; check the properties, or ask an \
+                     administrator to check the NodeProvider"
+                );
+                self.fail(LAUNCHED, "LaunchFailed", &message)
+            }
+        }
+    }
+
+    /// Returns true once the claim has an environment, or if it needs none.
+    fn enter_environment(&mut self) -> bool {
+        let environment = match self.inputs.environment {
+            _ if !self.next.claim.status.environment_uid.is_empty() => return true,
+            Environment::NotNeeded => return true,
+            Environment::Missing => {
+                self.next.needs_environment = true;
+                let message = "its node environment is being created";
+                return self.wait("Provisioning", LAUNCHED, "WaitingForEnvironment", message);
+            }
+            Environment::Found(environment) => environment,
+        };
+        let (meta, status) = (&environment.metadata, &environment.status);
+        let is_usable = meta.deletion_timestamp.is_none() && status.tenant_uid == self.status().tenant_uid;
+        match status.phase.as_str() {
+            "Available" if is_usable => {
+                self.status().environment_uid.clone_from(&meta.uid);
+                true
+            }
+            "Failed" if is_usable => {
+                let message = format!("node environment {} failed: {}", meta.name, status.message);
+                self.fail(LAUNCHED, "LaunchFailed", &message)
+            }
+            _ => {
+                let message = format!("it waits for node environment {}: {}", meta.name, status.message);
+                self.wait("Provisioning", LAUNCHED, "WaitingForEnvironment", &message)
+            }
+        }
+    }
+
+    /// Follows the node of a machine that exists.
+    fn observe(&mut self) {
+        if self.next.claim.spec.v_cluster_ref.is_empty() {
+            return self.show("Available", "");
+        }
+        if self.register() && self.initialize() {
+            self.check_health();
+        }
+        if let Node::Present(node) = self.inputs.node {
+            self.record_requests(node);
+        }
+    }
+
+    /// Returns true once the node has appeared.
+    fn register(&mut self) -> bool {
+        match self.inputs.node {
+            _ if self.is_true(REGISTERED) => true,
+            Node::Present(_) => self.reach(REGISTERED, "the node has joined its tenant cluster"),
+            _ if !self.has_provider() => {
+                if self.inputs.token_expires.is_some_and(|time| self.is_due(time)) {
+                    let message = "its join token expired unused; delete the claim, and run `hanse node token` again";
+                    return self.fail(REGISTERED, "NotJoined", message);
+                }
+                let message = "it waits for a machine to run the join command that `hanse node token` printed";
+                self.wait("Joining", REGISTERED, "WaitingForNode", message)
+            }
+            // The timeout starts again with the next report, because no node can join in the meantime.
+            Node::Unknown => {
+                let message = "its tenant cluster is not reporting its nodes; check that it is ready";
+                self.set(REGISTERED, None, "TenantOffline", message);
+                self.show("Joining", message);
+                false
+            }
+            Node::Absent => {
+                self.wait("Joining", REGISTERED, "WaitingForNode", "it waits for the node to join");
+                if self.has_timeouts() && self.has_lasted(REGISTERED, JOIN_TIMEOUT) {
+                    let message = format!(
+                        "the node did not join within {} minutes; check that the machine runs its user data, and that \
+                         it can reach the servers' tunnel port",
+                        JOIN_TIMEOUT.as_secs() / 60
+                    );
+                    self.fail(REGISTERED, "NotJoined", &message);
+                }
+                false
+            }
+        }
+    }
+
+    /// Returns true once the node can run the pods that it was created for.
+    fn initialize(&mut self) -> bool {
+        let obstacle = match self.inputs.node {
+            _ if self.is_true(INITIALIZED) => return true,
+            Node::Unknown => return false,
+            Node::Absent => Some(("NodeMissing", "the node was deleted from its tenant cluster".to_owned())),
+            Node::Present(node) => obstacle(&self.next.claim, node, &self.inputs.startup_taints),
+        };
+        let Some((reason, message)) = obstacle else {
+            return self.reach(INITIALIZED, "the node is ready, and advertises all of its resources");
+        };
+        self.wait_for_tenant("Joining", INITIALIZED, reason, &message);
+        if self.has_timeouts() && self.has_lasted(REGISTERED, INITIALIZATION_TIMEOUT) {
+            let minutes = INITIALIZATION_TIMEOUT.as_secs() / 60;
+            let message = format!("the node was not initialized within {minutes} minutes: {message}");
+            self.fail(INITIALIZED, "NotJoined", &message);
+        }
+        false
+    }
+
+    fn check_health(&mut self) {
+        let remedy = match self.status().pool.is_empty() {
+            true => "repair the machine, or delete the claim",
+            false => "its pool replaces it if this lasts",
+        };
+        let fault = match self.inputs.node {
+            Node::Unknown => return,
+            Node::Absent => Some(("NodeMissing", "the node was deleted from its tenant cluster".to_owned())),
+            Node::Present(node) => match node.problems.first() {
+                Some(problem) => Some(("NodeProblem", format!("{}: {}", problem.condition, problem.message))),
+                None => (!node.ready).then(|| ("NodeNotReady", "the node is not ready".to_owned())),
+            },
+        };
+        let before = conditions::find(&self.next.claim.status.conditions, HEALTHY);
+        let (was_healthy, since) = before.map(|old| (old.is_true(), old.last_transition_time)).unzip();
+        if was_healthy == Some(fault.is_none()) || since.is_some_and(|t| !self.is_due(t.plus(MIN_UPDATE_INTERVAL))) {
+            return;
+        }
+        match fault {
+            Some((reason, text)) => {
+                self.warn("Available", HEALTHY, reason, &format!("{}; {remedy}", quote(&text)));
+            }
+            None => {
+                self.set(HEALTHY, Some(true), HEALTHY, "the node reports no fault");
+                self.show("Available", "");
+            }
+        }
+    }
+
+    /// Records the GPUs that pods request, up to those that the machine has.
+    fn record_requests(&mut self, node: &NodeReport) {
+        let status = &self.next.claim.status;
+        let Some(held) = &status.allocation else { return };
+        let requested = |name: &str| {
+            let gpus = amount(&node.requested, name).min(amount(&held.resources, name));
+            (gpus > Quantity::ZERO).then(|| (name.to_owned(), gpus.to_string()))
+        };
+        let requested: ResourceList = GPU_RESOURCES.into_iter().filter_map(requested).collect();
+        let (is_changed, since) = (requested != status.requested, status.requested_at);
+        if is_changed && since.is_none_or(|since| self.is_due(since.plus(MIN_UPDATE_INTERVAL))) {
+            let status = &mut self.next.claim.status;
+            (status.requested, status.requested_at) = (requested, Some(self.inputs.now));
+        }
+    }
+
+    /// Waits for the agent to evict the node's pods. Returns true once the machine may be released.
+    fn drain(&mut self) -> bool {
+        if self.is_true(DRAINED) || !self.is_true(SCHEDULED) {
+            return true;
+        }
+        if conditions::find(&self.next.claim.status.conditions, DRAINED).is_none() {
+            self.announce_release();
+        }
+        let waiting = match self.inputs.node {
+            _ if matches!(self.inputs.owner, Owner::Project | Owner::Asleep | Owner::Gone) => None,
+            Node::Present(node) if !node.drained => Some(match node.blocked.is_empty() {
+                true => ("Evicting", "the pods of the node are being evicted".to_owned()),
+                false => {
+                    let remedy = "remove that obstacle, or wait for the pods to finish";
+                    (
+                        "Blocked",
+                        format!("the node cannot be drained: {}; {remedy}", quote(&node.blocked)),
+                    )
+                }
+            }),
+            Node::Unknown if self.is_true(REGISTERED) => {
+                let message = "the node cannot be drained while its tenant cluster is offline; restore the tenant \
+                               cluster, or put it to sleep to release all of its nodes";
+                Some(("TenantOffline", message.to_owned()))
+            }
+            Node::Present(_) | Node::Absent | Node::Unknown => None,
+        };
+        let Some((reason, message)) = waiting else {
+            self.set(DRAINED, Some(true), DRAINED, "no pod is left to evict");
+            return true;
+        };
+        if (self.inputs.drain_deadline).is_some_and(|deadline| self.is_due(deadline.plus(DRAIN_GRACE))) {
+            let message = "the deadline of the drain has passed";
+            self.set(DRAINED, Some(true), "DeadlineExceeded", message);
+            return true;
+        }
+        self.wait_for_tenant("Draining", DRAINED, reason, &message);
+        false
+    }
+
+    fn announce_release(&mut self) {
+        let (reason, message) = match &self.next.claim.status.release {
+            Some(release) => (release.reason.clone(), release.message.clone()),
+            None => ("Deleted".to_owned(), "the claim was deleted".to_owned()),
+        };
+        // A failure has its own event.
+        if self.status().phase != "Failed" {
+            let is_warning = matches!(
+                reason.as_str(),
+                "Unhealthy" | "Interrupted" | "GangTimeout" | "Reserved"
+            );
+            self.record(is_warning, &reason, &format!("the machine is released: {message}"));
+        }
+    }
+
+    /// Has the provider release the machine. Returns true once it is gone.
+    fn terminate(&mut self) -> bool {
+        if self.status().allocation.is_none() {
+            return true;
+        }
+        let provider = self.next.claim.spec.provider_ref.clone();
+        if !self.is_true(TERMINATING) {
+            let message = format!("provider {provider} is releasing the machine");
+            self.set(TERMINATING, Some(true), "Releasing", &message);
+            self.show("Releasing", &message);
+            let status = self.status();
+            (status.attempts, status.retry_at) = (0, None);
+        }
+        match self.attempt(Verb::Delete) {
+            Attempt::Waiting | Attempt::Running => false,
+            Attempt::Ended(Ok(_)) => {
+                self.record(
+                    false,
+                    "Released",
+                    &format!("provider {provider} has released the machine"),
+                );
+                true
+            }
+            Attempt::Ended(Err(error)) => {
+                self.count_failure();
+                let message = format!(
+                    "provider {provider} cannot release the machine: {}; it is retried, and counts towards quotas \
+                     until then; ask an administrator to check the NodeProvider",
+                    quote(&error.to_string())
+                );
+                if self.set(TERMINATING, Some(true), "ReleaseFailed", &message) {
+                    self.record(true, "ReleaseFailed", &message);
+                }
+                self.show("Releasing", &message);
+                false
+            }
+        }
+    }
+
+    /// Ends a claim whose machine is gone: it is removed, scheduled again, or kept to show why it failed.
+    fn finish(&mut self) {
+        self.next.is_released = true;
+        let claim = &mut self.next.claim;
+        let is_deleted = claim.metadata.deletion_timestamp.is_some();
+        let before = std::mem::take(&mut claim.status);
+        (claim.status.tenant_uid, claim.status.coordinator) = (before.tenant_uid, before.coordinator);
+        let release = before.release.clone().unwrap_or_default();
+        if !is_deleted && release.reason == NO_CAPACITY {
+            self.wait("Pending", SCHEDULED, NO_CAPACITY, &release.message);
+            return;
+        }
+        (claim.status.pool, claim.status.release) = (before.pool, before.release);
+        claim.status.conditions = before.conditions;
+        let is_over = |kind: &str| [HEALTHY, DRAINED, TERMINATING].contains(&kind);
+        claim.status.conditions.retain(|condition| !is_over(&condition.kind));
+        if is_deleted {
+            claim.metadata.finalizers.retain(|name| name != FINALIZER);
+        }
+        self.set(SCHEDULED, Some(false), "Released", "the claim has no machine");
+        match is_deleted {
+            true => self.show("Releasing", "the machine is released, and other finalizers remain"),
+            false => self.show("Failed", &release.message),
+        }
+    }
+
+    /// Returns the state of the current attempt, and requests its call if that is due.
+    fn attempt(&mut self, verb: Verb) -> Attempt<'a> {
+        let call = Call {
+            uid: self.next.claim.metadata.uid.clone(),
+            verb,
+            attempt: self.next.claim.status.attempts,
+        };
+        let inputs = self.inputs;
+        if let Some((_, outcome)) = inputs.finished.as_ref().filter(|(finished, _)| *finished == call) {
+            return Attempt::Ended(outcome);
+        }
+        if (self.next.claim.status.retry_at).is_some_and(|time| !self.is_due(time)) {
+            return Attempt::Waiting;
+        }
+        self.next.call = Some(call);
+        Attempt::Running
+    }
+
+    /// Schedules the next attempt, and returns the number of failures so far.
+    fn count_failure(&mut self) -> u32 {
+        let status = &mut self.next.claim.status;
+        status.attempts = status.attempts.saturating_add(1);
+        status.retry_at = Some(self.inputs.now.plus(retry_delay(status.attempts)));
+        status.attempts
+    }
+
+    /// Returns true if `time` has come. Otherwise the claim is looked at again then.
+    fn is_due(&mut self, time: Timestamp) -> bool {
+        if time > self.inputs.now {
+            self.next.requeue_at = Some(self.next.requeue_at.map_or(time, |other| other.min(time)));
+        }
+        time <= self.inputs.now
+    }
+
+    /// Returns true if a condition has had its status for `duration`.
+    fn has_lasted(&mut self, kind: &str, duration: Duration) -> bool {
+        let since = conditions::find(&self.next.claim.status.conditions, kind).map(|c| c.last_transition_time);
+        since.is_some_and(|since| self.is_due(since.plus(duration)))
+    }
+
+    const fn status(&mut self) -> &mut NodeClaimStatus {
+        &mut self.next.claim.status
+    }
+
+    fn has_provider(&self) -> bool {
+        !self.next.claim.spec.provider_ref.is_empty()
+    }
+
+    /// Returns true for a provider's machine that a user asked for. The planner times the claims of pools out, so that
+    /// it can pause the pool.
+    fn has_timeouts(&self) -> bool {
+        self.has_provider() && self.next.claim.status.pool.is_empty()
+    }
+
+    fn is_true(&self, kind: &str) -> bool {
+        conditions::is_true(&self.next.claim.status.conditions, kind)
+    }
+
+    fn set(&mut self, kind: &str, status: Option<bool>, reason: &str, message: &str) -> bool {
+        let claim = &mut self.next.claim;
+        let at = (claim.metadata.generation, self.inputs.now);
+        conditions::set(&mut claim.status.conditions, at, (kind, status), reason, message)
+    }
+
+    fn show(&mut self, phase: &str, message: &str) {
+        let status = self.status();
+        (status.phase, status.message) = (phase.to_owned(), clip(message));
+    }
+
+    fn record(&mut self, is_warning: bool, reason: &str, message: &str) {
+        self.next.events.push(Event {
+            is_warning,
+            reason: reason.to_owned(),
+            message: message.to_owned(),
+        });
+    }
+
+    /// Completes a stage, with an event. Returns true.
+    fn reach(&mut self, kind: &str, message: &str) -> bool {
+        self.set(kind, Some(true), kind, message);
+        self.record(false, kind, message);
+        true
+    }
+
+    /// Shows what a stage waits for. Returns false.
+    fn wait(&mut self, phase: &str, kind: &str, reason: &str, message: &str) -> bool {
+        self.set(kind, Some(false), reason, message);
+        self.show(phase, message);
+        false
+    }
+
+    /// Shows an obstacle that the tenant controls. It replaces the previous one after [`MIN_UPDATE_INTERVAL`].
+    fn wait_for_tenant(&mut self, phase: &str, kind: &str, reason: &str, message: &str) {
+        let shown = conditions::find(&self.next.claim.status.conditions, kind);
+        let is_replaced = match shown.map(|shown| shown.message == clip(message)) {
+            Some(is_same) => !is_same && self.has_lasted(kind, MIN_UPDATE_INTERVAL),
+            None => true,
+        };
+        if is_replaced {
+            self.status().conditions.retain(|old| old.kind != kind);
+            self.wait(phase, kind, reason, message);
+        }
+    }
+
+    /// Shows what holds a stage up, with a warning if that is new. Returns false.
+    fn warn(&mut self, phase: &str, kind: &str, reason: &str, message: &str) -> bool {
+        if self.set(kind, Some(false), reason, message) {
+            self.record(true, reason, message);
+        }
+        self.show(phase, message);
+        false
+    }
+
+    /// Gives a stage up, and releases whatever exists of the machine. Returns false.
+    ///
+    /// A pool's claim is left to the planner, which pauses the pool in the commit that releases it. A lack of capacity
+    /// pauses the node type instead.
+    fn fail(&mut self, kind: &str, reason: &str, message: &str) -> bool {
+        let release = Release {
+            reason: reason.to_owned(),
+            message: clip(message),
+            deadline: Some(self.inputs.now),
+        };
+        if self.status().pool.is_empty() || reason == NO_CAPACITY {
+            release_machine(&mut self.next.claim, release, self.inputs.now);
+        }
+        self.warn("Failed", kind, reason, message)
+    }
+}
+
+/// Returns the reason and message for what keeps a registered node from being initialized.
+fn obstacle(claim: &NodeClaim, node: &NodeReport, startup_taints: &[Taint]) -> Option<(&'static str, String)> {
+    if !node.ready {
+        let message = "the node is not ready; if this lasts, check its kubelet and its network plugin";
+        return Some(("NodeNotReady", message.to_owned()));
+    }
+    let is_set = |taint: &&Taint| {
+        node.taints
+            .iter()
+            .any(|t| t.key == taint.key && t.effect == taint.effect)
+    };
+    if let Some(Taint { key, .. }) = startup_taints.iter().find(is_set) {
+        let message = format!("the node still has the startup taint {key}; if this lasts, check what should remove it");
+        return Some(("StartupTaintsExist", message));
+    }
+    let resources = &claim.status.allocation.as_ref()?.resources;
+    let is_missing = |name: &&String| {
+        let is_expected = name.contains('/') && amount(resources, name) > Quantity::ZERO;
+        is_expected && amount(&node.allocatable, name) == Quantity::ZERO
+    };
+    let name = resources.keys().find(is_missing)?;
+    let message = format!("the node does not advertise {name} yet; if this lasts, check its device plugin");
+    Some(("ResourceNotRegistered", message))
+}

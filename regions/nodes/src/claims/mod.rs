@@ -1,0 +1,265 @@
+//! The `node_claims` controller: takes each claim from its creation to the release of its machine. `lifecycle` has the
+//! rules, and this module gathers their inputs and carries out their decisions.
+
+mod lifecycle;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_TYPES};
+use hanse_api::resources::node_claim::Allocation;
+use hanse_api::resources::{NodeClaim, NodeEnvironment, NodeType};
+use hanse_api::{ObjectMeta, Timestamp};
+use hanse_autoscaler::{Blocker, choose_type};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+
+use crate::cache::{Change, NodesCache, tenant_of};
+use crate::calls::Verb;
+use crate::credentials;
+use crate::operations::{Action, Job, Operations, Task};
+use crate::release::{drain_deadline, is_releasing};
+use crate::writes::{self, LedgerGuard, Write, key_of, named};
+use lifecycle::{Decision, Environment, Inputs, Node};
+
+/// Time for which a node type is not chosen after its provider had no capacity. It is Karpenter's.
+const UNAVAILABLE_PERIOD: Duration = Duration::from_secs(180);
+
+/// Reconciler of the claims of one scope.
+pub struct Claims {
+    pub(crate) operations: Operations,
+}
+
+/// A step for one claim.
+#[derive(Debug)]
+pub struct Step(Effect);
+
+#[derive(Debug)]
+enum Effect {
+    Commit {
+        writes: Vec<Write>,
+        /// The claim, if its machine is gone. Its credential is deleted, and so is its log if the claim is.
+        released: Option<Box<ObjectMeta>>,
+    },
+    Operate(ObjectRef, Action),
+}
+
+#[async_trait]
+impl Reconciler for Claims {
+    type Cache = NodesCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "node_claims";
+    const CONCURRENCY: usize = 32;
+
+    fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<ObjectRef> {
+        let matching = |is_affected: &dyn Fn(&ObjectRef, &NodeClaim) -> bool| -> Vec<ObjectRef> {
+            let claims = cache.claims.iter();
+            let affected = claims.filter(|(key, cached)| is_affected(key, &cached.object));
+            affected.map(|(key, _)| key.clone()).collect()
+        };
+        match change {
+            Change::Claim(key) => vec![key.clone()],
+            Change::Tenant(tenant) => cache.claims_naming(tenant),
+            Change::Environment(environment) => {
+                matching(&|key, claim| key.namespace == environment.namespace && claim.status.phase == "Provisioning")
+            }
+            Change::Allocation => matching(&|_, claim| claim.status.phase == "Pending"),
+            Change::All => self.keys(cache),
+            Change::Pools(_) | Change::Provider(_) | Change::TypeStatus(_) => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &NodesCache) -> Vec<ObjectRef> {
+        [cache.claims.object_refs(), self.operations.keys()].concat()
+    }
+
+    fn plan(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        cache.plan_if_settled(now, || {
+            let is_own = |cached: &&CachedObject<NodeClaim>| {
+                cache.scope(&cached.object.status.coordinator) == *self.operations.scope()
+            };
+            match cache.claims.get(key).filter(is_own) {
+                Some(cached) => self.plan_claim(cache, key, cached, now),
+                None => self.operate(key, None),
+            }
+        })
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match &step.0 {
+            Effect::Operate(key, action) => self.operations.apply(key, action).await,
+            Effect::Commit { writes, released } => {
+                let mut ops = writes::to_ops(ctx, writes);
+                if let Some(meta) = released {
+                    let credential = credentials::delete_ops(&ctx.objects, &meta.uid).await;
+                    ops.extend(credential.map_err(StepError::Management)?);
+                    if meta.deletion_timestamp.is_some() {
+                        ops.extend(writes::delete_log(ctx, meta).await?);
+                    }
+                }
+                ctx.commit(ops).await
+            }
+        }
+    }
+}
+
+impl Claims {
+    fn plan_claim(
+        &self,
+        cache: &NodesCache,
+        key: &ObjectRef,
+        cached: &CachedObject<NodeClaim>,
+        now: Timestamp,
+    ) -> Plan<Step> {
+        let claim = cached.object.as_ref();
+        let allocate = |region: &str| allocate(cache, key, claim, region, now);
+        let inputs = Inputs {
+            finished: self.operations.finished(key),
+            ..inputs(cache, key, claim, now, &allocate)
+        };
+        let decision = lifecycle::decide(claim, &inputs);
+        let writes = writes_for(cache, cached, &decision, now);
+        if !writes.is_empty() {
+            let reason = format!("the claim is {}", decision.claim.status.phase);
+            let released = decision.is_released.then(|| Box::new(decision.claim.metadata));
+            return Plan::one(reason, Step(Effect::Commit { writes, released }));
+        }
+        let job = decision.call.map(|call| Job {
+            provider: claim.spec.provider_ref.clone(),
+            task: match call.verb {
+                Verb::Create => Task::CreateMachine(cached.object.clone()),
+                Verb::Delete => Task::DeleteMachine,
+            },
+            call,
+            precondition: Write::require(key.key(NODE_CLAIMS), cached.revision),
+        });
+        // A claim that waits for a node type may get one when a pause or a reservation ends.
+        let is_waiting = claim.status.phase == "Pending" && !is_releasing(claim);
+        let next_change = is_waiting.then(|| cache.ledger(now).next_change()).flatten();
+        let requeue_at = decision.requeue_at.into_iter().chain(next_change).min();
+        self.operate(key, job).with_requeue(requeue_at)
+    }
+
+    fn operate(&self, key: &ObjectRef, job: Option<Job>) -> Plan<Step> {
+        match self.operations.action_for(key, job) {
+            Some(action) => Plan::one("the provider call changes", Step(Effect::Operate(key.clone(), action))),
+            None => Plan::converged(),
+        }
+    }
+}
+
+/// Returns what the cache says about a claim.
+fn inputs<'a>(
+    cache: &'a NodesCache,
+    key: &ObjectRef,
+    claim: &NodeClaim,
+    now: Timestamp,
+    allocate: &'a dyn Fn(&str) -> Result<Allocation, Blocker>,
+) -> Inputs<'a> {
+    let tenant = tenant_of(claim);
+    let node = match tenant.as_ref().and_then(|tenant| cache.report(tenant)) {
+        Some(report) => match report.nodes.binary_search_by(|node| node.name.cmp(&key.name)) {
+            Ok(index) => Node::Present(&report.nodes[index]),
+            Err(_) => Node::Absent,
+        },
+        None => Node::Unknown,
+    };
+    let environment = match needs_environment(cache, claim) {
+        true => (cache.environment_of(claim)).map_or(Environment::Missing, |found| Environment::Found(&found.object)),
+        false => Environment::NotNeeded,
+    };
+    let settings = tenant.and_then(|tenant| cache.tenant(&tenant)?.private_nodes.as_ref());
+    let credential = cache.credentials.get_by_name(&claim.metadata.uid);
+    let unused = credential.filter(|credential| credential.object.spec.key_sha256.is_empty());
+    Inputs {
+        now,
+        owner: cache.owner(&key.namespace, &claim.spec.v_cluster_ref, &claim.status.tenant_uid),
+        node,
+        environment,
+        startup_taints: crate::intent::startup_taints(cache, claim),
+        drain_deadline: drain_deadline(claim, settings),
+        token_expires: unused.map(|credential| credential.object.spec.expires),
+        finished: None,
+        allocate,
+    }
+}
+
+/// Returns true if a claim has no environment yet, and its provider has a module for one.
+fn needs_environment(cache: &NodesCache, claim: &NodeClaim) -> bool {
+    let provider = cache.providers.get_by_name(&claim.spec.provider_ref);
+    let terraform = provider.and_then(|provider| provider.object.spec.terraform.as_ref());
+    let template = terraform.and_then(|terraform| terraform.node_environment_template.as_ref());
+    claim.status.environment_uid.is_empty() && template.is_some_and(|template| template.infrastructure.is_some())
+}
+
+/// Chooses the node type of a claim that a user created.
+fn allocate(
+    cache: &NodesCache,
+    key: &ObjectRef,
+    claim: &NodeClaim,
+    region: &str,
+    now: Timestamp,
+) -> Result<Allocation, Blocker> {
+    let project = cache.project(&key.namespace).ok_or_else(|| Blocker {
+        reason: "ProjectUnreadable",
+        message: "the project cannot be decoded; ask an administrator to repair it".to_owned(),
+    })?;
+    choose_type(
+        &claim.spec,
+        region,
+        project,
+        &cache.launchable_types(),
+        &cache.ledger(now),
+    )
+}
+
+/// Returns the commit for a decision. It is empty if nothing changes.
+fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &Decision, now: Timestamp) -> Vec<Write> {
+    let (before, after) = (cached.object.as_ref(), &decision.claim);
+    let mut writes = Vec::new();
+    if before != after {
+        writes.push(Write::put_or_remove(NODE_CLAIMS, after, cached.revision));
+        let events = decision.events.iter().cloned();
+        writes.extend(events.map(|event| Write::event(NODE_CLAIMS, &after.metadata, event)));
+    } else if decision.needs_environment {
+        writes.push(Write::put(NODE_ENVIRONMENTS, &new_environment(after), None));
+    }
+    if before.status.allocation.is_none() && after.status.allocation.is_some() {
+        writes.push(LedgerGuard::new(cache).advance());
+    }
+    if before.status.environment_uid.is_empty()
+        && !after.status.environment_uid.is_empty()
+        && let Some(environment) = cache.environment_of(after)
+    {
+        // Its controller must see this claim before it releases the environment.
+        let key = key_of(NODE_ENVIRONMENTS, &environment.object.metadata);
+        writes.push(Write::require(key, environment.revision));
+    }
+    if let Some(cached) = (decision.exhausted_type.as_ref()).and_then(|name| cache.types.get_by_name(name))
+        && cached.object.status.unavailable_until.is_none_or(|until| until <= now)
+    {
+        let mut node_type = NodeType::clone(&cached.object);
+        node_type.status.unavailable_until = Some(now.plus(UNAVAILABLE_PERIOD));
+        writes.push(Write::put(NODE_TYPES, &node_type, Some(cached.revision)));
+    }
+    writes
+}
+
+/// Returns the environment for the first claim of a tenant cluster and provider. It has that claim's properties.
+fn new_environment(claim: &NodeClaim) -> NodeEnvironment {
+    let (provider, tenant) = (&claim.spec.provider_ref, &claim.spec.v_cluster_ref);
+    let name = match tenant.is_empty() {
+        true => provider.clone(),
+        false => format!("{tenant}.{provider}"),
+    };
+    let namespace = claim.metadata.namespace.clone().unwrap_or_default();
+    let mut environment: NodeEnvironment = named(&ObjectRef::new(namespace, name));
+    environment.spec.provider_ref.clone_from(provider);
+    environment.spec.v_cluster_ref.clone_from(tenant);
+    environment.spec.properties.clone_from(&claim.spec.properties);
+    environment.status.tenant_uid.clone_from(&claim.status.tenant_uid);
+    environment
+}

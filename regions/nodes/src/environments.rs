@@ -1,0 +1,362 @@
+//! The `node_environments` controller: creates what the machines of one tenant cluster and provider share, and releases
+//! it after the last of them.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::kinds::NODE_ENVIRONMENTS;
+use hanse_api::resources::NodeEnvironment;
+use hanse_api::resources::node_claim::FINALIZER;
+use hanse_api::{ObjectMeta, Timestamp};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_providers::ProviderError;
+
+use crate::cache::{Change, NodesCache, Owner};
+use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb, retry_delay};
+use crate::conditions::{self, clip, quote};
+use crate::operations::{Action, Job, Operations, Task};
+use crate::writes::{self, Event, Write};
+
+/// Condition: the provider has created the environment.
+const PROVISIONED: &str = "Provisioned";
+/// Time for which a failed environment and its log are kept. The next claim after that creates a new one.
+const FAILURE_RETENTION: Duration = Duration::from_secs(600);
+
+/// Everything besides the environment that its next version depends on.
+struct Inputs<'a> {
+    now: Timestamp,
+    owner: Owner<'a>,
+    /// False if its provider is being deleted, or is gone.
+    has_provider: bool,
+    /// Number of the claims whose machines are in it.
+    machines: usize,
+    finished: Option<(Call, Outcome)>,
+}
+
+/// Changes `environment` into its next version, and returns the call that should be running.
+fn advance(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Call> {
+    let NodeEnvironment { metadata, status, .. } = environment;
+    let is_due = status.retry_at.is_none_or(|time| time <= inputs.now);
+    let is_obsolete = inputs.owner == Owner::Gone || !inputs.has_provider || (status.phase == "Failed" && is_due);
+    if is_obsolete && metadata.deletion_timestamp.is_none() {
+        (metadata.deletion_timestamp, metadata.deletion_grace_period_seconds) = (Some(inputs.now), Some(0));
+    }
+    let is_bound = metadata.finalizers.iter().any(|name| name == FINALIZER);
+    match (metadata.deletion_timestamp.is_some(), is_bound) {
+        (true, true) => release(environment, inputs),
+        (true, false) => None,
+        (false, true) => create(environment, inputs),
+        (false, false) => {
+            bind(environment, inputs);
+            None
+        }
+    }
+}
+
+fn bind(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) {
+    let (uid, region) = match inputs.owner {
+        Owner::Awake { uid, region } => (uid, region),
+        Owner::Project => ("", ""),
+        Owner::Unavailable | Owner::Asleep | Owner::Gone => {
+            let message = "its tenant cluster is not running with private nodes; check spec.vClusterRef";
+            return show(environment, inputs, ("Pending", "TenantUnavailable"), message);
+        }
+    };
+    let status = &mut environment.status;
+    (status.tenant_uid, status.coordinator) = (uid.to_owned(), region.to_owned());
+    environment.metadata.finalizers.push(FINALIZER.to_owned());
+    show(
+        environment,
+        inputs,
+        ("Pending", "Creating"),
+        "the provider is creating it",
+    );
+}
+
+fn create(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Call> {
+    if environment.status.phase != "Pending" {
+        return None;
+    }
+    let error = match attempt(environment, inputs, Verb::Create) {
+        Ok(Ok(_)) => {
+            (environment.status.attempts, environment.status.retry_at) = (0, None);
+            show(environment, inputs, ("Available", PROVISIONED), "");
+            return None;
+        }
+        Ok(Err(error)) => error,
+        Err(call) => return call,
+    };
+    let (text, failures) = (error.to_string(), count_failure(environment, inputs));
+    if failures < MAX_ATTEMPTS && !matches!(error, ProviderError::Invalid(_)) {
+        let message = format!(
+            "attempt {failures} of {MAX_ATTEMPTS} failed: {}; see its log",
+            quote(&text)
+        );
+        show(environment, inputs, ("Pending", "Retrying"), &message);
+    } else {
+        environment.status.retry_at = Some(inputs.now.plus(FAILURE_RETENTION));
+        let remedy = "see its log, ask an administrator to check the NodeProvider, and delete it to try again";
+        let message = format!("{}; {remedy}", quote(&text));
+        show(environment, inputs, ("Failed", "CreateFailed"), &message);
+    }
+    None
+}
+
+fn release(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> Option<Call> {
+    if environment.status.phase != "Releasing" {
+        (environment.status.attempts, environment.status.retry_at) = (0, None);
+    }
+    if inputs.machines > 0 {
+        let message = "it is released after the machines in it; delete their claims";
+        show(environment, inputs, ("Releasing", "InUse"), message);
+        return None;
+    }
+    if environment.status.attempts == 0 {
+        show(
+            environment,
+            inputs,
+            ("Releasing", "Releasing"),
+            "the provider is releasing it",
+        );
+    }
+    match attempt(environment, inputs, Verb::Delete) {
+        Ok(Ok(_)) => environment.metadata.finalizers.retain(|name| name != FINALIZER),
+        Ok(Err(error)) => {
+            count_failure(environment, inputs);
+            let remedy = "it is retried; see its log, and ask an administrator to check the NodeProvider";
+            let message = format!(
+                "the provider cannot release it: {}; {remedy}",
+                quote(&error.to_string())
+            );
+            show(environment, inputs, ("Releasing", "ReleaseFailed"), &message);
+        }
+        Err(call) => return call,
+    }
+    None
+}
+
+/// Returns the result of the current attempt. If there is none yet, fails with its call if that is due.
+fn attempt<'a>(environment: &NodeEnvironment, inputs: &'a Inputs<'_>, verb: Verb) -> Result<&'a Outcome, Option<Call>> {
+    let call = Call {
+        uid: environment.metadata.uid.clone(),
+        verb,
+        attempt: environment.status.attempts,
+    };
+    match &inputs.finished {
+        Some((finished, outcome)) if *finished == call => Ok(outcome),
+        _ => Err((environment.status.retry_at.is_none_or(|time| time <= inputs.now)).then_some(call)),
+    }
+}
+
+/// Schedules the next attempt, and returns the number of failures so far.
+fn count_failure(environment: &mut NodeEnvironment, inputs: &Inputs<'_>) -> u32 {
+    let status = &mut environment.status;
+    status.attempts = status.attempts.saturating_add(1);
+    status.retry_at = Some(inputs.now.plus(retry_delay(status.attempts)));
+    status.attempts
+}
+
+fn show(environment: &mut NodeEnvironment, inputs: &Inputs<'_>, (phase, reason): (&str, &str), message: &str) {
+    let (at, status) = ((environment.metadata.generation, inputs.now), &mut environment.status);
+    let condition = (PROVISIONED, Some(phase == "Available"));
+    conditions::set(&mut status.conditions, at, condition, reason, message);
+    (status.phase, status.message) = (phase.to_owned(), clip(message));
+}
+
+/// Returns the event for a change of an environment, if it has started to fail.
+fn failure_event(before: &NodeEnvironment, after: &NodeEnvironment) -> Option<Event> {
+    let old = conditions::find(&before.status.conditions, PROVISIONED);
+    let new = conditions::find(&after.status.conditions, PROVISIONED)?;
+    let is_new_failure = after.status.attempts > 0 && old.is_none_or(|old| old.reason != new.reason);
+    is_new_failure.then(|| Event {
+        is_warning: true,
+        reason: new.reason.clone(),
+        message: new.message.clone(),
+    })
+}
+
+/// Reconciler of the environments of one scope.
+pub struct Environments {
+    pub(crate) operations: Operations,
+}
+
+/// A step for one environment.
+#[derive(Debug)]
+pub struct Step(Effect);
+
+#[derive(Debug)]
+enum Effect {
+    /// The writes, and the environment if it is released, so that its log is deleted.
+    Commit(Vec<Write>, Option<Box<ObjectMeta>>),
+    Operate(ObjectRef, Action),
+}
+
+impl Environments {
+    fn plan_environment(
+        &self,
+        cache: &NodesCache,
+        key: &ObjectRef,
+        cached: &CachedObject<NodeEnvironment>,
+        now: Timestamp,
+    ) -> Plan<Step> {
+        let before = cached.object.as_ref();
+        let provider = cache.providers.get_by_name(&before.spec.provider_ref);
+        let users = cache.claims.iter().map(|(_, claim)| &claim.object.status);
+        let inputs = Inputs {
+            now,
+            owner: cache.owner(&key.namespace, &before.spec.v_cluster_ref, &before.status.tenant_uid),
+            has_provider: provider.is_some_and(|provider| provider.object.metadata.deletion_timestamp.is_none()),
+            machines: users
+                .filter(|claim| claim.environment_uid == before.metadata.uid)
+                .count(),
+            finished: self.operations.finished(key),
+        };
+        let mut after = before.clone();
+        let call = advance(&mut after, &inputs);
+        if after != *before {
+            let mut writes = vec![Write::put_or_remove(NODE_ENVIRONMENTS, &after, cached.revision)];
+            let event = failure_event(before, &after);
+            writes.extend(event.map(|event| Write::event(NODE_ENVIRONMENTS, &after.metadata, event)));
+            let is_released = after.metadata.finalizers.len() < before.metadata.finalizers.len();
+            let reason = format!("the environment is {}", after.status.phase);
+            let released = is_released.then(|| Box::new(after.metadata));
+            return Plan::one(reason, Step(Effect::Commit(writes, released)));
+        }
+        let job = call.map(|call| Job {
+            provider: before.spec.provider_ref.clone(),
+            task: match call.verb {
+                Verb::Create => Task::CreateEnvironment(cached.object.clone()),
+                Verb::Delete => Task::DeleteEnvironment,
+            },
+            call,
+            precondition: Write::require(key.key(NODE_ENVIRONMENTS), cached.revision),
+        });
+        let requeue_at = before.status.retry_at.filter(|time| *time > now);
+        self.operate(key, job).with_requeue(requeue_at)
+    }
+
+    fn operate(&self, key: &ObjectRef, job: Option<Job>) -> Plan<Step> {
+        match self.operations.action_for(key, job) {
+            Some(action) => Plan::one("the provider call changes", Step(Effect::Operate(key.clone(), action))),
+            None => Plan::converged(),
+        }
+    }
+}
+
+#[async_trait]
+impl Reconciler for Environments {
+    type Cache = NodesCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "node_environments";
+
+    fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<ObjectRef> {
+        let matching = |is_affected: &dyn Fn(&ObjectRef, &NodeEnvironment) -> bool| -> Vec<ObjectRef> {
+            let environments = cache.environments.iter();
+            let affected = environments.filter(|(key, cached)| is_affected(key, &cached.object));
+            affected.map(|(key, _)| key.clone()).collect()
+        };
+        match change {
+            Change::Environment(key) => vec![key.clone()],
+            Change::Tenant(tenant) => {
+                matching(&|key, e| key.namespace == tenant.namespace && e.spec.v_cluster_ref == tenant.name)
+            }
+            Change::Provider(name) => matching(&|_, e| e.spec.provider_ref == *name),
+            Change::Allocation => matching(&|_, e| e.metadata.deletion_timestamp.is_some()),
+            Change::All => self.keys(cache),
+            Change::Pools(_) | Change::Claim(_) | Change::TypeStatus(_) => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &NodesCache) -> Vec<ObjectRef> {
+        [cache.environments.object_refs(), self.operations.keys()].concat()
+    }
+
+    fn plan(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        cache.plan_if_settled(now, || {
+            let is_own = |cached: &&CachedObject<NodeEnvironment>| {
+                cache.scope(&cached.object.status.coordinator) == *self.operations.scope()
+            };
+            match cache.environments.get(key).filter(is_own) {
+                Some(cached) => self.plan_environment(cache, key, cached, now),
+                None => self.operate(key, None),
+            }
+        })
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match &step.0 {
+            Effect::Operate(key, action) => self.operations.apply(key, action).await,
+            Effect::Commit(writes, released) => {
+                let mut ops = writes::to_ops(ctx, writes);
+                if let Some(meta) = released {
+                    ops.extend(writes::delete_log(ctx, meta).await?);
+                }
+                ctx.commit(ops).await
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hanse_providers::Machine;
+
+    fn inputs(seconds: i64) -> Inputs<'static> {
+        Inputs {
+            now: Timestamp::from_millis(seconds * 1000),
+            owner: Owner::Project,
+            has_provider: true,
+            machines: 0,
+            finished: None,
+        }
+    }
+
+    /// Runs the call that is due at `seconds`, and returns its verb.
+    fn complete(environment: &mut NodeEnvironment, seconds: i64, outcome: Outcome) -> Verb {
+        let mut inputs = inputs(seconds);
+        let call = advance(environment, &inputs).expect("a call is due");
+        inputs.finished = Some((call.clone(), outcome));
+        assert_eq!(advance(environment, &inputs), None);
+        call.verb
+    }
+
+    fn bound() -> NodeEnvironment {
+        let mut environment = NodeEnvironment::default();
+        assert_eq!(advance(&mut environment, &inputs(0)), None);
+        assert_eq!(environment.metadata.finalizers, [FINALIZER]);
+        environment
+    }
+
+    #[test]
+    fn environment_is_released_only_after_its_machines() {
+        let mut environment = bound();
+        assert_eq!(complete(&mut environment, 0, Ok(Machine::default())), Verb::Create);
+        assert_eq!(environment.status.phase, "Available");
+        let gone = Inputs {
+            owner: Owner::Gone,
+            machines: 1,
+            ..inputs(1)
+        };
+        assert_eq!(advance(&mut environment, &gone), None);
+        assert_eq!(environment.status.conditions[0].reason, "InUse");
+        assert_eq!(complete(&mut environment, 2, Ok(Machine::default())), Verb::Delete);
+        assert!(environment.metadata.finalizers.is_empty());
+    }
+
+    #[test]
+    fn failed_environment_is_kept_for_a_while_and_then_released() {
+        let mut environment = bound();
+        for attempt in 0..MAX_ATTEMPTS {
+            assert_eq!(environment.status.phase, "Pending");
+            let failure = Err(ProviderError::Failed("no network".into()));
+            complete(&mut environment, i64::from(attempt) * 100, failure);
+        }
+        assert_eq!(advance(&mut environment, &inputs(999)), None);
+        assert_eq!(environment.status.phase, "Failed");
+        assert!(environment.status.message.starts_with("no network; "));
+        assert_eq!(complete(&mut environment, 1000, Ok(Machine::default())), Verb::Delete);
+    }
+}

@@ -1,0 +1,117 @@
+//! Derives the desired nodes of a tenant cluster from its claims. The intent is not stored.
+
+use std::time::Duration;
+
+use hanse_api::nodes::intent::{Drain, NodeIntent, NodesIntent, PodNotice, SimulatedNode};
+use hanse_api::nodes::pool::PrivateNodes;
+use hanse_api::nodes::scheduling::Taint;
+use hanse_api::resources::NodeClaim;
+use hanse_api::resources::node_claim::{INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
+use hanse_api::resources::node_pool::WaitingPods;
+use hanse_api::resources::node_provider::SimulatedProvider;
+use hanse_autoscaler::{node_labels, node_taints};
+use hanse_controller::ObjectRef;
+use hanse_runtime::seal::Sealer;
+
+use crate::cache::NodesCache;
+use crate::conditions;
+use crate::credentials;
+use crate::release::{drain_deadline, is_releasing};
+
+/// Returns the intent of a tenant cluster, without its revision. Returns `None` if it has no private nodes.
+pub(crate) fn derive(cache: &NodesCache, key: &ObjectRef, sealer: &Sealer) -> Option<NodesIntent> {
+    let tenant = cache.tenant(key)?;
+    let settings = tenant.private_nodes.as_ref()?;
+    let claims = cache.claims_of(key, tenant).into_iter();
+    let waiting = cache
+        .pool_sets
+        .get(key)
+        .map_or(&[][..], |set| &set.object.status.waiting);
+    Some(NodesIntent {
+        revision: 0,
+        nodes: claims
+            .filter_map(|claim| node(cache, claim, settings, sealer))
+            .collect(),
+        notices: waiting.iter().map(notice).collect(),
+        addons: settings.addons.clone(),
+    })
+}
+
+/// Returns the taints that a claim's node registers with. The profile's take precedence.
+pub(crate) fn startup_taints(cache: &NodesCache, claim: &NodeClaim) -> Vec<Taint> {
+    let of_profile = cache
+        .profile_of(claim)
+        .map_or(&[][..], |profile| &profile.startup_taints);
+    let is_kept = |taint: &&Taint| {
+        !of_profile
+            .iter()
+            .any(|t| t.key == taint.key && t.effect == taint.effect)
+    };
+    let of_claim = claim.spec.startup_taints.iter().filter(is_kept);
+    of_claim.chain(of_profile).cloned().collect()
+}
+
+/// Returns the node of a claim. A real one is listed before it is launched, because its kubelet may be faster than its
+/// provider.
+fn node(cache: &NodesCache, claim: &NodeClaim, settings: &PrivateNodes, sealer: &Sealer) -> Option<NodeIntent> {
+    let is_true = |kind| conditions::is_true(&claim.status.conditions, kind);
+    if !is_true(SCHEDULED) {
+        return None;
+    }
+    let simulated = match cache.simulation_of(claim) {
+        Some(provider) => Some(simulated_node(claim, provider)?),
+        None => None,
+    };
+    let needs_token = !is_true(REGISTERED) && !is_releasing(claim);
+    let credential = cache
+        .credentials
+        .get_by_name(&claim.metadata.uid)
+        .filter(|_| needs_token);
+    let token = credential.and_then(|credential| {
+        let token = credentials::bootstrap_token(sealer, &credential.object);
+        let name = &claim.metadata.name;
+        token
+            .inspect_err(|error| tracing::error!(claim = %name, %error, "cannot open a bootstrap token"))
+            .ok()
+    });
+    let profile = cache.profile_of(claim);
+    Some(NodeIntent {
+        name: claim.metadata.name.clone(),
+        claim_uid: claim.metadata.uid.clone(),
+        labels: node_labels(&claim.spec, &claim.status, profile),
+        annotations: profile.map(|p| p.node_annotations.clone()).unwrap_or_default(),
+        taints: node_taints(&claim.spec, profile),
+        startup_taints: if is_true(INITIALIZED) {
+            Vec::new()
+        } else {
+            startup_taints(cache, claim)
+        },
+        simulated,
+        bootstrap_token: token.unwrap_or_default(),
+        drain: is_releasing(claim).then(|| Drain {
+            deadline: drain_deadline(claim, Some(settings)),
+        }),
+    })
+}
+
+/// Returns the simulated node of a claim that is launched.
+fn simulated_node(claim: &NodeClaim, provider: &SimulatedProvider) -> Option<SimulatedNode> {
+    let launched = conditions::find(&claim.status.conditions, LAUNCHED).filter(|launched| launched.is_true())?;
+    let held = claim.status.allocation.as_ref()?;
+    let delay = Duration::from_secs(provider.gpu_startup_seconds.into());
+    let is_starting = !delay.is_zero() && !conditions::is_true(&claim.status.conditions, INITIALIZED);
+    Some(SimulatedNode {
+        capacity: held.resources.clone(),
+        allocatable: held.allocatable.clone(),
+        extended_resources_at: is_starting.then(|| launched.last_transition_time.plus(delay)),
+    })
+}
+
+fn notice(waiting: &WaitingPods) -> PodNotice {
+    PodNotice {
+        shape: waiting.shape.clone(),
+        is_warning: waiting.is_blocked,
+        reason: waiting.reason.clone(),
+        message: waiting.message.clone(),
+    }
+}

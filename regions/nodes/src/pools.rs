@@ -1,0 +1,269 @@
+//! The `node_pools` controller: commits what the planner in `hanse-autoscaler` decides for each tenant cluster.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS, NODE_POOL_SETS};
+use hanse_api::name::LABEL_MAX;
+use hanse_api::resources::node_claim::{FINALIZER, SCHEDULED};
+use hanse_api::resources::node_pool::NodePoolSetStatus;
+use hanse_api::resources::{NodeClaim, NodePoolSet};
+use hanse_autoscaler::{Input, NewClaim, ReleasedClaim, TenantState};
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use serde_json::json;
+
+use crate::cache::{Change, NodesCache, all};
+use crate::conditions;
+use crate::release::mark_deleted;
+use crate::writes::{self, LedgerGuard, MAX_WRITES, Write, named};
+
+/// Length of the random suffix of a claim's name.
+const SUFFIX_LEN: usize = 6;
+
+/// Reconciler of the pools of the tenant clusters in one scope.
+#[derive(Debug)]
+pub struct Pools {
+    pub(crate) scope: Scope,
+}
+
+/// A step for one tenant cluster.
+#[derive(Debug)]
+pub struct Step(Effect);
+
+#[derive(Debug)]
+enum Effect {
+    Commit(Vec<Write>),
+    Allocate(Box<Allocate>),
+}
+
+/// New claims, which are committed in batches as long as nothing else is allocated.
+#[derive(Debug)]
+struct Allocate {
+    /// The claims, without their names.
+    batches: Vec<Vec<NodeClaim>>,
+    ledger: LedgerGuard,
+}
+
+#[async_trait]
+impl Reconciler for Pools {
+    type Cache = NodesCache;
+    type Key = ObjectRef;
+    type Step = Step;
+
+    const NAME: &'static str = "node_pools";
+
+    fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<ObjectRef> {
+        match change {
+            Change::Tenant(key) | Change::Pools(key) => vec![key.clone()],
+            // Reservations may now take other claims.
+            Change::Allocation if cache.reservations.iter().next().is_some() => self.keys(cache),
+            Change::Allocation => {
+                let blocked = cache.pool_sets.iter().filter(|(_, set)| is_blocked(&set.object.status));
+                blocked.map(|(key, _)| key.clone()).collect()
+            }
+            Change::All => self.keys(cache),
+            Change::Claim(_) | Change::Environment(_) | Change::Provider(_) | Change::TypeStatus(_) => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &NodesCache) -> Vec<ObjectRef> {
+        cache.tenants_with_nodes()
+    }
+
+    fn plan(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        cache.plan_if_settled(now, || {
+            if cache.scope(cache.region_of(key).unwrap_or_default()) != self.scope {
+                return Plan::converged();
+            }
+            match cache.is_tenant_gone(key) {
+                true => plan_removal(cache, key),
+                false => plan_pools(cache, key, now).unwrap_or_else(Plan::converged),
+            }
+        })
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match &step.0 {
+            Effect::Commit(writes) => writes::commit(ctx, writes).await,
+            Effect::Allocate(allocate) => create_claims(ctx, allocate).await,
+        }
+    }
+}
+
+/// Returns true if a machine that another tenant cluster releases may help.
+fn is_blocked(status: &NodePoolSetStatus) -> bool {
+    status.waiting.iter().any(|pods| pods.is_blocked) || status.pools.iter().any(|pool| !pool.reason.is_empty())
+}
+
+/// Plans the removal of a tenant cluster's pool status and report. Its claims release themselves.
+fn plan_removal(cache: &NodesCache, key: &ObjectRef) -> Plan<Step> {
+    let revisions = [
+        (NODE_POOL_SETS, cache.pool_sets.get(key).map(|set| set.revision)),
+        (NODE_OBSERVATIONS, cache.observations.get(key).map(|o| o.revision)),
+    ];
+    let existing = revisions
+        .into_iter()
+        .filter_map(|(kind, revision)| Some((kind, revision?)));
+    let writes = Vec::from_iter(existing.map(|(kind, revision)| Write::delete(key.key(kind), revision)));
+    match writes.is_empty() {
+        true => Plan::converged(),
+        false => Plan::one("it has no private nodes any more", Step(Effect::Commit(writes))),
+    }
+}
+
+/// Runs the planner. Returns `None` if its input is incomplete.
+fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Plan<Step>> {
+    let tenant = cache.tenant(key).filter(|t| t.has_valid_pools || t.is_asleep)?;
+    let claims = cache.claims_of(key, tenant);
+    if tenant.private_nodes.is_none() && claims.is_empty() {
+        return Some(plan_removal(cache, key));
+    }
+    let cached = cache.pool_sets.get(key);
+    let mut pool_set = cached.map_or_else(|| named(key), |cached| NodePoolSet::clone(&cached.object));
+    let region = cache.region_of(key)?;
+    let planned = hanse_autoscaler::plan(&Input {
+        now,
+        tenant_name: &key.name,
+        tenant_uid: &tenant.uid,
+        state: if tenant.is_asleep {
+            TenantState::Asleep
+        } else {
+            TenantState::Awake
+        },
+        region,
+        project: cache.project(&key.namespace)?,
+        pools: tenant
+            .private_nodes
+            .as_ref()
+            .map_or(&[][..], |settings| &settings.pools),
+        claims: &claims,
+        report: cache.report(key),
+        previous: &pool_set.status,
+        types: &cache.launchable_types(),
+        profiles: &all(&cache.profiles),
+        ledger: &cache.ledger(now),
+    });
+    let mut writes = Vec::new();
+    // Compare as stored, where times have no fractions of seconds.
+    if cached.is_none() || json!(pool_set.status) != json!(planned.status) {
+        pool_set.status = planned.status;
+        writes.push(Write::put(NODE_POOL_SETS, &pool_set, cached.map(|c| c.revision)));
+    }
+    // The planner may list a claim again with an earlier deadline, and a commit may write it only once.
+    let releases = BTreeMap::from_iter(planned.release.iter().map(|released| (&released.name, released)));
+    writes.extend(
+        releases
+            .values()
+            .filter_map(|released| release(cache, key, released, now)),
+    );
+    let mut plan = Plan::converged().with_requeue(planned.replan_at);
+    for batch in writes.chunks(MAX_WRITES) {
+        plan = plan.then("the pools have changed", Step(Effect::Commit(batch.to_vec())));
+    }
+    if !planned.create.is_empty() {
+        let allocate = allocation(cache, key, region, planned.create, now);
+        plan = plan.then("the pools need more nodes", Step(Effect::Allocate(Box::new(allocate))));
+    }
+    Some(plan)
+}
+
+fn release(cache: &NodesCache, tenant: &ObjectRef, released: &ReleasedClaim, now: Timestamp) -> Option<Write> {
+    let cached = cache.claims.get(&ObjectRef::new(&tenant.namespace, &released.name))?;
+    let mut claim = NodeClaim::clone(&cached.object);
+    mark_deleted(&mut claim, released.release.clone(), now);
+    (claim != *cached.object).then(|| Write::put_or_remove(NODE_CLAIMS, &claim, cached.revision))
+}
+
+fn allocation(
+    cache: &NodesCache,
+    key: &ObjectRef,
+    region: &str,
+    groups: Vec<Vec<NewClaim>>,
+    now: Timestamp,
+) -> Allocate {
+    let to_claim = |new: NewClaim| {
+        let mut claim: NodeClaim = named(&ObjectRef::new(&key.namespace, ""));
+        (claim.spec, claim.status) = (new.spec, new.status);
+        claim.metadata.finalizers.push(FINALIZER.to_owned());
+        let status = &mut claim.status;
+        (status.coordinator, status.phase) = (region.to_owned(), "Provisioning".to_owned());
+        let message = format!("pool {} has chosen its node type", status.pool);
+        conditions::set(
+            &mut status.conditions,
+            (1, now),
+            (SCHEDULED, Some(true)),
+            SCHEDULED,
+            &message,
+        );
+        claim
+    };
+    let groups = groups
+        .into_iter()
+        .map(|group| group.into_iter().map(to_claim).collect::<Vec<_>>());
+    Allocate {
+        batches: batches(groups),
+        ledger: LedgerGuard::new(cache),
+    }
+}
+
+/// Packs groups into commits. A group is split only if it is larger than a commit. If the rest of such a gang is then
+/// lost, the planner completes it or releases it.
+fn batches<T: Clone>(groups: impl Iterator<Item = Vec<T>>) -> Vec<Vec<T>> {
+    let mut batches: Vec<Vec<T>> = Vec::new();
+    for group in groups {
+        for part in group.chunks(MAX_WRITES) {
+            match batches.last_mut().filter(|last| last.len() + part.len() <= MAX_WRITES) {
+                Some(last) => last.extend_from_slice(part),
+                None => batches.push(part.to_vec()),
+            }
+        }
+    }
+    batches
+}
+
+/// Returns the name of a pool's claim. It is a DNS label, because it becomes the host name of the node.
+fn claim_name(tenant: &str, pool: &str, random: &str) -> String {
+    let prefix: String = format!("{tenant}-{pool}")
+        .chars()
+        .take(LABEL_MAX - SUFFIX_LEN - 1)
+        .collect();
+    let suffix: String = random.chars().take(SUFFIX_LEN).collect();
+    format!("{}-{suffix}", prefix.replace('.', "-").trim_end_matches('-'))
+}
+
+async fn create_claims(ctx: &StepCtx, allocate: &Allocate) -> Result<StepOutcome, StepError> {
+    let (mut ledger, mut outcome) = (allocate.ledger.clone(), StepOutcome::Done);
+    for batch in &allocate.batches {
+        let mut writes = vec![ledger.advance()];
+        for claim in batch {
+            let mut claim = claim.clone();
+            claim.metadata.name = claim_name(&claim.spec.v_cluster_ref, &claim.status.pool, &ctx.rng.uuid());
+            writes.push(Write::put(NODE_CLAIMS, &claim, None));
+        }
+        outcome = writes::commit(ctx, &writes).await?;
+        if let StepOutcome::Committed(commit) = &outcome {
+            ledger.committed(commit.revision);
+        }
+    }
+    Ok(outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_group_that_exceeds_a_commit_is_split() {
+        let groups = [1, 1, MAX_WRITES - 1, 1, MAX_WRITES + 2, 3].map(|size| vec![(); size]);
+        let sizes = Vec::from_iter(batches(groups.into_iter()).iter().map(Vec::len));
+        assert_eq!(sizes, [2, MAX_WRITES, MAX_WRITES, 5]);
+    }
+
+    #[test]
+    fn claim_names_are_dns_labels() {
+        assert_eq!(claim_name("train", "gpu", "0a1b2c3d"), "train-gpu-0a1b2c");
+        let long = claim_name(&"t".repeat(55), &"p".repeat(63), "0a1b2c3d");
+        assert_eq!(hanse_api::name::check_label(&long), Ok(()));
+    }
+}

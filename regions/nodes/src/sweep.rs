@@ -1,0 +1,278 @@
+//! The `node_sweep` controller: compares each provider's inventory with the claims.
+//!
+//! A claim exists before its machine. A machine that was listed before the claims were read, and that has no claim, is
+//! therefore an orphan. Likewise, a claim that was launched before the machines were listed, and that has no machine,
+//! has lost it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROVIDERS};
+use hanse_api::meta::Object;
+use hanse_api::resources::node_claim::{LAUNCHED, Release};
+use hanse_api::resources::{NodeClaim, NodeProvider};
+use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_providers::{Machine, ProviderError};
+use hanse_runtime::clock::timeout;
+use hanse_state::objects::{ObjectKey, StoredObject};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::cache::{Change, NodesCache};
+use crate::calls::{Call, Verb};
+use crate::catalog::{INVALID_CONFIGURATION, INVENTORY_READ};
+use crate::conditions;
+use crate::operations::{Job, Operations, Task};
+use crate::release::{is_releasing, release_machine};
+use crate::tenure::Tenure;
+use crate::writes::{self, MAX_WRITES, Write};
+
+/// Interval at which each inventory is read. It bounds the time until the loss of a spot machine is noticed.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which logs and credentials without an owner are deleted.
+const LEFTOVER_INTERVAL: Duration = Duration::from_secs(3600);
+/// Time limit for reading an inventory.
+const LIST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum number of orphans that one sweep releases.
+const MAX_ORPHANS: usize = 100;
+/// Number of objects per list page.
+const PAGE_SIZE: i64 = 100;
+/// The key for logs and credentials. It is not the name of a provider.
+const LEFTOVERS: &str = "(leftovers)";
+
+/// Reconciler that finds machines without claims, and claims without machines. Its keys are the names of providers.
+pub struct Sweep {
+    pub(crate) tenure: Arc<Tenure>,
+    pub(crate) operations: Operations,
+}
+
+/// A sweep of one provider, or of the leftovers.
+#[derive(Debug)]
+pub struct Step(Option<Inventory>);
+
+#[derive(Debug)]
+struct Inventory {
+    provider: CachedObject<NodeProvider>,
+    /// Its claims before the sweep.
+    claims: Vec<CachedObject<NodeClaim>>,
+}
+
+#[async_trait]
+impl Reconciler for Sweep {
+    type Cache = NodesCache;
+    type Key = String;
+    type Step = Step;
+
+    const NAME: &'static str = "node_sweep";
+    const RESYNC_INTERVAL: Duration = LEFTOVER_INTERVAL;
+
+    fn affected_keys(&self, cache: &NodesCache, change: &Change) -> Vec<String> {
+        match change {
+            Change::Provider(name) => vec![name.clone()],
+            // After a new list, this is the only sign of a provider that has not been swept yet.
+            Change::All => {
+                let is_new = |p: &NodeProvider| conditions::find(&p.status.conditions, INVENTORY_READ).is_none();
+                let new = cache.providers.iter().filter(|(_, cached)| is_new(&cached.object));
+                new.map(|(key, _)| key.name.clone()).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn keys(&self, cache: &NodesCache) -> Vec<String> {
+        let providers = cache.providers.iter().map(|(key, _)| key.name.clone());
+        providers.chain([LEFTOVERS.to_owned()]).collect()
+    }
+
+    fn plan(&self, cache: &NodesCache, name: &String, now: Timestamp) -> Plan<Step> {
+        cache.plan_if_settled(now, || {
+            if name == LEFTOVERS {
+                return Plan::one("look for leftovers", Step(None));
+            }
+            let Some(provider) = cache.providers.get_by_name(name).cloned() else {
+                return Plan::converged();
+            };
+            let claims = cache.claims.iter().map(|(_, cached)| cached);
+            let claims = claims
+                .filter(|c| c.object.spec.provider_ref == *name)
+                .cloned()
+                .collect();
+            let step = Step(Some(Inventory { provider, claims }));
+            Plan::one("read the inventory", step).with_requeue(Some(now.plus(SWEEP_INTERVAL)))
+        })
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        match &step.0 {
+            Some(inventory) => self.sweep(ctx, inventory).await?,
+            None => delete_leftovers(ctx).await?,
+        }
+        Ok(StepOutcome::Converged)
+    }
+}
+
+impl Sweep {
+    async fn sweep(&self, ctx: &StepCtx, Inventory { provider, claims }: &Inventory) -> Result<(), StepError> {
+        let name = &provider.object.metadata.name;
+        let listing = async { self.tenure.provider(name).await?.list().await };
+        let listed = timeout(ctx.clock.as_ref(), LIST_TIMEOUT, listing).await;
+        let listed = listed.unwrap_or_else(|elapsed| Err(ProviderError::Failed(elapsed.to_string())));
+        if let Some(write) = inventory_condition(provider, &listed, ctx.clock.wall()) {
+            writes::commit(ctx, &[write]).await?;
+        }
+        // The condition reports a failure.
+        let Ok(machines) = listed else { return Ok(()) };
+        let mut unclaimed = BTreeSet::from_iter(machines.into_iter().map(|machine| machine.claim_uid));
+        let mut lost = Vec::new();
+        for cached in claims.iter().filter(|cached| may_have_machine(&cached.object)) {
+            let claim = cached.object.as_ref();
+            let is_running = conditions::is_true(&claim.status.conditions, LAUNCHED) && !is_releasing(claim);
+            if !unclaimed.remove(&claim.metadata.uid) && is_running {
+                lost.push(interrupt(cached, ctx.clock.wall()));
+            }
+        }
+        self.release_orphans(ctx, name, unclaimed).await?;
+        // One commit each, so that a claim that keeps changing does not hold up the others.
+        let mut result = Ok(());
+        for write in lost {
+            result = result.and(writes::commit(ctx, &[write]).await.map(drop));
+        }
+        result
+    }
+
+    /// Releases those of the machines with these UIDs that have no claim in the store either.
+    async fn release_orphans(
+        &self,
+        ctx: &StepCtx,
+        provider: &str,
+        mut uids: BTreeSet<String>,
+    ) -> Result<(), StepError> {
+        if uids.is_empty() {
+            return Ok(());
+        }
+        for_each(ctx, NODE_CLAIMS, |stored| {
+            let claim: NodeClaim = decode(NODE_CLAIMS, stored)?;
+            if may_have_machine(&claim) {
+                uids.remove(&claim.metadata.uid);
+            }
+            Ok(())
+        })
+        .await?;
+        for uid in uids.into_iter().take(MAX_ORPHANS) {
+            let key = ObjectRef::cluster_scoped(format!("{provider}/{uid}"));
+            let job = Job {
+                provider: provider.to_owned(),
+                call: Call {
+                    uid,
+                    verb: Verb::Delete,
+                    attempt: 0,
+                },
+                task: Task::DeleteOrphan,
+                precondition: Write::require(ctx.fence.scope.lease_key(), ctx.fence.token),
+            };
+            if let Some(action) = self.operations.action_for(&key, Some(job)) {
+                tracing::warn!(machine = %key, "releasing a machine that has no claim");
+                self.operations.apply(&key, &action).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns false for a claim whose machine was released for good.
+const fn may_have_machine(claim: &NodeClaim) -> bool {
+    claim.status.allocation.is_some() || !is_releasing(claim)
+}
+
+fn interrupt(cached: &CachedObject<NodeClaim>, now: Timestamp) -> Write {
+    let mut claim = NodeClaim::clone(&cached.object);
+    let release = Release {
+        reason: "Interrupted".to_owned(),
+        message: "the provider no longer has the machine; if it was a spot machine, an on-demand type avoids this"
+            .to_owned(),
+        deadline: Some(now),
+    };
+    release_machine(&mut claim, release, now);
+    Write::put(NODE_CLAIMS, &claim, Some(cached.revision))
+}
+
+/// Returns the write that shows whether the inventory could be read, if that has changed.
+fn inventory_condition(
+    cached: &CachedObject<NodeProvider>,
+    listed: &Result<Vec<Machine>, ProviderError>,
+    now: Timestamp,
+) -> Option<Write> {
+    let (reason, message) = match listed {
+        Ok(_) => (INVENTORY_READ, String::new()),
+        Err(ProviderError::Invalid(message)) => (INVALID_CONFIGURATION, message.clone()),
+        Err(error) => (
+            "ListFailed",
+            format!("orphaned and lost machines cannot be found: {error}"),
+        ),
+    };
+    let mut provider = NodeProvider::clone(&cached.object);
+    let (generation, all) = (provider.metadata.generation, &mut provider.status.conditions);
+    let is_outdated = conditions::find(all, INVENTORY_READ).is_some_and(|old| old.observed_generation != generation);
+    // The message of a failure may differ each time, so it alone causes no write.
+    let is_new = conditions::set(
+        all,
+        (generation, now),
+        (INVENTORY_READ, Some(listed.is_ok())),
+        reason,
+        &message,
+    );
+    (is_new || is_outdated).then(|| Write::put(NODE_PROVIDERS, &provider, Some(cached.revision)))
+}
+
+/// Deletes the logs and credentials of claims and environments whose finalizer was removed by hand.
+async fn delete_leftovers(ctx: &StepCtx) -> Result<(), StepError> {
+    let mut leftovers = Vec::new();
+    for kind in [NODE_LOGS, NODE_CREDENTIALS] {
+        for_each(ctx, kind, |stored| {
+            leftovers.push((ObjectKey::new(&kind, &stored.namespace, &stored.name), stored.revision));
+            Ok(())
+        })
+        .await?;
+    }
+    if leftovers.is_empty() {
+        return Ok(());
+    }
+    let mut owners = BTreeSet::new();
+    for kind in [NODE_CLAIMS, NODE_ENVIRONMENTS] {
+        for_each(ctx, kind, |stored| {
+            owners.insert(decode::<Object<Value, Value>>(kind, stored)?.metadata.uid);
+            Ok(())
+        })
+        .await?;
+    }
+    let unowned = leftovers.into_iter().filter(|(key, _)| !owners.contains(&key.name));
+    let deletions = Vec::from_iter(unowned.map(|(key, revision)| Write::delete(key, revision)));
+    for batch in deletions.chunks(MAX_WRITES) {
+        writes::commit(ctx, batch).await?;
+    }
+    Ok(())
+}
+
+/// Calls `visit` for each object of a kind, from a linearizable list.
+async fn for_each(
+    ctx: &StepCtx,
+    kind: KindName,
+    mut visit: impl FnMut(&StoredObject) -> Result<(), StepError> + Send,
+) -> Result<(), StepError> {
+    let mut pages = ctx.objects.pager(&kind, None).page_size(PAGE_SIZE);
+    while let Some(list) = pages.next().await.map_err(StepError::Management)? {
+        list.items.iter().try_for_each(&mut visit)?;
+    }
+    Ok(())
+}
+
+/// Decodes an object. One that cannot be decoded stops the sweep, because it may own any machine.
+fn decode<T: DeserializeOwned>(kind: KindName, stored: &StoredObject) -> Result<T, StepError> {
+    serde_json::from_slice(&stored.value).map_err(|source| StepError::Json {
+        what: format!("{} {}/{}", kind.kind, stored.namespace, stored.name),
+        source,
+    })
+}

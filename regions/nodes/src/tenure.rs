@@ -1,0 +1,139 @@
+//! What the node controllers of one server share, and what those of one lease share.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use hanse_api::kinds::NODE_PROVIDERS;
+use hanse_api::resources;
+use hanse_controller::{SharedCache, StepCtx};
+use hanse_providers::{ClusterApi, NodeProvider, ProviderDeps, ProviderError, Tofu};
+use hanse_runtime::supervisor::Supervisor;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::cache::NodesCache;
+use crate::calls::Verb;
+use crate::credentials::Issuer;
+use crate::metrics::Metrics;
+use crate::records::StoredRecords;
+
+/// Maximum number of OpenTofu runs of one provider that create something on one server, and of those that delete
+/// something. Further calls wait.
+const MAX_TERRAFORM_CALLS: usize = 16;
+/// The same limit for the other providers, whose calls mostly wait.
+const MAX_CALLS: usize = 256;
+
+/// The shared secrets of the installation.
+#[async_trait]
+pub trait SharedSecrets: Send + Sync {
+    /// Returns the decoded data of the SharedSecret `name`, or `None` if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message without any of the data if the secret cannot be read.
+    async fn read(&self, name: &str) -> Result<Option<BTreeMap<String, String>>, String>;
+}
+
+/// A function with the signature of [`hanse_providers::build`].
+pub type BuildProvider =
+    dyn Fn(&resources::NodeProvider, ProviderDeps) -> Result<Arc<dyn NodeProvider>, ProviderError> + Send + Sync;
+
+/// Dependencies of [`Nodes`](crate::Nodes).
+#[derive(Clone)]
+pub struct NodesDeps {
+    /// Issues the join tokens of real nodes.
+    pub issuer: Issuer,
+    /// Holds the credentials of providers.
+    pub secrets: Arc<dyn SharedSecrets>,
+    /// The Kubernetes API of connected clusters.
+    pub clusters: Arc<dyn ClusterApi>,
+    /// This server's OpenTofu installation.
+    pub tofu: Arc<Tofu>,
+    /// Returns the provider that an object describes.
+    pub build: Arc<BuildProvider>,
+    /// Runs the calls to providers.
+    pub supervisor: Supervisor,
+}
+
+/// The state of one server.
+pub(crate) struct Shared {
+    pub(crate) deps: NodesDeps,
+    pub(crate) cache: Arc<SharedCache<NodesCache>>,
+    pub(crate) metrics: Metrics,
+    /// The limits on calls that are in use, by name.
+    slots: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+}
+
+impl Shared {
+    pub(crate) fn new(deps: NodesDeps) -> Self {
+        Self {
+            deps,
+            cache: Arc::new(SharedCache::new(NodesCache::default())),
+            metrics: Metrics::default(),
+            slots: Mutex::default(),
+        }
+    }
+
+    /// Waits until a call may start. One project gets at most half of a provider's slots, and releases have their own,
+    /// so that a module that hangs blocks neither other projects nor the release of machines.
+    pub(crate) async fn slot(&self, provider: &str, verb: Verb, namespace: &str) -> [Option<OwnedSemaphorePermit>; 2] {
+        let is_terraform = self.cache.read(|cache| {
+            let cached = cache.providers.get_by_name(provider);
+            cached.is_some_and(|cached| cached.object.spec.terraform.is_some())
+        });
+        let limit = if is_terraform { MAX_TERRAFORM_CALLS } else { MAX_CALLS };
+        let of_project = self.semaphore(format!("{provider}/{verb:?}/{namespace}"), limit / 2);
+        let of_provider = self.semaphore(format!("{provider}/{verb:?}"), limit);
+        // Acquiring fails only if a semaphore is closed, and these never are.
+        let first = of_project.acquire_owned().await.ok();
+        [first, of_provider.acquire_owned().await.ok()]
+    }
+
+    fn semaphore(&self, name: String, permits: usize) -> Arc<Semaphore> {
+        let mut slots = self.slots.lock();
+        slots.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+        Arc::clone(slots.entry(name).or_insert_with(|| Arc::new(Semaphore::new(permits))))
+    }
+}
+
+/// The period for which this server holds one lease.
+pub(crate) struct Tenure {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) ctx: StepCtx,
+    /// Cancelled when the lease ends.
+    pub(crate) cancel: CancellationToken,
+    /// Counts the calls in progress. At shutdown, the lease is kept until they have saved their state.
+    pub(crate) running: Arc<watch::Sender<usize>>,
+}
+
+impl Tenure {
+    /// Returns a provider with its current settings and credentials. Its writes are fenced by this lease.
+    pub(crate) async fn provider(&self, name: &str) -> Result<Arc<dyn NodeProvider>, ProviderError> {
+        let deps = &self.shared.deps;
+        let cached = (self.shared.cache).read(|cache| cache.providers.get_by_name(name).cloned());
+        let object = cached.map(|cached| cached.object).ok_or_else(|| {
+            ProviderError::Invalid(format!(
+                "{} {name} does not exist; create it again",
+                NODE_PROVIDERS.kind
+            ))
+        })?;
+        let secret = object.spec.terraform.as_ref().map_or("", |t| &t.credentials_secret);
+        let mut credentials = BTreeMap::new();
+        if !secret.is_empty() {
+            let data = deps.secrets.read(secret).await.map_err(ProviderError::Failed)?;
+            let missing = "the SharedSecret in spec.terraform.credentialsSecret does not exist; create it";
+            credentials = data.ok_or_else(|| ProviderError::Invalid(missing.to_owned()))?;
+        }
+        let provider_deps = ProviderDeps {
+            records: Arc::new(StoredRecords::new(self.ctx.clone(), name)),
+            clusters: Arc::clone(&deps.clusters),
+            credentials,
+            tofu: Arc::clone(&deps.tofu),
+            clock: Arc::clone(&self.ctx.clock),
+            rng: Arc::clone(&self.ctx.rng),
+        };
+        (deps.build)(&object, provider_deps)
+    }
+}

@@ -1,0 +1,161 @@
+//! A cloud outside the simulated installation. It stands in for every provider except the simulated one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::resources;
+use hanse_nodes::credentials::Issuer;
+use hanse_nodes::{NodesDeps, SharedSecrets};
+use hanse_providers::{
+    ClusterApi, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError, Tofu,
+};
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::Registry;
+use hanse_runtime::rng::SharedRng;
+use hanse_runtime::seal::Sealer;
+use hanse_runtime::supervisor::Supervisor;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+/// Time that each change takes after it has had its effect.
+const LATENCY: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Default)]
+pub(crate) struct Inventory {
+    /// The user data of each machine, by the UID of its claim.
+    pub(crate) machines: BTreeMap<String, String>,
+    pub(crate) environments: BTreeSet<String>,
+    /// The type of each machine that was ever created.
+    pub(crate) created: Vec<String>,
+    /// The types that have no capacity.
+    pub(crate) exhausted: BTreeSet<String>,
+    /// Calls that broke the contract of a provider.
+    pub(crate) violations: Vec<String>,
+}
+
+#[derive(Default)]
+pub(crate) struct Cloud(pub(crate) Mutex<Inventory>);
+
+impl Cloud {
+    pub(crate) fn deps(self: &Arc<Self>, sealer: &Sealer, rng: &SharedRng, supervisor: &Supervisor) -> NodesDeps {
+        let cloud = Arc::clone(self);
+        let build = move |object: &resources::NodeProvider, deps: ProviderDeps| {
+            if object.spec.simulated.is_some() {
+                return hanse_providers::build(object, deps);
+            }
+            Ok(Arc::new(Client(Arc::clone(&cloud), deps.clock)) as Arc<dyn NodeProvider>)
+        };
+        NodesDeps {
+            issuer: Issuer {
+                sealer: sealer.clone(),
+                rng: Arc::clone(rng),
+                ca_sha256: "0".repeat(64),
+            },
+            secrets: Arc::new(Nothing),
+            clusters: Arc::new(Nothing),
+            tofu: Arc::new(Tofu::new("unused".into(), "unused".into(), &Registry::new())),
+            build: Arc::new(build),
+            supervisor: supervisor.clone(),
+        }
+    }
+}
+
+struct Client(Arc<Cloud>, SharedClock);
+
+impl Client {
+    /// Makes a change, and then takes a while, so that a coordinator can die before it knows the result.
+    async fn change(
+        &self,
+        operation: &Operation,
+        change: impl FnOnce(&mut Inventory) -> Result<(), ProviderError> + Send,
+    ) -> Result<(), ProviderError> {
+        change(&mut self.0.0.lock())?;
+        operation.log.line("Changed");
+        let waited = operation.cancel.run_until_cancelled(self.1.sleep(LATENCY)).await;
+        waited.ok_or(ProviderError::Cancelled)
+    }
+}
+
+fn machine(claim_uid: &str) -> Machine {
+    Machine {
+        claim_uid: claim_uid.to_owned(),
+        provider_id: format!("cloud://{claim_uid}"),
+        addresses: Vec::new(),
+    }
+}
+
+#[async_trait]
+impl NodeProvider for Client {
+    async fn create(&self, request: &MachineRequest, operation: &Operation) -> Result<Machine, ProviderError> {
+        let uid = &request.claim.metadata.uid;
+        let create = |cloud: &mut Inventory| {
+            if cloud.exhausted.contains(&request.node_type) {
+                return Err(ProviderError::NoCapacity("sold out".into()));
+            }
+            if !(request.environment_uid.as_ref()).is_some_and(|uid| cloud.environments.contains(uid)) {
+                cloud.violations.push(format!("{uid} has no environment"));
+            }
+            match cloud.machines.insert(uid.clone(), request.user_data.clone()) {
+                None => cloud.created.push(request.node_type.clone()),
+                Some(before) if before != request.user_data => cloud.violations.push(format!("{uid} has two tokens")),
+                Some(_) => {}
+            }
+            Ok(())
+        };
+        self.change(operation, create).await.map(|()| machine(uid))
+    }
+
+    async fn delete(&self, claim_uid: &str, operation: &Operation) -> Result<(), ProviderError> {
+        let delete = |cloud: &mut Inventory| {
+            cloud.machines.remove(claim_uid);
+            Ok(())
+        };
+        self.change(operation, delete).await
+    }
+
+    async fn list(&self) -> Result<Vec<Machine>, ProviderError> {
+        Ok(self.0.0.lock().machines.keys().map(|uid| machine(uid)).collect())
+    }
+
+    async fn create_environment(
+        &self,
+        request: &EnvironmentRequest,
+        operation: &Operation,
+    ) -> Result<(), ProviderError> {
+        let create = |cloud: &mut Inventory| {
+            cloud.environments.insert(request.environment.metadata.uid.clone());
+            Ok(())
+        };
+        self.change(operation, create).await
+    }
+
+    async fn delete_environment(&self, uid: &str, operation: &Operation) -> Result<(), ProviderError> {
+        let delete = |cloud: &mut Inventory| {
+            if !cloud.machines.is_empty() {
+                cloud.violations.push(format!("{uid} is deleted before its machines"));
+            }
+            cloud.environments.remove(uid);
+            Ok(())
+        };
+        self.change(operation, delete).await
+    }
+}
+
+/// An installation without shared secrets, whose connected clusters do not answer.
+struct Nothing;
+
+#[async_trait]
+impl SharedSecrets for Nothing {
+    async fn read(&self, _name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl ClusterApi for Nothing {
+    async fn request(&self, _: &str, _: &str, _: &str, _: Option<Value>) -> Result<(u16, Value), ProviderError> {
+        Err(ProviderError::Failed("no response".into()))
+    }
+}
