@@ -14,9 +14,9 @@ use hanse_api::kinds::{
 };
 use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
-use hanse_api::nodes::catalog::split_type_name;
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::report::{NodeObservation, NodesReport};
+use hanse_api::resources::node_catalog::split_type_name;
 use hanse_api::resources::node_profile::NodeProfileSpec;
 use hanse_api::resources::node_provider::SimulatedProvider;
 use hanse_api::resources::virtual_cluster_instance::definition;

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{NODE_PROVIDERS, NODE_TYPES};
-use hanse_api::nodes::catalog::node_types;
+use hanse_api::resources::node_catalog::node_types;
 use hanse_api::resources::node_type::NodeTypeCapacity;
 use hanse_api::resources::{NodeProvider, NodeType};
 use hanse_autoscaler::Ledger;
