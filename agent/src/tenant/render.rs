@@ -576,6 +576,11 @@ mod tests {
                 rendered(|i, _, _| i.simulated_nodes = 0),
                 vec![Component::Kwok],
             ),
+            (
+                "only private nodes, which may be simulated",
+                rendered(|i, _, _| (i.simulated_nodes, i.private_nodes) = (0, true)),
+                vec![],
+            ),
             ("exec", rendered(|_, f, _| f.exec_on_host = true), vec![Component::Kwok]),
             ("port of kwok", rendered(|_, _, p| p.kubelet = 1), vec![Component::Kwok]),
             (

@@ -2,6 +2,7 @@
 //! through the proxy. The agent restarts, processes are killed, and the tenant is finally removed without leftovers.
 
 mod egress;
+mod node_pools;
 
 use crate::support::{Etcd, EtcdUplink, start_fake_gateway, tenant_pki};
 use hanse_agent::egress::EgressConfig;
@@ -71,6 +72,12 @@ impl Fixture {
     }
 
     async fn agent_with(&self, configure: impl FnOnce(&mut AgentConfig)) -> (Arc<Agent>, Supervisor) {
+        let (agent, supervisor) = self.agent_without_uplink(configure).await;
+        agent.attach(Arc::new(EtcdUplink::new(&self.etcd).await));
+        (agent, supervisor)
+    }
+
+    async fn agent_without_uplink(&self, configure: impl FnOnce(&mut AgentConfig)) -> (Arc<Agent>, Supervisor) {
         let first = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
@@ -113,7 +120,6 @@ impl Fixture {
         let agent = Agent::start_offline(&config, &deps, self.tools.clone(), &ca)
             .await
             .unwrap();
-        agent.attach(Arc::new(EtcdUplink::new(&self.etcd).await));
         (agent, supervisor)
     }
 

@@ -126,7 +126,7 @@ impl Reporter {
             let workload = pods.iter().filter(|(_, pod)| is_workload(pod));
             let digest = hash(Vec::from_iter(workload.map(|(_, pod)| &pod.uid)));
             let unchanged = previous.get(&node.uid).filter(|(old, _)| *old == digest);
-            let changed_at = unchanged.map_or(observed.now, |(_, at)| *at);
+            let changed_at = unchanged.map_or(whole_seconds(observed.now), |(_, at)| *at);
             self.changes.insert(node.uid.clone(), (digest, changed_at));
             report.pods_changed_at = Some(changed_at);
             report.blocked = blocked(observed, claim, node, &pods, &mut comparisons).unwrap_or_default();
@@ -140,6 +140,11 @@ impl Reporter {
         }
         assemble(nodes, usages)
     }
+}
+
+/// Rounds a time as JSON does, so that two reports differ only if their messages do.
+fn whole_seconds(time: Timestamp) -> Timestamp {
+    Timestamp::from_millis(time.as_millis() / 1000 * 1000)
 }
 
 fn node_report(claim: &NodeIntent, node: &Node, pods: &[Named<'_>], label_keys: &BTreeSet<&str>) -> NodeReport {
@@ -458,7 +463,8 @@ mod tests {
             let unique = |n: usize| json!({ "spec": { "nodeSelector": { "key": format!("{n:0width$}") } } });
             let gang = json!({ "metadata": { "annotations": { labels::GANG_NAME: "g", labels::GANG_SIZE: "2" } } });
             let mut pods = Vec::from_iter((0..1200).map(|n| with(pending(&format!("p{n}")), unique(n))));
-            pods.extend([with(running("a", "n"), unique(1200)), with(running("b", "n"), gang)]);
+            let large = json!({ "spec": { "nodeSelector": { "key": "v".repeat(2000) } } });
+            pods.extend([with(running("a", "n"), large), with(running("b", "n"), gang)]);
             let taints = Vec::from_iter((0..5000).map(|n| json!({ "key": format!("{n:0200}") })));
             let report = Cluster::new(with(node("n"), json!({ "spec": { "taints": taints } })), pods).report(0);
             assert!(json_bytes(&report) <= MAX_REPORT_BYTES && report.shapes.len() <= MAX_SHAPES);

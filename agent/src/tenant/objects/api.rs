@@ -51,7 +51,7 @@ pub(crate) enum ApiError {
 }
 
 /// Turns the error for an object that does not exist into `None`.
-pub(crate) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+pub(super) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match result {
         Err(ApiError::Rejected { code: 404, .. }) => Ok(None),
         other => other.map(Some),
