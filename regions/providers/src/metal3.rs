@@ -114,7 +114,7 @@ impl Metal3 {
                 .map(|(key, value)| format!("{key}={value}")),
         );
         let hosts = self.namespace.list(HOSTS, &terms.join(",")).await?;
-        // Each claim prefers other hosts, so the claims of a gang rarely compete, and a faulty host is not always first.
+        // Each claim has its own order, so the claims of a gang rarely compete, and a faulty host is not always first.
         let rank = |host: &&Value| Sha256::digest(format!("{claim_uid}/{}", namespace::name(host))).to_vec();
         let Some(host) = hosts.iter().filter(|host| is_free(host)).min_by_key(rank) else {
             return Err(ProviderError::NoCapacity(format!(

@@ -100,7 +100,7 @@ impl Backend {
         &self,
         mut work: BoxFuture<'_, Result<(), ProviderError>>,
     ) -> Result<(), ProviderError> {
-        let mut connections = FuturesUnordered::new();
+        let mut connections: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         let result = loop {
             tokio::select! {
                 result = &mut work => break result,

@@ -110,10 +110,10 @@ impl Lock {
             match timeout(&*self.clock, remaining, renewal).await {
                 Ok(Ok(started)) => expiry = started + VALIDITY,
                 Ok(Err(ProviderError::Cancelled)) => return ProviderError::Cancelled,
-                Ok(Err(error)) if !remaining.is_zero() => {
+                Ok(Err(error)) => {
                     tracing::warn!(key = self.key, %error, "cannot renew the lock of an OpenTofu run");
                 }
-                Ok(Err(_)) | Err(_) => {
+                Err(_) => {
                     let message = "OpenTofu was killed because its lock could not be renewed; check the store";
                     return ProviderError::Failed(message.to_owned());
                 }

@@ -1,0 +1,194 @@
+//! A real kube-apiserver that stands for a connected cluster.
+
+use crate::fixture::until;
+use async_trait::async_trait;
+use hanse_providers::{ClusterApi, ProviderError};
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::http_client::{Client, Limits, Trust};
+use hanse_runtime::pki::{Ca, LeafSpec};
+use hanse_testkit::tool;
+use serde_json::{Value, json};
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::process::{Child, Command};
+
+pub const SECRETS: &str = "/api/v1/namespaces/machines/secrets";
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(60),
+    max_body_bytes: 16 << 20,
+};
+
+/// A kube-apiserver with its own etcd and the namespace `machines`. Both are killed on drop.
+pub struct Cluster {
+    client: Client,
+    port: u16,
+    _processes: [Child; 2],
+    _dir: TempDir,
+}
+
+/// Returns the `clusterRef` of a provider that uses the cluster.
+pub fn reference() -> Value {
+    json!({ "cluster": "metal", "namespace": "machines" })
+}
+
+/// Returns the schema of an object that has only these fields.
+pub fn object(properties: Value) -> Value {
+    json!({ "type": "object", "properties": properties })
+}
+
+/// Returns the schema of an object that has only these strings.
+pub fn strings(names: &[&str]) -> Value {
+    let fields = names.iter().map(|name| ((*name).to_owned(), json!({ "type": "string" })));
+    object(Value::Object(fields.collect()))
+}
+
+/// Returns the schema of any object.
+pub fn any_object() -> Value {
+    json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
+}
+
+impl Cluster {
+    pub async fn start() -> Arc<Self> {
+        let (dir, clock) = (tempfile::tempdir().unwrap(), SystemClock::shared());
+        let ca = Ca::generate("test", 30, clock.wall()).unwrap();
+        let spec = LeafSpec {
+            ips: vec!["127.0.0.1".parse().unwrap()],
+            server: true,
+            days: 1,
+            ..LeafSpec::default()
+        };
+        let leaf = ca.issue(&spec, clock.wall()).unwrap();
+        fs::write(dir.path().join("tls.crt"), &leaf.cert).unwrap();
+        fs::write(dir.path().join("tls.key"), &leaf.key).unwrap();
+        fs::write(dir.path().join("tokens"), "admin,admin,admin,system:masters\n").unwrap();
+        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let [store, peer, port] = listeners.map(|listener| listener.local_addr().unwrap().port());
+        let (store, peer) = (format!("http://127.0.0.1:{store}"), format!("http://127.0.0.1:{peer}"));
+        let run = |program: &str, arguments: String| {
+            let log = File::create(dir.path().join(format!("{program}.log"))).unwrap();
+            let mut command = Command::new(tool(program));
+            command.args(arguments.split_whitespace()).current_dir(dir.path());
+            command.stdout(log.try_clone().unwrap()).stderr(log);
+            command.kill_on_drop(true).spawn().unwrap()
+        };
+        let etcd = format!(
+            "--data-dir=etcd --unsafe-no-fsync --listen-client-urls={store} --advertise-client-urls={store}
+             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} --initial-cluster=default={peer}"
+        );
+        let server = format!(
+            "--etcd-servers={store} --bind-address=127.0.0.1 --secure-port={port} --tls-cert-file=tls.crt
+             --tls-private-key-file=tls.key --token-auth-file=tokens --authorization-mode=AlwaysAllow
+             --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=tls.crt
+             --service-account-signing-key-file=tls.key --service-cluster-ip-range=10.96.0.0/16
+             --endpoint-reconciler-type=none"
+        );
+        let processes = [run("etcd", etcd), run("kube-apiserver", server)];
+        let trust = Trust::Pinned(ca.cert_pem().to_owned());
+        let cluster = Arc::new(Self {
+            client: Client::new(&trust, LIMITS.timeout, clock).unwrap(),
+            port,
+            _processes: processes,
+            _dir: dir,
+        });
+        cluster.wait_for("/readyz").await;
+        let namespace = json!({ "metadata": { "name": "machines" } });
+        cluster.create("/api/v1/namespaces", namespace).await;
+        cluster
+    }
+
+    async fn wait_for(&self, path: &str) {
+        until(path, async || matches!(self.request("metal", "GET", path, None).await, Ok((200, _)))).await;
+    }
+
+    /// Installs a custom resource definition with a status subresource.
+    pub async fn define(&self, group: &str, version: &str, kind: &str, spec: Value) {
+        let plural = format!("{}s", kind.to_lowercase());
+        let definition = json!({
+            "metadata": { "name": format!("{plural}.{group}") },
+            "spec": {
+                "group": group,
+                "scope": "Namespaced",
+                "names": { "kind": kind, "plural": plural },
+                "versions": [{
+                    "name": version, "served": true, "storage": true, "subresources": { "status": {} },
+                    "schema": { "openAPIV3Schema": object(json!({ "spec": spec, "status": any_object() })) },
+                }],
+            },
+        });
+        self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
+        self.wait_for(&format!("/apis/{group}/{version}/{plural}")).await;
+    }
+
+    pub async fn send(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
+        self.request("metal", method, path, body).await.unwrap()
+    }
+
+    pub async fn create(&self, path: &str, object: Value) {
+        let (status, body) = self.send("POST", path, Some(object)).await;
+        assert_eq!(status, 201, "{body}");
+    }
+
+    pub async fn list(&self, path: &str) -> Vec<Value> {
+        self.send("GET", path, None).await.1["items"].as_array().unwrap().clone()
+    }
+
+    /// Returns true if a Secret with this key exists.
+    pub async fn has_secret(&self, name: &Value, key: &str) -> bool {
+        let secrets = self.list(SECRETS).await;
+        secrets.iter().any(|secret| secret["metadata"]["name"] == *name && secret["data"][key].is_string())
+    }
+
+    /// Changes the status of an object in the collection at `path`, unless the object has changed.
+    pub async fn set_status(&self, path: &str, object: &Value, status: Value) {
+        let metadata = &object["metadata"];
+        let path = format!("{path}/{}/status", metadata["name"].as_str().unwrap());
+        let patch = json!({ "metadata": { "resourceVersion": metadata["resourceVersion"] }, "status": status });
+        let (status, body) = self.send("PATCH", &path, Some(patch)).await;
+        assert!(matches!(status, 200 | 404 | 409), "{body}");
+    }
+}
+
+#[async_trait]
+impl ClusterApi for Cluster {
+    async fn request(
+        &self,
+        cluster: &str,
+        method: &str,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<(u16, Value), ProviderError> {
+        assert_eq!(cluster, "metal");
+        let content_type = match method {
+            "PATCH" => "application/merge-patch+json",
+            _ => "application/json",
+        };
+        let request = http::Request::builder()
+            .method(method)
+            .uri(format!("https://127.0.0.1:{}{path}", self.port))
+            .header("authorization", "Bearer admin")
+            .header("content-type", content_type)
+            .body(body.map(|body| body.to_string()).unwrap_or_default())
+            .unwrap();
+        let response = self.client.fetch(request, LIMITS).await;
+        let response = response.map_err(|error| ProviderError::Failed(error.to_string()))?;
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        Ok((response.status().as_u16(), body))
+    }
+}
+
+/// Runs a test while the stand-in for an operator reconciles repeatedly.
+pub async fn with_operator(mut reconcile: impl AsyncFnMut(), test: impl Future<Output = ()>) {
+    let operator = async {
+        loop {
+            reconcile().await;
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        () = operator => {}
+        () = test => {}
+    }
+}

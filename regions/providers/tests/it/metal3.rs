@@ -1,0 +1,138 @@
+//! Tests of the `metal3` provider, with a stand-in for the Bare Metal Operator.
+
+use crate::cluster::{self, Cluster, SECRETS, object, strings, with_operator};
+use crate::conformance::{self, Infrastructure};
+use crate::fixture::{Fixture, request};
+use async_trait::async_trait;
+use futures::future::join_all;
+use hanse_providers::ProviderError;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const HOSTS: &str = "/apis/metal3.io/v1alpha1/namespaces/machines/baremetalhosts";
+const IMAGE_URL: &str = "metal3.vcluster.com/image-url";
+const IMAGE: &str = "https://example.com/node.qcow2";
+const MISSING_IMAGE: &str = "https://example.com/missing.qcow2";
+
+struct Metal3(Arc<Cluster>);
+
+impl Metal3 {
+    /// Defines the part of Metal3's schema that the provider writes, and creates three hosts.
+    async fn start() -> Self {
+        let cluster = Cluster::start().await;
+        let spec = object(json!({
+            "online": { "type": "boolean" },
+            "automatedCleaningMode": { "type": "string", "enum": ["metadata", "disabled"] },
+            "consumerRef": strings(&["apiVersion", "kind", "name", "namespace", "uid"]),
+            "image": strings(&["url", "checksum", "checksumType", "format"]),
+            "userData": strings(&["name", "namespace"]),
+        }));
+        cluster.define("metal3.io", "v1alpha1", "BareMetalHost", spec).await;
+        for name in ["a", "b", "c"] {
+            let host = json!({
+                "apiVersion": "metal3.io/v1alpha1",
+                "kind": "BareMetalHost",
+                "metadata": { "name": name, "labels": { "size": "small" } },
+                "spec": { "online": false },
+            });
+            cluster.create(HOSTS, host).await;
+        }
+        let metal3 = Self(cluster);
+        metal3.reconcile().await;
+        metal3
+    }
+
+    /// Moves each host to its next state.
+    async fn reconcile(&self) {
+        for host in self.0.list(HOSTS).await {
+            let (spec, state) = (&host["spec"], host["status"]["provisioning"]["state"].as_str());
+            let has_user_data = self.0.has_secret(&spec["userData"]["name"], "userData").await;
+            let (state, health) = match (state, spec["image"]["url"].as_str()) {
+                (None | Some("deprovisioning"), _) => ("available", "OK"),
+                (Some("available"), Some(_)) if spec["online"] == true => ("provisioning", "OK"),
+                (Some("provisioning"), Some(MISSING_IMAGE)) => ("provisioning", "error"),
+                (Some("provisioning"), Some(_)) if has_user_data => ("provisioned", "OK"),
+                (Some("provisioning" | "provisioned"), None) => ("deprovisioning", "OK"),
+                _ => continue,
+            };
+            let status = json!({
+                "provisioning": { "state": state },
+                "operationalStatus": health,
+                "errorType": (health == "error").then_some("provisioning error"),
+                "hardware": { "nics": [{ "ip": "10.0.0.7" }, {}] },
+            });
+            self.0.set_status(HOSTS, &host, status).await;
+        }
+    }
+
+    fn fixture(&self) -> Fixture {
+        let node_type = |name: &str, size: &str, image: &str| {
+            let hosts = json!({ "selector": { "matchLabels": { "size": size } } });
+            json!({ "name": name, "bareMetalHosts": hosts, "properties": { IMAGE_URL: image } })
+        };
+        let types = [
+            node_type("small", "small", IMAGE),
+            node_type("scarce", "large", IMAGE),
+            node_type("broken", "small", MISSING_IMAGE),
+        ];
+        let mut fixture = Fixture::new(json!({ "metal3": { "clusterRef": cluster::reference(), "nodeTypes": types } }));
+        fixture.deps.clusters = self.0.clone();
+        fixture
+    }
+}
+
+#[async_trait]
+impl Infrastructure for Metal3 {
+    async fn machines(&self) -> usize {
+        let mut hosts = self.0.list(HOSTS).await;
+        hosts.retain(|host| host["spec"]["consumerRef"].is_object() || host["spec"]["image"].is_object());
+        hosts.len()
+    }
+
+    async fn other_objects(&self) -> usize {
+        self.0.list(SECRETS).await.len()
+    }
+}
+
+#[tokio::test]
+async fn conforms() {
+    let metal3 = Metal3::start().await;
+    let fixture = metal3.fixture();
+    with_operator(async || metal3.reconcile().await, conformance::check(&fixture, &metal3)).await;
+}
+
+#[tokio::test]
+async fn competing_claims_never_share_a_host() {
+    let metal3 = Metal3::start().await;
+    let (fixture, requests) = (metal3.fixture(), ["small"; 5].map(request));
+    let test = async {
+        let mut hosts = BTreeSet::new();
+        for result in join_all(requests.iter().map(|request| fixture.create(request))).await {
+            match result {
+                Ok(machine) => assert!(hosts.insert(machine.provider_id)),
+                Err(error) => assert!(matches!(error, ProviderError::NoCapacity(_)), "{error}"),
+            }
+        }
+        assert_eq!(hosts.len(), 3);
+        for request in &requests {
+            fixture.delete(request).await.unwrap();
+        }
+        assert_eq!(metal3.machines().await + metal3.other_objects().await, 0);
+    };
+    with_operator(async || metal3.reconcile().await, test).await;
+}
+
+#[tokio::test]
+async fn host_that_fails_with_the_administrators_image_is_reported_and_released() {
+    let (metal3, mut request) = (Metal3::start().await, request("broken"));
+    request.claim.spec.properties.insert(IMAGE_URL.to_owned(), IMAGE.to_owned());
+    let fixture = metal3.fixture();
+    let test = async {
+        let error = fixture.create(&request).await.unwrap_err();
+        assert!(error.to_string().contains("provisioning error"), "{error}");
+        fixture.delete(&request).await.unwrap();
+        assert_eq!(metal3.machines().await, 0);
+    };
+    with_operator(async || metal3.reconcile().await, test).await;
+}
