@@ -158,8 +158,9 @@ impl Namespace {
         // A message about a Secret can quote its data.
         let field = if resource == SECRETS { "reason" } else { "message" };
         let message: String = text(&body[field]).chars().take(MAX_MESSAGE_CHARS).collect();
+        let is_invalid = matches!(status, 400 | 422) || message.contains("denied the request");
         Err(match status {
-            400 | 422 => ProviderError::Invalid(format!(
+            _ if is_invalid => ProviderError::Invalid(format!(
                 "the cluster rejected a request for {}: {message}; correct the NodeProvider",
                 resource.plural
             )),

@@ -35,6 +35,7 @@ pub(crate) fn ensure_test_tools() -> Result<()> {
     programs::etcdctl()?;
     programs::etcdutl()?;
     programs::helm()?;
+    programs::tofu()?;
     programs::gotemplate()?;
     oidc_provider::ensure()
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::versions::Versions;
-use super::{cache, conda, go};
+use super::{cache, conda, go, packages};
 use crate::cargo;
 use crate::step::Step;
 
@@ -79,6 +79,18 @@ pub(crate) fn helm() -> Result<PathBuf> {
     prebuilt_or("helm", "kubernetes-helm", &prebuilt.helm, || {
         let flags = format!("-X helm.sh/helm/v4/internal/version.version=v{}", go.helm);
         from_go("helm", &go.helm, "helm", "helm.sh/helm/v4/cmd/helm", &flags)
+    })
+}
+
+/// Installs OpenTofu. Without a conda client, it uses the `tofu` on `PATH`.
+pub(crate) fn tofu() -> Result<PathBuf> {
+    if conda::client().is_none() {
+        return packages::on_path("tofu").context("install OpenTofu, or micromamba so that xtask can install it");
+    }
+    let version = Versions::read()?.prebuilt.opentofu;
+    let packages = [format!("opentofu={version}")];
+    ensure("tofu", &version, |step, out| {
+        conda::install(step, out, &packages, &["tofu"])
     })
 }
 

@@ -41,7 +41,9 @@ pub fn object(properties: Value) -> Value {
 
 /// Returns the schema of an object that has only these strings.
 pub fn strings(names: &[&str]) -> Value {
-    let fields = names.iter().map(|name| ((*name).to_owned(), json!({ "type": "string" })));
+    let fields = names
+        .iter()
+        .map(|name| ((*name).to_owned(), json!({ "type": "string" })));
     object(Value::Object(fields.collect()))
 }
 
@@ -100,7 +102,10 @@ impl Cluster {
     }
 
     async fn wait_for(&self, path: &str) {
-        until(path, async || matches!(self.request("metal", "GET", path, None).await, Ok((200, _)))).await;
+        until(path, async || {
+            matches!(self.request("metal", "GET", path, None).await, Ok((200, _)))
+        })
+        .await;
     }
 
     /// Installs a custom resource definition with a status subresource.
@@ -118,7 +123,8 @@ impl Cluster {
                 }],
             },
         });
-        self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition).await;
+        self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+            .await;
         self.wait_for(&format!("/apis/{group}/{version}/{plural}")).await;
     }
 
@@ -132,13 +138,18 @@ impl Cluster {
     }
 
     pub async fn list(&self, path: &str) -> Vec<Value> {
-        self.send("GET", path, None).await.1["items"].as_array().unwrap().clone()
+        self.send("GET", path, None).await.1["items"]
+            .as_array()
+            .unwrap()
+            .clone()
     }
 
     /// Returns true if a Secret with this key exists.
     pub async fn has_secret(&self, name: &Value, key: &str) -> bool {
         let secrets = self.list(SECRETS).await;
-        secrets.iter().any(|secret| secret["metadata"]["name"] == *name && secret["data"][key].is_string())
+        secrets
+            .iter()
+            .any(|secret| secret["metadata"]["name"] == *name && secret["data"][key].is_string())
     }
 
     /// Changes the status of an object in the collection at `path`, unless the object has changed.

@@ -109,10 +109,16 @@ impl Suite<'_> {
     async fn cancelled_call_changes_nothing(&self) {
         let (provider, cancelled, request) = (self.fixture.provider(), self.fixture.log.operation(), request("small"));
         cancelled.cancel.cancel();
-        assert_eq!(provider.create(&request, &cancelled).await, Err(ProviderError::Cancelled));
+        assert_eq!(
+            provider.create(&request, &cancelled).await,
+            Err(ProviderError::Cancelled)
+        );
         self.assert_empty("after a cancellation").await;
         self.fixture.create(&request).await.unwrap();
-        assert_eq!(provider.delete(uid(&request), &cancelled).await, Err(ProviderError::Cancelled));
+        assert_eq!(
+            provider.delete(uid(&request), &cancelled).await,
+            Err(ProviderError::Cancelled)
+        );
         assert_eq!(self.infrastructure.machines().await, 1);
         self.fixture.delete(&request).await.unwrap();
     }
@@ -125,7 +131,10 @@ impl Suite<'_> {
         deps.records = Arc::new(MemoryRecords::default());
         let other = build(&object, deps).unwrap();
         assert!(other.list().await.unwrap().is_empty());
-        other.delete(uid(&request), &self.fixture.log.operation()).await.unwrap();
+        other
+            .delete(uid(&request), &self.fixture.log.operation())
+            .await
+            .unwrap();
         assert_eq!(self.infrastructure.machines().await, 1);
         self.fixture.delete(&request).await.unwrap();
     }
@@ -138,7 +147,10 @@ impl Suite<'_> {
             kind.as_object_mut().unwrap().retain(|field, _| field == "clusterRef");
         }
         let emptied = build(&serde_json::from_value(object).unwrap(), self.fixture.deps.clone()).unwrap();
-        emptied.delete(uid(&request), &self.fixture.log.operation()).await.unwrap();
+        emptied
+            .delete(uid(&request), &self.fixture.log.operation())
+            .await
+            .unwrap();
         self.assert_empty("without node types").await;
     }
 
@@ -166,7 +178,9 @@ impl Suite<'_> {
             let (request, context) = (request("small"), format!("delete, interrupted at step {step}"));
             self.fixture.create(&request).await.expect(&context);
             let ((provider, crashed), operation) = (self.crashing_at(step), self.fixture.log.operation());
-            let result = crashed.run_until_cancelled(provider.delete(uid(&request), &operation)).await;
+            let result = crashed
+                .run_until_cancelled(provider.delete(uid(&request), &operation))
+                .await;
             self.assert_listed(&context).await;
             self.fixture.delete(&request).await.expect(&context);
             self.assert_empty(&context).await;

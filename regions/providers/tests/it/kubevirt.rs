@@ -29,11 +29,14 @@ impl KubeVirt {
             "memory": strings(&["guest"]),
             "devices": object(json!({ "disks": list(object(json!({ "name": text, "disk": strings(&["bus"]) }))) })),
         });
-        let instance = json!({ "domain": object(domain), "volumes": list(object(volume)), "nodeSelector": any_object() });
+        let instance =
+            json!({ "domain": object(domain), "volumes": list(object(volume)), "nodeSelector": any_object() });
         let template = object(json!({ "metadata": any_object(), "spec": object(instance) }));
         let spec = object(json!({ "runStrategy": text, "template": template }));
         cluster.define("kubevirt.io", "v1", "VirtualMachine", spec).await;
-        cluster.define("kubevirt.io", "v1", "VirtualMachineInstance", any_object()).await;
+        cluster
+            .define("kubevirt.io", "v1", "VirtualMachineInstance", any_object())
+            .await;
         Self(cluster)
     }
 
@@ -48,10 +51,20 @@ impl KubeVirt {
             let (name, template) = (&machine["metadata"]["name"], &machine["spec"]["template"]);
             let secret = &template["spec"]["volumes"][1]["cloudInitNoCloud"]["secretRef"]["name"];
             if template["spec"]["nodeSelector"].is_object() {
-                self.0.set_status(MACHINES, machine, json!({ "printableStatus": "ErrorUnschedulable" })).await;
+                self.0
+                    .set_status(MACHINES, machine, json!({ "printableStatus": "ErrorUnschedulable" }))
+                    .await;
             } else if let Some(instance) = named(&instances, name) {
-                self.0.set_status(INSTANCES, &instance, json!({ "interfaces": [{ "ipAddress": "10.0.0.7" }] })).await;
-                self.0.set_status(MACHINES, machine, json!({ "printableStatus": "Running" })).await;
+                self.0
+                    .set_status(
+                        INSTANCES,
+                        &instance,
+                        json!({ "interfaces": [{ "ipAddress": "10.0.0.7" }] }),
+                    )
+                    .await;
+                self.0
+                    .set_status(MACHINES, machine, json!({ "printableStatus": "Running" }))
+                    .await;
             } else if self.0.has_secret(secret, "userdata").await {
                 let metadata = json!({ "name": name, "labels": template["metadata"]["labels"] });
                 let (version, kind) = ("kubevirt.io/v1", "VirtualMachineInstance");
@@ -61,7 +74,9 @@ impl KubeVirt {
         }
         for name in instances.iter().map(|instance| &instance["metadata"]["name"]) {
             if named(&machines, name).is_none() {
-                self.0.send("DELETE", &format!("{INSTANCES}/{}", name.as_str().unwrap()), None).await;
+                self.0
+                    .send("DELETE", &format!("{INSTANCES}/{}", name.as_str().unwrap()), None)
+                    .await;
             }
         }
     }
@@ -105,7 +120,11 @@ impl Infrastructure for KubeVirt {
 async fn conforms() {
     let kubevirt = KubeVirt::start().await;
     let fixture = kubevirt.fixture();
-    with_operator(async || kubevirt.reconcile().await, conformance::check(&fixture, &kubevirt)).await;
+    with_operator(
+        async || kubevirt.reconcile().await,
+        conformance::check(&fixture, &kubevirt),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -113,12 +132,18 @@ async fn misspelled_field_and_missing_operator_are_errors() {
     let kubevirt = KubeVirt::start().await;
     let fixture = kubevirt.fixture();
     let result = fixture.create(&request("misspelled")).await;
-    assert!(matches!(&result, Err(ProviderError::Invalid(message)) if message.contains("nodeSelectr")), "{result:?}");
+    assert!(
+        matches!(&result, Err(ProviderError::Invalid(message)) if message.contains("nodeSelectr")),
+        "{result:?}"
+    );
 
     // An empty inventory would make the controllers replace every machine.
     let definition = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/virtualmachines.kubevirt.io";
     assert_eq!(kubevirt.0.send("DELETE", definition, None).await.0, 200);
-    until("the API is gone", async || kubevirt.0.send("GET", MACHINES, None).await.0 == 404).await;
+    until("the API is gone", async || {
+        kubevirt.0.send("GET", MACHINES, None).await.0 == 404
+    })
+    .await;
     let error = fixture.provider().list().await.unwrap_err();
     assert!(error.to_string().contains("install the operator"), "{error}");
 }

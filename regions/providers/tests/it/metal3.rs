@@ -126,7 +126,11 @@ async fn competing_claims_never_share_a_host() {
 #[tokio::test]
 async fn host_that_fails_with_the_administrators_image_is_reported_and_released() {
     let (metal3, mut request) = (Metal3::start().await, request("broken"));
-    request.claim.spec.properties.insert(IMAGE_URL.to_owned(), IMAGE.to_owned());
+    request
+        .claim
+        .spec
+        .properties
+        .insert(IMAGE_URL.to_owned(), IMAGE.to_owned());
     let fixture = metal3.fixture();
     let test = async {
         let error = fixture.create(&request).await.unwrap_err();

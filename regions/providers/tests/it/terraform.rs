@@ -54,7 +54,10 @@ fn inline(source: &str) -> Value {
 }
 
 fn set_script(fixture: &mut Fixture, script: &str) {
-    fixture.deps.credentials.insert("TF_VAR_script".to_owned(), script.to_owned());
+    fixture
+        .deps
+        .credentials
+        .insert("TF_VAR_script".to_owned(), script.to_owned());
 }
 
 /// Waits until [`HANG`] runs, and returns the ID of its process and the URL of the backend.
@@ -92,7 +95,11 @@ async fn values_of_a_claim_are_data() {
     let (cloud, mut request) = (Cloud::new(), request("small"));
     let note = r#"${file("/etc/passwd")} %{ if true }$(exit 1)"; `false`"#;
     request.claim.spec.properties.insert("note".to_owned(), note.to_owned());
-    let machine = cloud.fixture(inline(FILE_MODULE), "true").create(&request).await.unwrap();
+    let machine = cloud
+        .fixture(inline(FILE_MODULE), "true")
+        .create(&request)
+        .await
+        .unwrap();
     assert_eq!(cloud.file(&request), format!("{note}\n"));
     assert_eq!(machine.provider_id, format!("file://{}", uid(&request)));
     assert_eq!(machine.addresses, ["10.0.0.7"]);
@@ -103,7 +110,10 @@ async fn module_gets_only_its_own_credentials_and_cannot_log_them() {
     let (cloud, request) = (Cloud::new(), request("small"));
     let script = r#"env > "$FILE"; env; echo "$USER_DATA" | tr "'" '\n'; echo "denied: $CLOUD_KEY"; exit 1"#;
     let mut fixture = cloud.fixture(inline(FILE_MODULE), script);
-    fixture.deps.credentials.insert("CLOUD_KEY".to_owned(), "hunter2".to_owned());
+    fixture
+        .deps
+        .credentials
+        .insert("CLOUD_KEY".to_owned(), "hunter2".to_owned());
     let error = fixture.create(&request).await.unwrap_err().to_string();
     assert!(error.contains("denied: [redacted]"), "{error}");
 
@@ -161,7 +171,12 @@ async fn backend_needs_the_password_and_a_run_ends_with_its_lock() {
         result = &mut creation => panic!("the module has ended: {result:?}"),
         pid = intruder => pid,
     };
-    fixture.deps.records.delete(&format!("machine.{}", uid(&request))).await.unwrap();
+    fixture
+        .deps
+        .records
+        .delete(&format!("machine.{}", uid(&request)))
+        .await
+        .unwrap();
     assert_eq!(creation.await, Err(ProviderError::Cancelled));
     wait_for_exit(pid).await;
 }
@@ -173,7 +188,11 @@ async fn concurrent_calls_for_one_claim_apply_once() {
     let provider = fixture.provider();
     // This log does not skip the time that the first call has to renew its lock.
     let operation = Arc::new(Log::default()).operation();
-    let (first, second) = join(provider.create(&request, &operation), provider.create(&request, &operation)).await;
+    let (first, second) = join(
+        provider.create(&request, &operation),
+        provider.create(&request, &operation),
+    )
+    .await;
     assert_eq!(first.unwrap(), second.unwrap());
     assert_eq!(cloud.file(&request), "created\n");
     assert_eq!(fixture.list().await.len(), 1);
@@ -223,7 +242,13 @@ async fn machine_gets_the_outputs_of_its_environment() {
         }
     "#;
     let template = serde_json::from_value(json!({ "infrastructure": inline(module) })).unwrap();
-    fixture.object.spec.terraform.as_mut().unwrap().node_environment_template = Some(template);
+    fixture
+        .object
+        .spec
+        .terraform
+        .as_mut()
+        .unwrap()
+        .node_environment_template = Some(template);
     let environment = json!({ "metadata": { "uid": "e1" }, "spec": { "vClusterRef": "train" } });
     let environment = EnvironmentRequest {
         environment: serde_json::from_value(environment).unwrap(),
@@ -261,7 +286,10 @@ fn commit(repository: &Path, module: &str) {
 async fn machine_is_released_with_the_commit_that_created_it() {
     let (cloud, repository, request) = (Cloud::new(), tempfile::tempdir().unwrap(), request("small"));
     // The module's own backend would keep the state in the directory of the run.
-    commit(repository.path(), &format!("terraform {{\n backend \"local\" {{}}\n}}\n{FILE_MODULE}"));
+    commit(
+        repository.path(),
+        &format!("terraform {{\n backend \"local\" {{}}\n}}\n{FILE_MODULE}"),
+    );
     let url = format!("file://{}", repository.path().display());
     let module = json!({ "git": { "repository": url, "branch": "stable", "subPath": "node" } });
     let fixture = cloud.fixture(module, "true");
