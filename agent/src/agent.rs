@@ -314,6 +314,7 @@ impl Agent {
                 tenant_ports: config.ports.first..=config.ports.last,
                 cluster_networks: CLUSTER_NETWORKS.to_vec(),
             }),
+            real_nodes: egress::NodeRegistry::default(),
             uplink: uplink.clone(),
             targets: targets.clone(),
             status_cache: StatusCache::default(),
@@ -430,6 +431,7 @@ async fn load_releases(
         exec_on_host: config.simulation.exec_on_host,
         root: rustix::process::geteuid().is_root() && !status.own_user,
         read_only: status.read_only,
+        restricts_ports: status.read_only && process::can_restrict_ports(),
     };
     let installed: Vec<HostInfo> = isolation.share_tools(tools)?.into_iter().map(host_info).collect();
     Releases::load(installed, status.own_user, clock).await

@@ -207,7 +207,7 @@ async fn join_retries_an_unavailable_server_and_is_idempotent() {
     assert_eq!(config["clusterDNS"], json!(["10.96.0.10"]));
     assert_eq!(
         kubeconfig["clusters"][0]["cluster"]["server"],
-        "https://169.254.20.25:6443"
+        "https://240.0.20.25:6443"
     );
     assert_eq!(kubeconfig["users"][0]["user"]["token"], "abcdef.0123456789abcdef");
     for entry in std::fs::read_dir(fixture.dir.root()).unwrap() {

@@ -6,6 +6,7 @@
 //!
 //! - `address`, `allow_list`, `route`: targets, rules and the routing decision. They are pure.
 //! - `kubelet`: connections to simulated nodes.
+//! - `nodes`: connections to real nodes, and to their pods and Services.
 //! - `front_proxy`: the identity with which the API server calls aggregated APIs.
 //! - `stream`: reading, rejecting and relaying.
 
@@ -13,11 +14,13 @@ mod address;
 mod allow_list;
 pub(crate) mod front_proxy;
 mod kubelet;
+mod nodes;
 mod route;
 mod stream;
 
 pub use allow_list::{EgressConfig, Rule};
 pub(crate) use kubelet::SimulatedKubelet;
+pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNSUPPORTED_HOST};
 pub use route::Policy;
 
 use address::{Host, Target};
@@ -99,8 +102,8 @@ pub(crate) fn selector_config(store_socket: &Path) -> String {
     format!("{config:#}\n")
 }
 
-/// What the proxy knows about its tenant. Nothing in the tenant cluster can change it.
-#[derive(Clone, Debug, Default)]
+/// What the proxy knows about its tenant. Nothing in the tenant cluster can change what this host connects to.
+#[derive(Clone, Default)]
 pub(crate) struct TenantInfo {
     /// The tenant's CA.
     pub(crate) ca: KeyPair,
@@ -108,6 +111,8 @@ pub(crate) struct TenantInfo {
     pub(crate) kubelet: Option<SimulatedKubelet>,
     /// The tenant's range of Services. Its definition chooses it, so it only adds to what is denied.
     pub(crate) services: Option<ipnet::IpNet>,
+    /// The path to the tenant's real nodes, if it may have any.
+    pub(crate) nodes: Option<NodeAccess>,
 }
 
 /// The egress proxy of one tenant.
@@ -176,12 +181,20 @@ impl Egress {
             )
             .await?);
         };
+        let info = self.info.lock().clone();
+        let address = info.kubelet.as_ref().map(|kubelet| kubelet.address);
+        let is_simulated = address.is_some_and(|a| target.host == Host::Ip(a.ip()) && target.port == a.port());
+        if let Some(nodes) = &info.nodes
+            && selector == Selector::Cluster
+            && !is_simulated
+            && let Some(route) = nodes.route(&target)
+        {
+            return Box::pin(nodes.serve(client, &self.tenant, route, &*self.clock)).await;
+        }
         let addresses = self.resolve(&target).await;
         if addresses.is_empty() && self.policy.lists_name(&target) {
             return Ok(reject(&mut client, 502, "the agent cannot resolve the destination's name").await?);
         }
-        let info = self.info.lock().clone();
-        let address = info.kubelet.as_ref().map(|kubelet| kubelet.address);
         let route = self.policy.route(address, &target, &addresses);
         match route.and_then(|destination| destination.outside(info.services)) {
             Ok(Destination::SimulatedKubelet) => {

@@ -4,7 +4,8 @@
 //! rules per thread, so a short-lived thread restricts itself and then spawns the process.
 
 use landlock::{
-    ABI, AccessFs, AccessNet, NetPort, PathBeneath, PathFd, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetStatus,
+    ABI, AccessFs, AccessNet, CompatLevel, Compatible, NetPort, PathBeneath, PathFd, Ruleset, RulesetAttr,
+    RulesetCreatedAttr, RulesetStatus,
 };
 use rustix::thread::{clear_ambient_capability_set, set_no_new_privs};
 use std::io;
@@ -43,6 +44,12 @@ pub fn check_read_only() -> io::Result<()> {
     run_restricted(true, &[], || Ok(()))
 }
 
+/// Returns true if the kernel also restricts the TCP ports of a read-only process, as Linux 6.7 and later do.
+pub fn can_restrict_ports() -> bool {
+    let strict = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    strict.handle_access(AccessNet::ConnectTcp).is_ok()
+}
+
 /// Denies creating, changing and removing files, and TCP connections except to `connect_ports`. Files that are already
 /// open, such as the log, stay writable.
 fn confine(connect_ports: &[u16]) -> io::Result<()> {
@@ -71,18 +78,15 @@ fn confine(connect_ports: &[u16]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use landlock::{CompatLevel, Compatible};
     use std::net::{TcpListener, TcpStream};
 
     #[test]
     fn only_listed_ports_are_reachable_where_the_kernel_restricts_them() {
-        let strict = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
-        let is_supported = strict.handle_access(AccessNet::ConnectTcp).is_ok();
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [listed, other] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let reachable = run_restricted(check_read_only().is_ok(), &[listed.port()], || {
             Ok([listed, other].map(|address| TcpStream::connect(address).is_ok()))
         });
-        assert_eq!(reachable.unwrap(), [true, !is_supported]);
+        assert_eq!(reachable.unwrap(), [true, !can_restrict_ports()]);
     }
 }

@@ -8,6 +8,7 @@ use crate::files;
 use crate::paths::TenantDir;
 use hanse_api::Timestamp;
 use hanse_api::intent::TenantPki;
+use hanse_api::nodes::join::API_SERVER_ADDRESS;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,6 +18,9 @@ const API_SERVER_CERT_DAYS: u32 = 365;
 /// Lifetime of the simulated nodes' certificates, in days. kwok reads its serving certificate only at startup, so
 /// that one is never renewed and must outlive the tenant's CA.
 const SIMULATED_CERT_DAYS: u32 = 3650;
+
+/// Address at which real nodes reach the API server.
+const NODE_LOCAL_IP: IpAddr = IpAddr::V4(*API_SERVER_ADDRESS.ip());
 
 /// Name of the file with the [`IssuanceRecord`].
 const RECORD_FILE: &str = "issued.json";
@@ -28,6 +32,9 @@ struct IssuanceRecord {
     address: IpAddr,
     #[serde(default = "default_service_ip")]
     service_ip: IpAddr,
+    /// The node-local address of the API server. Older agents did not certify one.
+    #[serde(default)]
+    node_local_ip: Option<IpAddr>,
 }
 
 const fn default_service_ip() -> IpAddr {
@@ -55,6 +62,7 @@ pub(crate) fn ensure(
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && (issued.address, issued.service_ip) == (address, service_ip)
+        && issued.node_local_ip == Some(NODE_LOCAL_IP)
         && dir.pki().join("front-proxy-client.crt").exists()
         && from_intent.iter().all(|(name, _)| dir.pki().join(name).exists())
     {
@@ -84,6 +92,7 @@ pub(crate) fn ensure(
         authority,
         address,
         service_ip,
+        node_local_ip: Some(NODE_LOCAL_IP),
     };
     let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
@@ -106,7 +115,7 @@ fn apiserver(address: IpAddr, service_ip: IpAddr) -> LeafSpec {
         "kubernetes.default.svc.cluster.local",
         "localhost",
     ];
-    let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip];
+    let mut ips = vec![address, IpAddr::V4(Ipv4Addr::LOCALHOST), service_ip, NODE_LOCAL_IP];
     ips.dedup();
     LeafSpec {
         common_name: "kube-apiserver".into(),

@@ -42,6 +42,8 @@ pub struct Host {
     pub ports: PortAllocator,
     /// Destinations that the tenants' API servers may connect to.
     pub egress: Arc<egress::Policy>,
+    /// The real nodes of each tenant, to which its API server may also connect.
+    pub(crate) real_nodes: egress::NodeRegistry,
     /// Connection to the store.
     pub uplink: Arc<dyn Uplink>,
     /// API servers that the proxy can forward to.

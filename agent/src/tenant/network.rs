@@ -3,7 +3,7 @@
 
 use super::Host;
 use super::render::RenderedTenant;
-use crate::egress::{Egress, Selector, SimulatedKubelet, TenantInfo};
+use crate::egress::{Egress, NodeAccess, Selector, SimulatedKubelet, TenantInfo};
 use crate::error::AgentError;
 use crate::plan::Component;
 use crate::{files, simulated_pods, store_socket};
@@ -66,7 +66,19 @@ impl Network {
         });
         let ca = intent.pki.as_ref().map(|pki| pki.ca.clone()).unwrap_or_default();
         let services = Some(super::settings::service_cidr(&intent.control_plane));
-        self.egress.set_info(TenantInfo { ca, kubelet, services });
+        let nodes = intent.private_nodes.then(|| NodeAccess {
+            nodes: host.real_nodes.of(&intent.tenant),
+            ranges: super::settings::ranges(&intent.control_plane),
+            uplink: host.uplink.clone(),
+            epoch: intent.epoch,
+            is_confined: host.info.restricts_ports,
+        });
+        self.egress.set_info(TenantInfo {
+            ca,
+            kubelet,
+            services,
+            nodes,
+        });
     }
 
     fn spawn(&self, host: &Host, name: String, serve: impl Future<Output = ()> + Send + 'static) {

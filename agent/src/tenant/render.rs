@@ -1,6 +1,6 @@
 //! Renders a tenant's files and process specs. These are pure functions of the intent and the host information.
 
-use super::settings;
+use super::settings::{self, POD_CIDR};
 use crate::egress;
 use crate::error::AgentError;
 use crate::paths::{Layout, TenantDir};
@@ -10,7 +10,7 @@ use crate::tools::KubeTools;
 use hanse_api::intent::{TenantIntent, TenantPki};
 use hanse_api::name::check_subdomain;
 use hanse_runtime::pki::sha256_hex;
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,8 +18,6 @@ use std::path::{Path, PathBuf};
 
 /// Address of the `kubernetes` Service, unless the tenant has its own range.
 pub const KUBERNETES_SERVICE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
-/// Address range of simulated pods.
-const POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
 /// Address ranges that exist only inside a tenant.
 pub const CLUSTER_NETWORKS: [IpNet; 2] = [settings::DEFAULT_SERVICE_CIDR, POD_CIDR];
 /// Issuer of service account tokens. It is the same on every host, so that tokens stay valid when the tenant moves.
@@ -37,8 +35,10 @@ const NODE_GRACE_PERIOD: &str = "1500s";
 /// ten times a second.
 const CONTROLLERS: &str = "--controllers=*,-persistentvolume-attach-detach-controller,\
      -persistentvolume-expander-controller,-selinux-warning-controller,-node-route-controller,\
-     -service-lb-controller,-cloud-node-lifecycle-controller,-node-ipam-controller,-bootstrap-signer-controller,\
+     -service-lb-controller,-cloud-node-lifecycle-controller,-bootstrap-signer-controller,\
      -token-cleaner-controller";
+/// Disables the allocation of pod ranges, which only real nodes need.
+const NO_NODE_IPAM: &str = ",-node-ipam-controller";
 /// Disables the volume binder. When it reclaims a `hostPath` volume, it deletes the path that the tenant named from the
 /// host on which it runs, so it may run only where it cannot change the file system.
 const NO_VOLUME_BINDER: &str = ",-persistentvolume-binder-controller";
@@ -64,6 +64,8 @@ pub struct HostInfo {
     pub root: bool,
     /// True if the host can keep tenants' processes from changing the file system.
     pub read_only: bool,
+    /// True if the host can also restrict their TCP ports. Otherwise it refuses real nodes.
+    pub restricts_ports: bool,
     /// True if kube-controller-manager contains the Portworx volume plugin.
     pub portworx: bool,
 }
@@ -367,6 +369,9 @@ impl RenderContext<'_> {
             "--requestheader-extra-headers-prefix=X-Remote-Extra-".to_owned(),
             "--profiling=false".to_owned(),
         ];
+        if self.intent.private_nodes {
+            args.push("--enable-bootstrap-token-auth=true".to_owned());
+        }
         args.extend(settings::api_server_args(config, &self.dir));
         self.spec(
             Component::ApiServer,
@@ -394,10 +399,17 @@ impl RenderContext<'_> {
             "--node-monitor-period=30s".to_owned(),
             [
                 CONTROLLERS,
+                if self.intent.private_nodes { "" } else { NO_NODE_IPAM },
                 if self.host_info.read_only { "" } else { NO_VOLUME_BINDER },
             ]
             .concat(),
         ];
+        if self.intent.private_nodes {
+            args.extend([
+                "--allocate-node-cidrs=true".to_owned(),
+                format!("--cluster-cidr={POD_CIDR}"),
+            ]);
+        }
         args.extend(self.host_info.portworx.then(|| NO_PORTWORX.to_owned()));
         args.extend_from_slice(&self.intent.control_plane.controller_manager_args);
         self.spec(
@@ -515,6 +527,7 @@ mod tests {
             exec_on_host: false,
             root: true,
             read_only: true,
+            restricts_ports: true,
             portworx: true,
         }
     }
@@ -617,6 +630,17 @@ mod tests {
                 baseline.files.get(path).is_none_or(|other| other == content),
                 "{path:?} is overwritten"
             );
+        }
+    }
+
+    #[test]
+    fn only_private_nodes_enable_bootstrap_tokens_and_pod_ranges() {
+        for private_nodes in [false, true] {
+            let rendered = rendered(|intent, _, _| intent.private_nodes = private_nodes);
+            let has = |component, text: &str| rendered.specs[&component].args.join(" ").contains(text);
+            assert_eq!(has(Component::ApiServer, "bootstrap-token-auth"), private_nodes);
+            assert_eq!(has(Component::ControllerManager, "--cluster-cidr"), private_nodes);
+            assert_eq!(has(Component::ControllerManager, NO_NODE_IPAM), !private_nodes);
         }
     }
 

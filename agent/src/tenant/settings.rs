@@ -1,5 +1,6 @@
 //! The effect of a tenant's `vcluster.yaml` on its processes. The servers have validated the settings.
 
+use crate::egress::ClusterRanges;
 use crate::paths::TenantDir;
 use hanse_api::intent::ControlPlaneConfig;
 use hanse_runtime::pki::sha256_hex;
@@ -10,12 +11,22 @@ use std::path::PathBuf;
 
 /// Address range of Services, unless the tenant has its own. It is not routed on a host with simulated nodes.
 pub(super) const DEFAULT_SERVICE_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16));
+/// Address range of pods. Each node gets a /24 of it.
+pub(super) const POD_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 244, 0, 0), 16));
 /// Number of hexadecimal digits of the digest in the name of a configuration file.
 const NAME_DIGEST_LENGTH: usize = 16;
 
 /// Returns the address range of a tenant's Services.
 pub(super) fn service_cidr(config: &ControlPlaneConfig) -> IpNet {
     config.service_cidr.parse().unwrap_or(DEFAULT_SERVICE_CIDR)
+}
+
+/// Returns the address ranges of a tenant's pods and Services.
+pub(super) fn ranges(config: &ControlPlaneConfig) -> ClusterRanges {
+    ClusterRanges {
+        pods: POD_CIDR,
+        services: service_cidr(config),
+    }
 }
 
 /// Returns the address of the `kubernetes` Service, which is the first one of the range.

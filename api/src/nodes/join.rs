@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 /// Node-local address of the tenant's API server. Its serving certificate must contain the IP address.
-pub const API_SERVER_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(169, 254, 20, 25), 6443);
+///
+/// It is the endpoint of the `kubernetes` Service, so it can be neither a loopback nor a link-local address. No network
+/// routes the reserved range 240.0.0.0/4.
+pub const API_SERVER_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(240, 0, 20, 25), 6443);
 
 /// The settings of a node's kubelet. It has no `Debug`, because it contains a bootstrap token.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

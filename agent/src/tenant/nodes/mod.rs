@@ -9,6 +9,7 @@
 //! - `session`: the state that the tasks share.
 //! - `calls`, `report`: the two store calls, and the content of the report.
 //! - `apply`, `drain`, `events`: the changes inside the tenant cluster.
+//! - `real`: TLS bootstrap, add-ons and heartbeats of nodes that have a machine.
 
 mod apply;
 mod calls;
@@ -16,6 +17,7 @@ mod drain;
 mod events;
 #[cfg(test)]
 mod fixtures;
+mod real;
 mod reflector;
 mod report;
 mod session;
@@ -99,6 +101,7 @@ impl NodeSyncer {
             Box::pin(apply::run(session)),
             Box::pin(drain::run(session)),
             Box::pin(events::run(session)),
+            Box::pin(real::run(session, &self.host, &self.desired)),
         );
     }
 }

@@ -7,9 +7,11 @@ use hanse_api::Timestamp;
 use hanse_api::nodes::report::NodeProblem;
 use hanse_api::nodes::scheduling::{Operator, Taint, TaintEffect};
 use hanse_api::nodes::{Labels, labels};
+use ipnet::IpNet;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// Node annotation whose value is a [`Managed`] in JSON.
@@ -23,6 +25,8 @@ const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 /// Maximum numbers of a node's resources and problems that are kept.
 const MAX_NODE_RESOURCES: usize = 64;
 const MAX_PROBLEMS: usize = 8;
+/// Maximum number of a node's IP addresses that are kept.
+const MAX_ADDRESSES: usize = 64;
 /// Maximum number of characters that are kept of a condition's type and message.
 const MAX_TEXT_CHARS: usize = 120;
 /// Conditions that indicate a fault when they are true: those of the kubelet and of node-problem-detector.
@@ -197,6 +201,8 @@ pub(super) struct Node {
     pub(super) allocatable: Amounts,
     pub(super) is_ready: bool,
     pub(super) problems: Vec<NodeProblem>,
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) pod_cidr: Option<IpNet>,
 }
 
 impl Node {
@@ -236,7 +242,13 @@ impl Summary for Node {
     fn of(Object { metadata, spec, status }: Object<Self::Spec, Self::Status>) -> Option<Self> {
         // A malformed annotation is written again.
         let managed = metadata.annotations.get(MANAGED_ANNOTATION);
+        let addresses = status
+            .addresses
+            .iter()
+            .filter_map(|entry| entry.address.parse::<IpAddr>().ok());
         Some(Self {
+            addresses: addresses.map(|ip| ip.to_canonical()).take(MAX_ADDRESSES).collect(),
+            pod_cidr: spec.pod_cidr.parse().ok(),
             managed: managed.and_then(|json| serde_json::from_str(json).ok()),
             annotations: Fingerprints::of(&metadata.annotations),
             forbids_disruption: forbids_disruption(&metadata),
@@ -270,7 +282,9 @@ impl Summary for Node {
         });
         let names = managed.chain(self.allocatable.keys()).map(String::len);
         let texts = labels.chain(taints).chain(problems).chain(names);
-        texts.map(|bytes| bytes + ENTRY_BYTES).sum::<usize>() + size_of_val(&*self.annotations.0)
+        texts.map(|bytes| bytes + ENTRY_BYTES).sum::<usize>()
+            + size_of_val(&*self.annotations.0)
+            + size_of_val(self.addresses.as_slice())
     }
 }
 

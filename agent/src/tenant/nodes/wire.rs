@@ -169,6 +169,8 @@ pub(super) struct Toleration {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct NodeSpec {
+    #[serde(rename = "podCIDR")]
+    pub(super) pod_cidr: String,
     pub(super) unschedulable: bool,
     pub(super) taints: Vec<NodeTaint>,
 }
@@ -187,7 +189,14 @@ pub(super) struct NodeTaint {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
+pub(super) struct NodeAddress {
+    pub(super) address: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 pub(super) struct NodeStatus {
+    pub(super) addresses: Vec<NodeAddress>,
     pub(super) allocatable: ResourceList,
     pub(super) conditions: Vec<Condition>,
 }

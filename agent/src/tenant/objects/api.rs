@@ -29,6 +29,7 @@ const MAX_MESSAGE_CHARS: usize = 200;
 const JSON: &str = "application/json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 /// Characters that are escaped in a segment of a path.
@@ -191,7 +192,7 @@ impl TenantApi {
     }
 
     /// Applies an object, and takes over the fields that it sets. Returns the object's resource version.
-    pub(super) async fn apply(&self, path: &str, body: &Value) -> Result<String, ApiError> {
+    pub(crate) async fn apply(&self, path: &str, body: &Value) -> Result<String, ApiError> {
         let path = format!("{path}?fieldManager=hanse&force=true");
         let object: Object = self
             .call(Method::PATCH, &path, METADATA, Some((APPLY_PATCH, body)))
@@ -202,6 +203,14 @@ impl TenantApi {
     /// Sends a JSON merge patch (RFC 7386).
     pub(crate) async fn merge(&self, path: &str, patch: &Value) -> Result<(), ApiError> {
         let patched = self.call(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await;
+        patched.map(|_object: IgnoredAny| ())
+    }
+
+    /// Sends a strategic merge patch, which keeps the entries of a list that it does not mention.
+    pub(crate) async fn merge_lists(&self, path: &str, patch: &Value) -> Result<(), ApiError> {
+        let patched = self
+            .call(Method::PATCH, path, JSON, Some((STRATEGIC_PATCH, patch)))
+            .await;
         patched.map(|_object: IgnoredAny| ())
     }
 

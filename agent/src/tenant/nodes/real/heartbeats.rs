@@ -1,0 +1,117 @@
+//! Marks a real node as not ready when its kubelet stops renewing its lease.
+//!
+//! The controller manager would do so only after 25 minutes, because simulated nodes have no leases. It still taints
+//! the node and evicts its pods, as it does for any node in that state.
+
+use super::current_nodes;
+use crate::tenant::nodes::session::{Session, ignore_race};
+use crate::tenant::objects::api::{ApiError, Resource};
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The leases of all nodes. Five times the maximum number of nodes fit in one response.
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases?limit=5000";
+/// Interval between checks. A kubelet renews its lease every 10 s.
+const CHECK_INTERVAL: Duration = Duration::from_secs(20);
+/// Number of consecutive checks without a renewal after which a node is lost.
+const MAX_MISSES: u32 = 3;
+
+#[derive(Deserialize)]
+struct List {
+    items: Option<Vec<Lease>>,
+}
+
+#[derive(Deserialize)]
+struct Lease {
+    metadata: Metadata,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    name: String,
+    resource_version: String,
+}
+
+/// The version of each node's lease, and the number of checks that have found it unchanged. No clocks are compared.
+#[derive(Default)]
+struct Renewals(BTreeMap<String, (Option<String>, u32)>);
+
+impl Renewals {
+    /// Records the lease versions of `nodes`, and returns the nodes that are lost.
+    fn observe(&mut self, nodes: Vec<String>, mut versions: BTreeMap<String, String>) -> Vec<String> {
+        let mut earlier = std::mem::take(&mut self.0);
+        for name in nodes {
+            let version = versions.remove(&name);
+            let unchanged = earlier.remove(&name).filter(|(old, _)| *old == version);
+            let misses = unchanged.map_or(0, |(_, misses)| misses.saturating_add(1));
+            self.0.insert(name, (version, misses));
+        }
+        let lost = self.0.iter().filter(|(_, (_, misses))| *misses >= MAX_MISSES);
+        lost.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// Checks the leases until the future is dropped.
+pub(super) async fn run(session: &Session) {
+    let mut renewals = Renewals::default();
+    loop {
+        session.clock.sleep(CHECK_INTERVAL).await;
+        if let Err(error) = check(session, &mut renewals).await {
+            tracing::warn!(tenant = session.tenant, %error, "failed to check the heartbeats of nodes");
+            // The kubelets may have been unable to write, too.
+            renewals = Renewals::default();
+        }
+    }
+}
+
+async fn check(session: &Session, renewals: &mut Renewals) -> Result<(), ApiError> {
+    let nodes = current_nodes(session).unwrap_or_default();
+    let names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
+    let mut versions = BTreeMap::new();
+    if !names.is_empty() {
+        let list: List = session.api.get(LEASES).await?;
+        for Lease { metadata } in list.items.unwrap_or_default() {
+            versions.insert(metadata.name, metadata.resource_version);
+        }
+    }
+    for name in renewals.observe(names, versions) {
+        let is_ready = session.nodes.borrow().entries().get(&name).is_some_and(|n| n.is_ready);
+        if !is_ready {
+            continue;
+        }
+        let condition = json!({
+            "type": "Ready",
+            "status": "Unknown",
+            "reason": "NodeStatusUnknown",
+            "message": "The kubelet has stopped renewing its lease.",
+            "lastTransitionTime": session.clock.wall(),
+        });
+        let path = format!("{}/status", Resource::core("nodes", false).path("", &name));
+        let patch = json!({ "status": { "conditions": [condition] } });
+        ignore_race(session.api.merge_lists(&path, &patch).await)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_lost_while_its_lease_is_not_renewed() {
+        let mut renewals = Renewals::default();
+        let mut observe = |a: u32, b: u32| {
+            let versions = [("a", a), ("b", b)].map(|(name, version)| (name.to_owned(), version.to_string()));
+            let nodes = ["a", "b", "without-lease"].map(str::to_owned);
+            renewals.observe(nodes.to_vec(), versions.into()).join(" ")
+        };
+        for version in 0..MAX_MISSES {
+            assert_eq!(observe(version, 0), "");
+        }
+        assert_eq!(observe(10, 0), "b without-lease");
+        assert_eq!(observe(11, 1), "without-lease");
+    }
+}

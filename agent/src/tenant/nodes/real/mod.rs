@@ -1,0 +1,147 @@
+//! What real nodes need inside a tenant cluster (docs/design/0044-real-nodes.md).
+//!
+//! - `tokens`: the bootstrap token of each kubelet that has not registered.
+//! - `request`, `approval`: the kubelets' certificate signing requests.
+//! - `manifests`, `addons`: the endpoint of the `kubernetes` Service, kube-proxy, Flannel and CoreDNS.
+//! - `heartbeats`: detection of nodes that have stopped.
+//!
+//! This module also tells the egress proxy where the nodes are.
+
+mod addons;
+mod approval;
+mod heartbeats;
+mod manifests;
+mod request;
+mod tokens;
+
+use super::reflector;
+use super::session::Session;
+use super::summary::Node;
+use super::table::Table;
+use crate::egress::{ClusterRanges, RealNode};
+use crate::tenant::{Host, settings};
+use hanse_api::intent::TenantIntent;
+use hanse_api::nodes::intent::{NodeIntent, NodesIntent};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Minimum pause after a pass over all nodes.
+const PASS_PAUSE: Duration = Duration::from_millis(50);
+/// Interval at which objects that the tenant has changed or deleted are restored.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(120);
+
+/// The latest intent of a tenant cluster.
+type Desired = watch::Receiver<Option<TenantIntent>>;
+
+/// Runs all tasks until the future is dropped.
+pub(super) async fn run(session: &Session, host: &Host, desired: &Desired) {
+    let requests = watch::Sender::new(Table::new());
+    let is_confined = host.info.restricts_ports;
+    tokio::join!(
+        Box::pin(reflector::run(session, &requests)),
+        Box::pin(approval::run(session, &requests, desired, is_confined)),
+        Box::pin(tokens::run(session)),
+        Box::pin(addons::run(session, desired)),
+        Box::pin(heartbeats::run(session)),
+        Box::pin(publish_nodes(session, host)),
+    );
+}
+
+fn ranges(desired: &Desired) -> Option<ClusterRanges> {
+    let intent = desired.borrow();
+    intent.as_ref().map(|intent| settings::ranges(&intent.control_plane))
+}
+
+/// Returns the claims that have, or will have, a machine.
+fn real_claims(intent: &NodesIntent) -> impl Iterator<Item = &NodeIntent> {
+    intent.nodes.iter().filter(|claim| claim.simulated.is_none())
+}
+
+/// Returns the registered nodes of those claims, or `None` while that is not known.
+fn current_nodes(session: &Session) -> Option<Vec<RealNode>> {
+    let intent = session.intent.borrow().clone()?;
+    let nodes = session.nodes.borrow();
+    nodes.is_synced.then(|| real_nodes(&intent, &nodes))
+}
+
+fn real_nodes(intent: &NodesIntent, nodes: &Table<Node>) -> Vec<RealNode> {
+    let registered = real_claims(intent).filter_map(|claim| {
+        let node = nodes.entries().get(&claim.name)?;
+        node.belongs_to(&claim.claim_uid).then(|| RealNode {
+            name: claim.name.clone(),
+            addresses: node.addresses.clone(),
+            pods: node.pod_cidr,
+            is_available: node.is_ready && claim.drain.is_none(),
+        })
+    });
+    registered.collect()
+}
+
+/// Keeps the egress proxy's list of nodes current. While a watch is broken, the proxy keeps the last list.
+async fn publish_nodes(session: &Session, host: &Host) {
+    let shared = host.real_nodes.of(&session.tenant);
+    let (mut intents, mut nodes) = (session.intent.subscribe(), session.nodes.subscribe());
+    loop {
+        let (current, pause) = session.measure(|| current_nodes(session));
+        if let Some(current) = current {
+            *shared.lock() = current;
+        }
+        session.clock.sleep(pause + PASS_PAUSE).await;
+        tokio::select! {
+            _ = intents.changed() => {}
+            _ = nodes.changed() => {}
+        }
+    }
+}
+
+/// Waits until `select` returns something other than `current` for the intent, or until `delay` has passed.
+async fn wait_for_change<T: PartialEq + Sync>(
+    session: &Session,
+    select: fn(&Session) -> T,
+    current: &T,
+    delay: Duration,
+) {
+    let changed = async {
+        let mut intents = session.intent.subscribe();
+        while select(session) == *current && intents.changed().await.is_ok() {}
+    };
+    tokio::select! {
+        () = changed => {}
+        () = session.clock.sleep(delay) => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tenant::nodes::fixtures::table;
+    use serde_json::json;
+
+    #[test]
+    fn only_the_nodes_of_claims_with_a_machine_are_real() {
+        let claims = json!({ "nodes": [
+            { "name": "real", "claimUid": "1", "drain": {} },
+            { "name": "simulated", "claimUid": "2", "simulated": {} },
+            { "name": "replaced", "claimUid": "3" },
+            { "name": "absent", "claimUid": "4" },
+        ] });
+        let nodes = [("real", "1"), ("simulated", "2"), ("replaced", "0"), ("forged", "5")].map(|(name, uid)| {
+            json!({
+                "metadata": { "name": name, "labels": { "hanse.dev/node-claim-uid": uid } },
+                "spec": { "podCIDR": "10.244.3.0/24" },
+                "status": {
+                    "addresses": [{ "address": "192.0.2.1" }, { "address": name }],
+                    "conditions": [{ "type": "Ready", "status": "True" }],
+                },
+            })
+        });
+        let expected = RealNode {
+            name: "real".into(),
+            addresses: vec![[192, 0, 2, 1].into()],
+            pods: "10.244.3.0/24".parse().ok(),
+            is_available: false,
+        };
+        let intent: NodesIntent = serde_json::from_value(claims).unwrap();
+        assert_eq!(real_nodes(&intent, &table(nodes)), [expected]);
+    }
+}

@@ -1,0 +1,120 @@
+//! Bootstrap token Secrets, and the permission of their holders to request a certificate.
+
+use super::{RESYNC_INTERVAL, manifests, real_claims, wait_for_change};
+use crate::tenant::nodes::session::{self, Session, ignore_race};
+use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
+use hanse_api::nodes::labels::CLAIM_UID;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+/// Group of the holders of the agent's tokens.
+const GROUP: &str = "system:bootstrappers:hanse";
+/// Maximum number of Secrets that one pass examines.
+const MAX_SECRETS: usize = 2000;
+
+/// The bootstrap token of one claim. It has no `Debug`, because it contains a secret.
+#[derive(PartialEq, Eq)]
+struct Token {
+    id: String,
+    secret: String,
+    claim_uid: String,
+}
+
+impl Token {
+    fn to_secret(&self, name: &str) -> Value {
+        json!({
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": { "name": name, "labels": { (CLAIM_UID): self.claim_uid } },
+            "type": "bootstrap.kubernetes.io/token",
+            "stringData": {
+                "token-id": self.id,
+                "token-secret": self.secret,
+                "usage-bootstrap-authentication": "true",
+                "auth-extra-groups": GROUP,
+            },
+        })
+    }
+}
+
+/// Returns the tokens of the latest intent by the names of their Secrets, or `None` before the first intent.
+fn desired(session: &Session) -> Option<BTreeMap<String, Token>> {
+    let intent = session.intent.borrow().clone()?;
+    let tokens = real_claims(&intent).filter_map(|claim| {
+        let (id, secret) = claim.bootstrap_token.split_once('.')?;
+        let token = Token {
+            id: id.to_owned(),
+            secret: secret.to_owned(),
+            claim_uid: claim.claim_uid.clone(),
+        };
+        Some((format!("bootstrap-token-{id}"), token))
+    });
+    let tokens: BTreeMap<String, Token> = tokens.collect();
+    Some(tokens)
+}
+
+/// Keeps exactly the tokens of the intent valid, until the future is dropped.
+pub(super) async fn run(session: &Session) {
+    let mut backoff = session::backoff();
+    loop {
+        let (tokens, mut delay) = (desired(session), RESYNC_INTERVAL);
+        if let Some(tokens) = &tokens {
+            match sync(&session.api, tokens).await {
+                Ok(()) => backoff.reset(),
+                // A webhook's message may quote the Secret.
+                Err(ApiError::Rejected { code, .. }) => {
+                    tracing::warn!(tenant = session.tenant, code, "a bootstrap token was rejected");
+                    delay = backoff.next(&*session.rng);
+                }
+                Err(error) => {
+                    tracing::warn!(tenant = session.tenant, %error, "failed to update bootstrap tokens");
+                    delay = backoff.next(&*session.rng);
+                }
+            }
+        }
+        wait_for_change(session, desired, &tokens, delay).await;
+    }
+}
+
+#[derive(Deserialize)]
+struct List {
+    items: Option<Vec<Secret>>,
+}
+
+#[derive(Deserialize)]
+struct Secret {
+    metadata: Identity,
+}
+
+#[derive(Deserialize)]
+struct Identity {
+    name: String,
+    uid: String,
+}
+
+async fn sync(api: &TenantApi, tokens: &BTreeMap<String, Token>) -> Result<(), ApiError> {
+    let path = format!("{SECRETS}?limit={MAX_SECRETS}&labelSelector={CLAIM_UID}");
+    let list: List = api.get(&path).await?;
+    let secrets = list.items.into_iter().flatten();
+    let present: BTreeMap<String, String> = secrets.map(|s| (s.metadata.name, s.metadata.uid)).collect();
+    // One failure must not keep other tokens from being created or revoked.
+    let mut result = Ok(());
+    for (name, uid) in &present {
+        if !tokens.contains_key(name) {
+            let path = Resource::core("secrets", true).path("kube-system", name);
+            result = result.and(ignore_race(api.delete(&path, uid).await));
+        }
+    }
+    if !tokens.is_empty() {
+        let binding = manifests::bootstrap_binding(GROUP);
+        result = result.and(api.apply(&binding.path(), &binding.body).await.map(drop));
+    }
+    for (name, token) in tokens {
+        if !present.contains_key(name) {
+            result = result.and(ignore_race(api.create(SECRETS, &token.to_secret(name)).await));
+        }
+    }
+    result
+}
