@@ -316,6 +316,18 @@ async fn type_without_capacity_falls_back_to_the_next() {
 }
 
 #[tokio::test]
+async fn failed_launch_is_cleaned_up_and_pauses_the_pool() {
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    world.sim.cloud.0.lock().is_broken = true;
+    world.tenant("eu").pods = 1;
+    world.advance(20).await;
+    assert_eq!(world.created().len(), 1);
+    assert_eq!(world.sim.cloud.0.lock().machines.len(), 0);
+    world.sim.cloud.0.lock().is_broken = false;
+    world.until_running(1).await;
+}
+
+#[tokio::test]
 async fn gpu_quota_is_exact_across_regions() {
     let mut world = World::new(in_cloud(), &["eu", "us"]).await;
     let quota = |project: &mut Value| project["spec"]["quotas"] = json!({ "project": { "gpu.hanse.dev/l4": "3" } });

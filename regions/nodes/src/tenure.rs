@@ -20,8 +20,8 @@ use crate::metrics::Metrics;
 use crate::records::StoredRecords;
 
 /// Maximum number of OpenTofu runs of one provider that create something on one server, and of those that delete
-/// something. Further calls wait.
-const MAX_TERRAFORM_CALLS: usize = 16;
+/// something. Further calls wait. It is below the limit of [`Tofu`], so that creations leave some runs to releases.
+const MAX_TERRAFORM_CALLS: usize = 12;
 /// The same limit for the other providers, whose calls mostly wait.
 const MAX_CALLS: usize = 256;
 

@@ -31,6 +31,8 @@ pub(crate) struct Inventory {
     pub(crate) created: Vec<String>,
     /// The types that have no capacity.
     pub(crate) exhausted: BTreeSet<String>,
+    /// True if each machine fails after it was created.
+    pub(crate) is_broken: bool,
     /// Calls that broke the contract of a provider.
     pub(crate) violations: Vec<String>,
 }
@@ -102,7 +104,10 @@ impl NodeProvider for Client {
                 Some(before) if before != request.user_data => cloud.violations.push(format!("{uid} has two tokens")),
                 Some(_) => {}
             }
-            Ok(())
+            match cloud.is_broken {
+                true => Err(ProviderError::Invalid("unknown image".into())),
+                false => Ok(()),
+            }
         };
         self.change(operation, create).await.map(|()| machine(uid))
     }

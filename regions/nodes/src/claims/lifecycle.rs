@@ -34,6 +34,9 @@ pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(30);
 /// Minimum time between changes of what a tenant controls, such as the condition `Healthy`. It could otherwise cause
 /// one write per claim with each report.
 pub(super) const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
+/// Time after its deletion for which a pool's claim that failed is kept, even without a machine. The planner must see
+/// it to pause the pool, which would otherwise replace it at once.
+pub(super) const FAILURE_RETENTION: Duration = Duration::from_secs(30);
 /// Maximum number of addresses in the status.
 const MAX_ADDRESSES: usize = 16;
 /// Reason of a release after which a claim gets another node type.
@@ -177,7 +180,7 @@ impl<'a> Transition<'a> {
         if self.is_true(LAUNCHED) || !self.has_provider() {
             return true;
         }
-        if self.status().phase == "Failed" || !self.enter_environment() {
+        if !self.enter_environment() {
             return false;
         }
         let provider = self.next.claim.spec.provider_ref.clone();
@@ -284,7 +287,7 @@ impl<'a> Transition<'a> {
             }
             Node::Absent => {
                 self.wait("Joining", REGISTERED, "WaitingForNode", "it waits for the node to join");
-                if self.has_timeouts() && self.has_lasted(REGISTERED, JOIN_TIMEOUT) {
+                if self.has_lasted(REGISTERED, JOIN_TIMEOUT) {
                     let message = format!(
                         "the node did not join within {} minutes; check that the machine runs its user data, and that \
                          it can reach the servers' tunnel port",
@@ -309,7 +312,7 @@ impl<'a> Transition<'a> {
             return self.reach(INITIALIZED, "the node is ready, and advertises all of its resources");
         };
         self.wait_for_tenant("Joining", INITIALIZED, reason, &message);
-        if self.has_timeouts() && self.has_lasted(REGISTERED, INITIALIZATION_TIMEOUT) {
+        if self.has_provider() && self.has_lasted(REGISTERED, INITIALIZATION_TIMEOUT) {
             let minutes = INITIALIZATION_TIMEOUT.as_secs() / 60;
             let message = format!("the node was not initialized within {minutes} minutes: {message}");
             self.fail(INITIALIZED, "NotJoined", &message);
@@ -459,6 +462,7 @@ impl<'a> Transition<'a> {
     /// Ends a claim whose machine is gone: it is removed, scheduled again, or kept to show why it failed.
     fn finish(&mut self) {
         self.next.is_released = true;
+        let is_retained = self.is_retained();
         let claim = &mut self.next.claim;
         let is_deleted = claim.metadata.deletion_timestamp.is_some();
         let before = std::mem::take(&mut claim.status);
@@ -472,14 +476,24 @@ impl<'a> Transition<'a> {
         claim.status.conditions = before.conditions;
         let is_over = |kind: &str| [HEALTHY, DRAINED, TERMINATING].contains(&kind);
         claim.status.conditions.retain(|condition| !is_over(&condition.kind));
-        if is_deleted {
+        let is_removed = is_deleted && !is_retained;
+        if is_removed {
             claim.metadata.finalizers.retain(|name| name != FINALIZER);
         }
         self.set(SCHEDULED, Some(false), "Released", "the claim has no machine");
-        match is_deleted {
+        match is_removed {
             true => self.show("Releasing", "the machine is released, and other finalizers remain"),
             false => self.show("Failed", &release.message),
         }
+    }
+
+    /// Returns true while a deleted claim is kept for [`FAILURE_RETENTION`].
+    fn is_retained(&mut self) -> bool {
+        let NodeClaim { metadata, status, .. } = &self.next.claim;
+        let reason = status.release.as_ref().map_or("", |release| &release.reason);
+        let has_failed = !status.pool.is_empty() && matches!(reason, "LaunchFailed" | "NotJoined");
+        let deleted = metadata.deletion_timestamp.filter(|_| has_failed);
+        deleted.is_some_and(|time| !self.is_due(time.plus(FAILURE_RETENTION)))
     }
 
     /// Returns the state of the current attempt, and requests its call if that is due.
@@ -528,12 +542,6 @@ impl<'a> Transition<'a> {
 
     fn has_provider(&self) -> bool {
         !self.next.claim.spec.provider_ref.is_empty()
-    }
-
-    /// Returns true for a provider's machine that a user asked for. The planner times the claims of pools out, so that
-    /// it can pause the pool.
-    fn has_timeouts(&self) -> bool {
-        self.has_provider() && self.next.claim.status.pool.is_empty()
     }
 
     fn is_true(&self, kind: &str) -> bool {
@@ -596,18 +604,13 @@ impl<'a> Transition<'a> {
     }
 
     /// Gives a stage up, and releases whatever exists of the machine. Returns false.
-    ///
-    /// A pool's claim is left to the planner, which pauses the pool in the commit that releases it. A lack of capacity
-    /// pauses the node type instead.
     fn fail(&mut self, kind: &str, reason: &str, message: &str) -> bool {
         let release = Release {
             reason: reason.to_owned(),
             message: clip(message),
             deadline: Some(self.inputs.now),
         };
-        if self.status().pool.is_empty() || reason == NO_CAPACITY {
-            release_machine(&mut self.next.claim, release, self.inputs.now);
-        }
+        release_machine(&mut self.next.claim, release, self.inputs.now);
         self.warn("Failed", kind, reason, message)
     }
 }

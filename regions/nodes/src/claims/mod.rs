@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_TYPES};
-use hanse_api::resources::node_claim::Allocation;
+use hanse_api::resources::node_claim::{Allocation, FINALIZER};
 use hanse_api::resources::{NodeClaim, NodeEnvironment, NodeType};
 use hanse_api::{ObjectMeta, Timestamp};
 use hanse_autoscaler::{Blocker, choose_type};
@@ -39,7 +39,7 @@ pub struct Step(Effect);
 enum Effect {
     Commit {
         writes: Vec<Write>,
-        /// The claim, if its machine is gone. Its credential is deleted, and so is its log if the claim is.
+        /// The claim, if its machine is gone. Its credential is deleted, and its log goes with its finalizer.
         released: Option<Box<ObjectMeta>>,
     },
     Operate(ObjectRef, Action),
@@ -96,7 +96,7 @@ impl Reconciler for Claims {
                 if let Some(meta) = released {
                     let credential = credentials::delete_ops(&ctx.objects, &meta.uid).await;
                     ops.extend(credential.map_err(StepError::Management)?);
-                    if meta.deletion_timestamp.is_some() {
+                    if !meta.finalizers.iter().any(|name| name == FINALIZER) {
                         ops.extend(writes::delete_log(ctx, meta).await?);
                     }
                 }

@@ -13,7 +13,8 @@ use hanse_providers::{Machine, ProviderError};
 use serde_json::{Value, json};
 
 use super::lifecycle::{
-    DRAIN_GRACE, Decision, Environment, INITIALIZATION_TIMEOUT, Inputs, JOIN_TIMEOUT, MIN_UPDATE_INTERVAL, Node, decide,
+    DRAIN_GRACE, Decision, Environment, FAILURE_RETENTION, INITIALIZATION_TIMEOUT, Inputs, JOIN_TIMEOUT,
+    MIN_UPDATE_INTERVAL, Node, decide,
 };
 use crate::cache::Owner;
 use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb};
@@ -238,15 +239,17 @@ fn launch_is_retried_a_bounded_number_of_times_and_then_cleaned_up() {
 }
 
 #[test]
-fn failed_claim_of_a_pool_is_left_to_the_planner() {
+fn failed_claim_of_a_pool_is_deleted_but_stays_for_the_planner() {
     let mut case = Case::new();
     case.claim.status.pool = "gpu".into();
     case.complete(Verb::Create, Err(ProviderError::Invalid("unknown image".into())));
-    assert_eq!(case.wait(Duration::from_secs(3600)).call, None);
-    assert_eq!(
-        (&*case.claim.status.phase, &case.claim.status.release),
-        ("Failed", &None)
-    );
+    case.complete(Verb::Delete, Ok(Machine::default()));
+    let NodeClaim { metadata, status, .. } = &case.claim;
+    assert!(metadata.deletion_timestamp.is_some() && status.allocation.is_none());
+    assert_eq!(status.release.as_ref().unwrap().reason, "LaunchFailed");
+    assert_eq!(metadata.finalizers, [FINALIZER]);
+    case.wait(FAILURE_RETENTION);
+    assert!(case.claim.metadata.finalizers.is_empty());
 }
 
 #[test]
