@@ -44,3 +44,10 @@ pub(crate) struct TimeoutArgs {
     #[arg(long, default_value = "5m", value_name = "TIME", value_parser = parse_timeout)]
     pub(crate) timeout: Duration,
 }
+
+/// Parses the value of a flag that has the form `KEY=VALUE`.
+pub(crate) fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = pair.ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
+}

@@ -10,16 +10,19 @@ mod create;
 mod definition;
 mod delete;
 mod down;
+mod gpus;
 mod key;
 mod list;
 mod load_balancer;
 mod login;
 mod logs;
 mod members;
+mod node;
 mod node_process;
 mod project;
 mod quota;
 mod region;
+mod reservation;
 mod restore;
 mod server;
 mod sleep;
@@ -115,6 +118,16 @@ pub(crate) enum Command {
     Delete(delete::DeleteArgs),
     /// Restore a deleted tenant cluster with its data, or list those that can be restored
     Undelete(undelete::UndeleteArgs),
+    /// Show the node pools and nodes of a tenant cluster, and why its pods wait for nodes
+    Nodes(node::NodesArgs),
+    /// Manage node claims, list providers, node types and pools, or join a machine to a tenant cluster
+    #[command(subcommand)]
+    Node(node::NodeCommand),
+    /// Show the capacity, allocation and quota of GPUs by model, project or region
+    Gpus(gpus::GpusArgs),
+    /// Manage reservations of GPUs (administrators only)
+    #[command(subcommand)]
+    Reservation(reservation::ReservationCommand),
     /// Inspect templates of tenant clusters
     #[command(subcommand)]
     Template(template::TemplateCommand),
@@ -161,9 +174,6 @@ pub(crate) enum Command {
     Server(server::ServerArgs),
     /// Run the agent of a connected cluster, or manage agents
     Agent(agent::AgentArgs),
-    /// Join a machine to a tenant cluster
-    #[command(subcommand)]
-    Node(node_process::NodeProcessCommand),
     /// Run the replicated store as a drop-in replacement for etcd, with etcd's flags and ETCD_* variables
     #[command(disable_help_flag = true, disable_version_flag = true)]
     Store {
@@ -203,6 +213,11 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Delete(args) => block_on(delete::delete(app, &args)),
         Command::Template(command) => block_on(template::template(app, &command)),
         Command::Undelete(args) => block_on(undelete::undelete(app, &args)),
+        Command::Nodes(args) => block_on(node::nodes(app, &args)),
+        Command::Node(node::NodeCommand::Client(command)) => block_on(node::node(app, &command)),
+        Command::Node(node::NodeCommand::Process(command)) => node_process::run(app, command),
+        Command::Gpus(args) => block_on(gpus::gpus(app, &args)),
+        Command::Reservation(command) => block_on(reservation::reservation(app, &command)),
         Command::Auth(command) => block_on(auth::auth(app, &command)),
         Command::Key(command) => block_on(key::key(app, &command)),
         Command::User(command) => block_on(user::user(app, command)),
@@ -219,7 +234,6 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Config(command) => config::config(&command, &app.output),
         Command::Server(args) => server::run(app, args),
         Command::Agent(args) => agent::run(app, args),
-        Command::Node(command) => node_process::run(app, command),
         Command::Store { flags } => store::run(&flags, &app.output),
         Command::LoadBalancer(args) => load_balancer::run(&args),
     }

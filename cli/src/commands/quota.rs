@@ -18,6 +18,7 @@ const EXAMPLES: &str = "\
 Examples:
   hanse quota --project shop
   hanse quota set --project shop virtualclusterinstances=10 requests.cpu=40 requests.nvidia.com/gpu=8
+  hanse quota set --project shop gpu.hanse.dev/h100=16 nodeclaims=20
   hanse quota set --project shop --per-user virtualclusterinstances.active=2
   hanse quota unset --project shop requests.cpu";
 
@@ -38,7 +39,7 @@ pub(crate) struct QuotaArgs {
 enum QuotaCommand {
     /// Set limits and keep all others. A limit below the current usage deletes nothing (administrators only)
     Set {
-        /// Limits, such as virtualclusterinstances=10, pods=100, requests.cpu=40 or requests.storage=1Ti
+        /// Limits, such as virtualclusterinstances=10, requests.cpu=40, or gpu.hanse.dev/h100=16 for a GPU model
         #[arg(required = true, value_name = "NAME=LIMIT", value_parser = parse_limit)]
         limits: Vec<(String, String)>,
         /// Limit each user and each team, instead of the whole project

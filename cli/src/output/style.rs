@@ -48,9 +48,10 @@ impl Painter {
     /// Colours a status value according to its meaning.
     pub(crate) fn state(self, padded: &str) -> String {
         match padded.trim_end() {
-            "Ready" | "Initialized" | "Leader" | "True" | "yes" | "running" => self.green(padded),
-            "Failed" | "False" | "no" | "stopped" => self.red(padded),
+            "Ready" | "Available" | "Initialized" | "Leader" | "True" | "yes" | "running" => self.green(padded),
+            "Failed" | "Blocked" | "False" | "no" | "stopped" => self.red(padded),
             "Pending" | "Terminating" | "Candidate" | "Sleeping" | "Unknown" => self.yellow(padded),
+            "Provisioning" | "Joining" | "Draining" | "Releasing" => self.yellow(padded),
             _ => padded.to_owned(),
         }
     }

@@ -69,7 +69,7 @@ fn width(cell: &str) -> usize {
 }
 
 /// Replaces an empty cell by `-` and control characters by spaces, so that untrusted text cannot control the terminal.
-fn sanitize(cell: String) -> String {
+pub(crate) fn sanitize(cell: String) -> String {
     if cell.is_empty() {
         return "-".to_owned();
     }

@@ -17,7 +17,7 @@ use crate::objects;
 use crate::output::progress::{Step, format_duration};
 use crate::tenant;
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    ANNOTATION_REGION, CLUSTERS, KindName, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::MemberRole;
@@ -330,12 +330,14 @@ impl<'a> Launcher<'a> {
         )
     }
 
-    /// Installs the built-in templates, once per installation. Later changes and deletions are left alone.
+    /// Installs the built-in node provider and templates, once. Later changes and deletions are left alone.
     pub(crate) async fn ensure_templates(&self) -> Result<()> {
         let marker = self.installation.layout.templates_marker();
         if marker.exists() {
             return Ok(());
         }
+        let provider = templates::node_provider()?;
+        self.ensure(&NODE_PROVIDERS, objects::name(&provider), &provider).await?;
         for template in templates::built_in()? {
             self.ensure(&VIRTUAL_CLUSTER_TEMPLATES, objects::name(&template), &template)
                 .await?;

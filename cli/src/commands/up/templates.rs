@@ -1,4 +1,4 @@
-//! The templates that `hanse up` installs.
+//! The templates and the node provider that `hanse up` installs.
 
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
@@ -21,6 +21,12 @@ pub(super) fn built_in() -> Result<Vec<Value>> {
     MANIFESTS.iter().map(parse).collect()
 }
 
+/// Returns the provider of simulated nodes, which the template `gpu` uses.
+pub(super) fn node_provider() -> Result<Value> {
+    serde_saphyr::from_str(include_str!("provider.yaml"))
+        .map_err(|e| Error::failed(format!("the built-in node provider is invalid: {e}")))
+}
+
 /// Allows all templates in a project that lists none, because it was created before there were templates.
 pub(super) async fn allow_in_project(management: &ManagementClient, project: &str) -> Result<()> {
     let allow = |object: &mut Value| {
@@ -38,8 +44,18 @@ pub(super) async fn allow_in_project(management: &ManagementClient, project: &st
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
+    use hanse_api::resources::node_validation::validate_provider;
+    use hanse_api::resources::{NodeProvider, VirtualClusterInstance, VirtualClusterTemplate};
     use hanse_api::tenant_config::TenantConfig;
+
+    #[test]
+    fn built_in_provider_is_valid_and_has_no_unknown_fields() {
+        let manifest = node_provider().unwrap();
+        let provider: NodeProvider = serde_json::from_value(manifest.clone()).unwrap();
+        let causes = validate_provider(None, &provider);
+        assert!(causes.is_empty(), "{causes:?}");
+        assert_eq!(json!(provider.spec), manifest["spec"]);
+    }
 
     #[test]
     fn built_in_templates_render_without_parameters_and_use_only_supported_settings() {
@@ -56,7 +72,9 @@ mod tests {
                     config.errors.is_empty() && config.unsupported.is_empty(),
                     "{name} {version}: {config:?}"
                 );
-                assert!(config.sleep.after_inactivity.is_some(), "{name} {version}: {config:?}");
+                // Sleep would release the nodes of running jobs.
+                let sleeps = config.sleep.after_inactivity.is_some();
+                assert_eq!(sleeps, config.private_nodes.is_none(), "{name} {version}: {config:?}");
                 assert!(!config.resource_quota.is_empty(), "{name} {version}: {config:?}");
                 assert_eq!(config.kubernetes_version, None, "{name} {version}");
             }

@@ -4,29 +4,32 @@ metadata:
   name: gpu
 spec:
   displayName: GPU
-  description: Two nodes with eight simulated GPUs each, and sleep after two hours of inactivity
+  description: Simulated CPU and GPU nodes that appear when pods need them, and are released when they are empty
   parameters:
     - variable: gpus
       label: GPUs
-      description: Number of GPUs that all pods together may request
+      description: Number of GPUs that all nodes together may have
       type: number
       min: 1
-      max: 16
-      defaultValue: "8"
+      max: 128
+      defaultValue: "16"
   template:
-    instanceTemplate:
-      metadata:
-        annotations:
-          hanse.dev/simulated-nodes: "2"
-          hanse.dev/simulated-gpus-per-node: "8"
     helmRelease:
+      # It does not sleep automatically, because that would release the nodes of a job that runs unattended.
       values: |
-        sleep:
-          auto:
-            afterInactivity: 2h
+        privateNodes:
+          enabled: true
+          autoNodes:
+            - provider: simulated
+              dynamic:
+                - name: workers
+                  limits:
+                    nodes: 32
+                    nvidia.com/gpu: {{ .Values.gpus | quote }}
+                  disruption:
+                    consolidateAfter: 15s
         policies:
           resourceQuota:
             enabled: true
             quota:
-              count/pods: "100"
-              requests.nvidia.com/gpu: {{ .Values.gpus | quote }}
+              count/pods: "200"

@@ -1,0 +1,194 @@
+//! `hanse node get`, `logs` and `release`: commands on one existing node claim.
+
+use super::tables;
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::http::HttpRequest;
+use crate::client::management::path;
+use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::objects::name_list;
+use crate::output::progress::{Step, age, format_duration};
+use crate::output::style::Painter;
+use crate::output::table::{Table, sanitize};
+use crate::tenant;
+use clap::Args;
+use hanse_api::Timestamp;
+use hanse_api::kinds::NODE_CLAIMS;
+use hanse_api::name::{check_label, check_subdomain, project_namespace};
+use hanse_api::nodes::labels::{CAPACITY_TYPE, NVLINK_DOMAIN, ZONE};
+use hanse_api::resources::NodeClaim;
+use serde_json::Value;
+use std::time::Duration;
+
+/// Interval between polls while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The name and project of a claim.
+#[derive(Debug, Args)]
+pub(crate) struct ClaimArgs {
+    /// Name of the node claim, which is also the name of its node
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+}
+
+/// Options of `node get`.
+#[derive(Debug, Args)]
+pub(crate) struct GetArgs {
+    #[command(flatten)]
+    claim: ClaimArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Options of `node release`.
+#[derive(Debug, Args)]
+pub(crate) struct ReleaseArgs {
+    #[command(flatten)]
+    claim: ClaimArgs,
+    /// Wait until the provider has released the machine
+    #[arg(long)]
+    wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+}
+
+/// Returns the claim. If it does not exist, the error lists the existing ones.
+async fn require(management: &ManagementClient, args: &ClaimArgs) -> Result<NodeClaim> {
+    let (name, project) = (&args.name, &args.project.project);
+    let namespace = project_namespace(project);
+    if check_subdomain(name).is_ok() && check_label(project).is_ok() {
+        let claim: Option<NodeClaim> = management.get(&NODE_CLAIMS, Some(&namespace), name).await?;
+        if let Some(claim) = claim {
+            return Ok(claim);
+        }
+    }
+    tenant::require_project(management, project).await?;
+    let all: Vec<Value> = management.list(&NODE_CLAIMS, Some(&namespace)).await?;
+    let error = Error::not_found(format!("there is no node claim {name:?} in project {project:?}"));
+    Err(error.with_hint(match name_list(&all) {
+        existing if existing.is_empty() => "it has no claims; use --project NAME for another project".to_owned(),
+        existing => format!("the node claims are: {existing}"),
+    }))
+}
+
+/// Polls `claim` until `is_done` is true for it, and shows progress in `step`. Returns `None` once it is gone.
+pub(super) async fn wait(
+    management: &ManagementClient,
+    claim: &NodeClaim,
+    step: &mut Step,
+    timeout: Duration,
+    is_done: impl Fn(&NodeClaim) -> bool,
+) -> Result<Option<NodeClaim>> {
+    let (clock, metadata) = (management.http().clock().clone(), &claim.metadata);
+    let (name, deadline) = (&metadata.name, clock.mono() + timeout);
+    loop {
+        let found: Option<NodeClaim> = management.get(&NODE_CLAIMS, metadata.namespace.as_deref(), name).await?;
+        let current = match found.filter(|found| found.metadata.uid == metadata.uid) {
+            Some(current) if !is_done(&current) => current,
+            outcome => return Ok(outcome),
+        };
+        let status = sanitize(tables::join(&[tables::phase(&current), &tables::message(&current)], ": "));
+        step.set_status(&status);
+        if clock.mono() >= deadline {
+            let message = format!("after {}, node claim {name} is still {status}", format_duration(timeout));
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!(
+                "it continues in the background; check it with `hanse node get {name} --project {}`",
+                tables::project(metadata)
+            )));
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Runs `hanse node get`.
+pub(super) async fn get(app: &App, args: &GetArgs) -> Result<()> {
+    let claim = require(&app.management()?, &args.claim).await?;
+    if app.output.print_document(args.output.output, &claim)? {
+        return Ok(());
+    }
+    app.output.print(&describe(&claim, app.clock.wall(), app.output.out))
+}
+
+/// Runs `hanse node logs`.
+pub(super) async fn logs(app: &App, args: &ClaimArgs) -> Result<()> {
+    let management = app.management()?;
+    let claim = require(&management, args).await?;
+    let object = path(&NODE_CLAIMS, claim.metadata.namespace.as_deref(), Some(&args.name));
+    let reply = management.send(&HttpRequest::get(format!("{object}/log"))).await?;
+    let log = management.check_status(reply)?.body;
+    if log.is_empty() {
+        app.output.note("the log is empty; `hanse node get` shows what the claim waits for");
+    }
+    app.output.write_bytes(&log)
+}
+
+/// Runs `hanse node release`.
+pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
+    let (management, name) = (app.management()?, &args.claim.name);
+    let claim = require(&management, &args.claim).await?;
+    let namespace = claim.metadata.namespace.as_deref();
+    let existed = management.delete(&NODE_CLAIMS, namespace, name).await?;
+    if !claim.status.pool.is_empty() {
+        let pool = &claim.status.pool;
+        app.output.note(&format!("pool {pool} replaces the node if it is still needed"));
+    }
+    if existed && !args.wait {
+        return app.output.line(&format!("{name} is being released"));
+    }
+    let mut step = Step::start(app.output, &app.clock, &format!("node {name}"));
+    wait(&management, &claim, &mut step, args.timeout.timeout, |_| false).await?;
+    step.done("released");
+    app.output.line(&format!("{name} released"))
+}
+
+/// Describes a claim and its conditions.
+pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> String {
+    let (spec, status) = (&claim.spec, &claim.status);
+    let mut out = String::new();
+    let mut line = |key: &str, value: &str| {
+        if !value.is_empty() {
+            let value = paint.state(&sanitize(value.to_owned()));
+            out.push_str(&format!("{:<13} {value}\n", format!("{key}:")));
+        }
+    };
+    line("Name", &claim.metadata.name);
+    line("Project", tables::project(&claim.metadata));
+    line("Tenant", &spec.v_cluster_ref);
+    line("Pool", &status.pool);
+    line("Gang", &status.gang);
+    line("Phase", tables::phase(claim));
+    line("Message", &tables::message(claim));
+    line("Provider", &spec.provider_ref);
+    line("Type", tables::node_type(claim));
+    line("Profile", &spec.profile_ref);
+    if let Some(machine) = &status.allocation {
+        line("Resources", &tables::pairs(&machine.resources));
+        line("GPUs in use", &tables::gpu_use(claim));
+        line("Region", &machine.region);
+        for (label, key) in [("Zone", ZONE), ("NVLink", NVLINK_DOMAIN), ("Capacity", CAPACITY_TYPE)] {
+            line(label, &tables::property(&machine.properties, key));
+        }
+        line("Cost/hour", &tables::cost(machine.cost));
+    }
+    line("Provider ID", &status.provider_id);
+    line("Addresses", &status.addresses.join(", "));
+    if let Some(time) = status.retry_at {
+        line("Next attempt", &format!("{time} ({} failed)", status.attempts));
+    }
+    if let Some(time) = status.release.as_ref().and_then(|release| release.deadline) {
+        line("Drain ends", &time.to_string());
+    }
+    line("Age", &tables::age(&claim.metadata, now));
+    if !status.conditions.is_empty() {
+        let mut table = Table::new(&["CONDITION", "STATUS", "SINCE", "REASON", "MESSAGE"]);
+        for c in &status.conditions {
+            let since = age(now.since(c.last_transition_time));
+            table.row([&c.kind, &c.status, &since, &c.reason, &c.message].map(String::clone).to_vec());
+        }
+        out.push('\n');
+        out.push_str(&table.render(paint));
+    }
+    out
+}
