@@ -25,7 +25,7 @@
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::intent::{TenantIntent, TenantRole};
-use hanse_api::kinds::INTENTS;
+use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, INTENTS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::internal::IntentSpec;
@@ -322,7 +322,7 @@ pub(crate) fn tenant_intent(
             .to_owned(),
         name: object_ref.name.clone(),
         epoch: store.spec.epoch,
-        simulated_nodes: simulated_nodes(&tenant.metadata).unwrap_or(DEFAULT_SIMULATED_NODES),
+        simulated_nodes: fixed_nodes(&tenant.metadata, config.private_nodes.is_some()),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: hanse_api::resources::virtual_cluster_instance::custom_roles(tenant),
         control_plane: config.control_plane_of(tenant),
@@ -330,6 +330,14 @@ pub(crate) fn tenant_intent(
         ..TenantIntent::default()
     };
     crate::upgrades::with_version(cache, object_ref, (tenant, store), intent)
+}
+
+/// Returns the number of fixed simulated nodes. A tenant with private nodes has them only if its annotation asks.
+fn fixed_nodes(metadata: &ObjectMeta, has_private_nodes: bool) -> u32 {
+    let is_requested = metadata.annotations.contains_key(ANNOTATION_SIMULATED_NODES);
+    let default = if has_private_nodes { 0 } else { DEFAULT_SIMULATED_NODES };
+    let requested = simulated_nodes(metadata).ok().filter(|_| is_requested);
+    requested.unwrap_or(default)
 }
 
 fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {
@@ -351,7 +359,7 @@ fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {
 mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
-    use hanse_api::kinds::{ANNOTATION_SIMULATED_NODES, CLUSTER_ROLE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES};
+    use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES};
     use hanse_controller::RawObject;
 
     fn intents(region: &str) -> IntentCompiler {
@@ -370,6 +378,19 @@ mod tests {
                 other @ Step::Remove { .. } => panic!("{other:?}"),
             },
             more => panic!("{more:?}"),
+        }
+    }
+
+    #[test]
+    fn tenant_with_private_nodes_has_fixed_nodes_only_on_request() {
+        for (annotation, expected) in [(None, [3, 0]), (Some("2"), [2, 2]), (Some("many"), [3, 0])] {
+            let mut metadata = ObjectMeta::default();
+            let entry = annotation.map(|text| (ANNOTATION_SIMULATED_NODES.to_owned(), text.to_owned()));
+            metadata.annotations.extend(entry);
+            assert_eq!(
+                [false, true].map(|is_private| fixed_nodes(&metadata, is_private)),
+                expected
+            );
         }
     }
 
