@@ -22,6 +22,7 @@ mod gateway_differences;
 mod histories;
 mod interrupted_up;
 mod linearizability;
+mod node_pools;
 mod quotas;
 mod read_your_writes;
 mod readme_tour;

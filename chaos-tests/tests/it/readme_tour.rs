@@ -67,7 +67,10 @@ fn terminating_tenant_is_reported(installation: &Installation) -> Result<()> {
 fn tour_works_as_written() -> Result<()> {
     let installation = Installation::up(140)?;
     let blocks = tour();
-    ensure!(blocks.len() >= 3, "the tour was not found");
+    ensure!(blocks.len() >= 4, "the tour was not found");
+    // The tour is run from the root of the repository.
+    let deploy = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
+    std::os::unix::fs::symlink(deploy, installation.scratch_path("deploy"))?;
     for block in blocks {
         shell(&installation, block)?;
     }

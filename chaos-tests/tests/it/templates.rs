@@ -74,8 +74,13 @@ fn project_user_creates_and_changes_a_tenant_from_built_in_templates() -> Result
     ensure!(bob("update dev -p shop --set team=blue", 0)?.contains("unchanged"));
     bob("update dev -p shop --sync", 0)?;
     bob("update dev -p shop --template gpu --set gpus=4", 0)?;
-    let gpus = r"get nodes -o jsonpath={.items[*].status.capacity.nvidia\.com/gpu}";
-    wait_for(&installation, gpus, "8 8")?;
+    wait_for(&installation, "get nodes -o name", "")?;
+    installation.wait_until("the pool", TIMEOUT, || {
+        ensure!(bob("nodes dev -p shop", 0)?.contains("nvidia.com/gpu=4"));
+        Ok(())
+    })?;
+    ensure!(bob("node types -p shop", 0)?.contains("simulated.h100x1") && bob("gpus", 0)?.contains("h100"));
+    bob("node providers", 4)?;
     ensure!(bob("list -o wide", 0)?.contains("gpu"));
 
     admin("connect --management")?;

@@ -77,7 +77,15 @@ pub(crate) async fn gpus(app: &App, args: &GpusArgs) -> Result<()> {
 fn headers(by: Grouping) -> &'static [&'static str] {
     match by {
         Grouping::Model => &["MODEL", "CAPACITY", "ALLOCATED", "IN USE", "RESERVED", "AVAILABLE"],
-        Grouping::Project => &["MODEL", "PROJECT", "QUOTA", "ALLOCATED", "IN USE", "RESERVED", "REGIONS"],
+        Grouping::Project => &[
+            "MODEL",
+            "PROJECT",
+            "QUOTA",
+            "ALLOCATED",
+            "IN USE",
+            "RESERVED",
+            "REGIONS",
+        ],
         Grouping::Region => &["MODEL", "REGION", "CAPACITY", "ALLOCATED", "IN USE"],
     }
 }

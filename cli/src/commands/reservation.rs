@@ -104,7 +104,8 @@ pub(crate) async fn reservation(app: &App, command: &ReservationCommand) -> Resu
                 return Ok(());
             }
             if all.is_empty() {
-                app.output.note("no reservations found; make one with `hanse reservation create`");
+                app.output
+                    .note("no reservations found; make one with `hanse reservation create`");
                 return Ok(());
             }
             app.output.print(&table(&all).render(app.output.out))
@@ -120,7 +121,16 @@ fn time(time: Option<Timestamp>) -> String {
 }
 
 fn table(reservations: &[GpuReservation]) -> Table {
-    let mut table = Table::new(&["NAME", "PROJECT", "MODEL", "ALLOCATED", "PHASE", "START", "END", "MESSAGE"]);
+    let mut table = Table::new(&[
+        "NAME",
+        "PROJECT",
+        "MODEL",
+        "ALLOCATED",
+        "PHASE",
+        "START",
+        "END",
+        "MESSAGE",
+    ]);
     for reservation in reservations {
         let (spec, status) = (&reservation.spec, &reservation.status);
         let unmet = status.conditions.iter().find(|condition| condition.status == "False");
@@ -157,7 +167,10 @@ mod tests {
     fn window_has_either_an_end_or_a_duration_from_its_start() {
         for (window, expected) in [
             ("--duration 1d", Some("1970-01-02T00:00:00Z")),
-            ("--start 2040-03-01T08:00:00+02:00 --duration 1h", Some("2040-03-01T07:00:00Z")),
+            (
+                "--start 2040-03-01T08:00:00+02:00 --duration 1h",
+                Some("2040-03-01T07:00:00Z"),
+            ),
             ("--end 2040-03-01T08:00:00Z", Some("2040-03-01T08:00:00Z")),
             ("--end 2040-03-01T08:00:00Z --duration 1h", None),
             ("--end 2040-03-01T08:00:00", None),

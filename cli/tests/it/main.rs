@@ -10,6 +10,7 @@
 mod command_line;
 mod conventions;
 mod login;
+mod nodes;
 #[path = "../../../gateway/tests/it/oidc_browser.rs"]
 mod oidc_browser;
 mod store;

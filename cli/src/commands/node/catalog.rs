@@ -132,7 +132,16 @@ pub(super) async fn types(app: &App, args: &ScopeArgs) -> Result<()> {
 }
 
 fn type_table(types: &[NodeType], now: Timestamp, wide: bool) -> Table {
-    let mut headers = vec!["NAME", "CPU", "MEMORY", "GPUS", "ZONE", "CAPACITY", "COST/HOUR", "CLAIMED"];
+    let mut headers = vec![
+        "NAME",
+        "CPU",
+        "MEMORY",
+        "GPUS",
+        "ZONE",
+        "CAPACITY",
+        "COST/HOUR",
+        "CLAIMED",
+    ];
     if wide {
         headers.extend(["REGION", "NVLINK"]);
     }

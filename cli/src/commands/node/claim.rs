@@ -84,15 +84,23 @@ pub(super) async fn wait(
     let (clock, metadata) = (management.http().clock().clone(), &claim.metadata);
     let (name, deadline) = (&metadata.name, clock.mono() + timeout);
     loop {
-        let found: Option<NodeClaim> = management.get(&NODE_CLAIMS, metadata.namespace.as_deref(), name).await?;
+        let found: Option<NodeClaim> = management
+            .get(&NODE_CLAIMS, metadata.namespace.as_deref(), name)
+            .await?;
         let current = match found.filter(|found| found.metadata.uid == metadata.uid) {
             Some(current) if !is_done(&current) => current,
             outcome => return Ok(outcome),
         };
-        let status = sanitize(tables::join(&[tables::phase(&current), &tables::message(&current)], ": "));
+        let status = sanitize(tables::join(
+            &[tables::phase(&current), &tables::message(&current)],
+            ": ",
+        ));
         step.set_status(&status);
         if clock.mono() >= deadline {
-            let message = format!("after {}, node claim {name} is still {status}", format_duration(timeout));
+            let message = format!(
+                "after {}, node claim {name} is still {status}",
+                format_duration(timeout)
+            );
             return Err(Error::new(ErrorClass::TimedOut, message).with_hint(format!(
                 "it continues in the background; check it with `hanse node get {name} --project {}`",
                 tables::project(metadata)
@@ -119,7 +127,8 @@ pub(super) async fn logs(app: &App, args: &ClaimArgs) -> Result<()> {
     let reply = management.send(&HttpRequest::get(format!("{object}/log"))).await?;
     let log = management.check_status(reply)?.body;
     if log.is_empty() {
-        app.output.note("the log is empty; `hanse node get` shows what the claim waits for");
+        app.output
+            .note("the log is empty; `hanse node get` shows what the claim waits for");
     }
     app.output.write_bytes(&log)
 }
@@ -132,7 +141,8 @@ pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
     let existed = management.delete(&NODE_CLAIMS, namespace, name).await?;
     if !claim.status.pool.is_empty() {
         let pool = &claim.status.pool;
-        app.output.note(&format!("pool {pool} replaces the node if it is still needed"));
+        app.output
+            .note(&format!("pool {pool} replaces the node if it is still needed"));
     }
     if existed && !args.wait {
         return app.output.line(&format!("{name} is being released"));
@@ -185,7 +195,11 @@ pub(super) fn describe(claim: &NodeClaim, now: Timestamp, paint: Painter) -> Str
         let mut table = Table::new(&["CONDITION", "STATUS", "SINCE", "REASON", "MESSAGE"]);
         for c in &status.conditions {
             let since = age(now.since(c.last_transition_time));
-            table.row([&c.kind, &c.status, &since, &c.reason, &c.message].map(String::clone).to_vec());
+            table.row(
+                [&c.kind, &c.status, &since, &c.reason, &c.message]
+                    .map(String::clone)
+                    .to_vec(),
+            );
         }
         out.push('\n');
         out.push_str(&table.render(paint));

@@ -107,5 +107,6 @@ pub(super) async fn create(app: &App, args: &CreateArgs) -> Result<()> {
     if app.output.print_document(args.output.output, &created)? {
         return Ok(());
     }
-    app.output.print(&claim::describe(&created, app.clock.wall(), app.output.out))
+    app.output
+        .print(&claim::describe(&created, app.clock.wall(), app.output.out))
 }

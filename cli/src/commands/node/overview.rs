@@ -49,7 +49,7 @@ impl Overview {
 
     /// Returns true if there is no node, and neither a pod nor a static pool waits for one.
     pub(super) fn is_idle(&self) -> bool {
-        let wants_nodes = |pool: &PoolStatus| pool.nodes > 0 || pool.quantity.is_some_and(|quantity| quantity > 0);
+        let wants_nodes = |pool: &PoolStatus| pool.quantity.is_some_and(|quantity| quantity > 0);
         self.claims.is_empty() && self.waiting.is_empty() && !self.pools.iter().any(wants_nodes)
     }
 

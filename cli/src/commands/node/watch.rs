@@ -48,7 +48,8 @@ pub(crate) async fn nodes(app: &App, args: &NodesArgs) -> Result<()> {
         let tables = overview.render(app.clock.wall(), format == Format::Wide, app.output.out);
         app.output.print(&tables)?;
         if tenant::is_asleep(&instance) {
-            app.output.note(&format!("{name} is asleep, so its pools have no nodes"));
+            app.output
+                .note(&format!("{name} is asleep, so its pools have no nodes"));
         } else if tables.is_empty() {
             app.output.note(&format!(
                 "{name} has no node pools; declare them in privateNodes.autoNodes, as the template gpu does"
@@ -77,7 +78,10 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
         }
         if let Some(timeout) = args.timeout.filter(|timeout| app.clock.mono() >= start + *timeout) {
             let message = format!("stopped watching {name} after {}", format_duration(timeout));
-            let hint = format!("run `hanse nodes {name} --project {}` for its state", args.project.project);
+            let hint = format!(
+                "run `hanse nodes {name} --project {}` for its state",
+                args.project.project
+            );
             return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
         }
         app.clock.sleep(POLL_INTERVAL).await;
@@ -97,7 +101,8 @@ async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut s
         outage_since = None;
         if matches!(format, Format::Table | Format::Wide) {
             for entry in current.changes_since(&shown) {
-                app.output.line(&line(now.saturating_sub(start), entry, app.output.out))?;
+                app.output
+                    .line(&line(now.saturating_sub(start), entry, app.output.out))?;
             }
         } else if current != shown {
             app.output.print(if format == Format::Yaml { "---\n" } else { "" })?;

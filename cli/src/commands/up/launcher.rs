@@ -17,7 +17,8 @@ use crate::objects;
 use crate::output::progress::{Step, format_duration};
 use crate::tenant;
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, KindName, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    ANNOTATION_REGION, CLUSTERS, KindName, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::MemberRole;
@@ -337,7 +338,8 @@ impl<'a> Launcher<'a> {
             return Ok(());
         }
         let provider = templates::node_provider()?;
-        self.ensure(&NODE_PROVIDERS, objects::name(&provider), &provider).await?;
+        self.ensure(&NODE_PROVIDERS, objects::name(&provider), &provider)
+            .await?;
         for template in templates::built_in()? {
             self.ensure(&VIRTUAL_CLUSTER_TEMPLATES, objects::name(&template), &template)
                 .await?;
