@@ -21,8 +21,8 @@ use tokio::net::UnixStream;
 /// Maximum number of nodes that are tried for one connection.
 const MAX_ATTEMPTS: usize = 3;
 /// Why a host refuses real nodes (docs/design/0031-tenant-egress.md).
-pub(crate) const UNSUPPORTED_HOST: &str = "the host of this tenant cluster cannot confine its API server, so it refuses \
-     real nodes; ask the operator to run the agent on Linux 6.7 or later, with Landlock enabled";
+pub(crate) const UNSUPPORTED_HOST: &str = "the host of this tenant cluster cannot confine its API server, so it \
+     refuses real nodes; ask the operator to run the agent on Linux 6.7 or later, with Landlock enabled";
 
 /// A registered node whose claim has a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]

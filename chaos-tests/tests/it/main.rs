@@ -14,6 +14,7 @@ mod agent_loss;
 mod audit_sinks;
 mod backup;
 mod certificate_renewal;
+mod e2e_nodes;
 mod e2e_soak;
 mod e2e_vcluster;
 mod forced_deletion;

@@ -50,6 +50,21 @@ pub fn oidc_provider_dir() -> PathBuf {
     dir
 }
 
+/// Returns the directory with the programs and images of a node in local namespaces.
+///
+/// # Panics
+///
+/// Panics if they are not installed.
+#[track_caller]
+pub fn local_node_dir() -> PathBuf {
+    let dir = cache_dir().join("local-node/current");
+    assert!(
+        dir.is_dir(),
+        "the programs of a local node are not installed; run `cargo xtask e2e nodes`"
+    );
+    dir
+}
+
 /// Returns the `hanse` binary under test: `$HANSE_BIN`, or the one that Cargo built together with this program.
 ///
 /// # Panics

@@ -27,6 +27,8 @@ enum Suite {
     Etcd,
     /// kube-apiserver and a client-go informer on `hanse store`, while members are killed
     Soak,
+    /// Real kubelets in local namespaces, from OpenTofu and joined by hand. Needs root
+    Nodes,
 }
 
 /// Runs the selected suites in order, and stops at the first that fails.
@@ -49,6 +51,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             Suite::Soak => {
                 tools::programs::informer()?;
                 run_module("e2e_soak", name)?;
+            }
+            Suite::Nodes => {
+                tools::local_node::ensure()?;
+                run_module("e2e_nodes", name)?;
             }
         }
     }

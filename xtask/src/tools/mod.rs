@@ -9,6 +9,7 @@ pub(crate) mod cache;
 mod conda;
 pub(crate) mod go;
 pub(crate) mod kubernetes;
+pub(crate) mod local_node;
 pub(crate) mod node;
 mod oidc_provider;
 pub(crate) mod packages;

@@ -56,6 +56,11 @@ pub(crate) fn informer() -> Result<PathBuf> {
     from_go("informer", &Versions::read()?.go.kubernetes, "kube", "./informer", "")
 }
 
+/// Installs the program of the pods in the tests of real nodes.
+pub(super) fn node_probe() -> Result<PathBuf> {
+    from_go("node-probe", &Versions::read()?.go.kubernetes, "kube", "./probe", "")
+}
+
 /// Installs a small program that renders templates with Go's `text/template` and the Sprig version that Helm uses.
 pub(crate) fn gotemplate() -> Result<PathBuf> {
     from_go("gotemplate", &Versions::read()?.go.helm, "helm", "./gotemplate", "")

@@ -119,7 +119,7 @@ impl Cluster<'_> {
         let user = format!("{NODE_USER}{name}");
         if names.common_names != [user.as_str()] || names.organizations != [NODES_GROUP] {
             return deny(&format!(
-                "these credentials are valid only for the node {name}; start the kubelet with --hostname-override={name}"
+                "these credentials are valid only for the node {name}; start the kubelet with that host name"
             ));
         }
         if !request.is_serving {

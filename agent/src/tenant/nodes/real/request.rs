@@ -1,7 +1,7 @@
 //! Reads the names in a kubelet's certificate signing request (RFC 2986).
 //!
-//! The agent approves a request, but kube-controller-manager parses it again to sign it. A request is therefore accepted
-//! only if encoding the names that were read yields the same bytes. Nothing can hide where two parsers differ.
+//! The agent approves a request, but kube-controller-manager parses it again to sign it. A request is therefore
+//! accepted only if encoding the names that were read yields the same bytes. Nothing can hide where two parsers differ.
 
 use std::net::IpAddr;
 use x509_parser::pem::parse_x509_pem;

@@ -1,0 +1,34 @@
+//! Installs what a real node in local namespaces needs: containerd, runc, CNI plugins, the kubelet and images.
+
+use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::{cache, kubernetes, programs};
+use crate::cargo;
+
+const INSTALLER: &str = "deploy/examples/nodes/local/install.sh";
+const FILES: [&str; 3] = ["bin/kubelet", "bin/containerd", "images/kube-proxy.tar"];
+
+/// Installs the files for the default Kubernetes version, and points `local-node/current` in the cache at them.
+pub(crate) fn ensure() -> Result<()> {
+    let candidates = kubernetes::ensure_default()?.into_iter();
+    let mut candidates = candidates.flat_map(|dir| [dir.join("bin"), dir.join("env/bin")]);
+    let kubernetes = candidates.find(|dir| dir.join("kubelet").is_file()).context(
+        "the Kubernetes programs include no kubelet; put micromamba on PATH, or set HANSE_KUBE_TOOLS to a directory \
+         whose bin/ also has kubelet and kube-proxy",
+    )?;
+    let (installer, probe) = (cargo::root().join(INSTALLER), programs::node_probe()?);
+    let script = fs::read(&installer).with_context(|| format!("read {INSTALLER}"))?;
+    let mut inputs = DefaultHasher::new();
+    (script, &kubernetes, &probe).hash(&mut inputs);
+    let (parent, key) = (cache::root()?.join("local-node"), format!("{:016x}", inputs.finish()));
+    let dir = cache::ensure("local node", &parent, &key, &FILES, |step, out| {
+        step.report("unpacking Debian packages and building images");
+        let installed = step.run(Command::new(&installer).arg(out).arg(&kubernetes).arg(&probe));
+        installed.context("install the programs of a node; this needs apt-get, after `apt-get update`")
+    })?;
+    cache::relink(&parent.join("current"), &dir)
+}
