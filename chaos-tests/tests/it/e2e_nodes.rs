@@ -199,7 +199,7 @@ fn workload(node_selector: &Value) -> Value {
 #[test]
 fn pool_scales_a_real_node_from_zero_and_leaves_nothing_behind() -> Result<()> {
     let mut machine = Machine::new()?;
-    let journey = Journey::start(181)?;
+    let journey = Journey::start(191)?;
     journey.apply(MANAGEMENT, &provider(&machine)?)?;
     journey.create_tenant(POOL_VALUES, "0")?;
     ensure!(journey.kubectl(TENANT, "get nodes,daemonsets -A -o=name")?.is_empty());
@@ -254,7 +254,7 @@ fn pool_scales_a_real_node_from_zero_and_leaves_nothing_behind() -> Result<()> {
 #[test]
 fn token_joins_one_machine_until_its_claim_is_deleted() -> Result<()> {
     let mut machine = Machine::new()?;
-    let journey = Journey::start(182)?;
+    let journey = Journey::start(193)?;
     journey.create_tenant(MANUAL_VALUES, "1")?;
     let printed = journey.0.hanse(&["node", "token", "real"])?;
     let command = printed.lines().find(|line| line.contains("hanse node join"));
