@@ -129,7 +129,7 @@ test("a project's admin manages members, but not quotas, and can read its templa
     await page.getByRole('button', { name: 'Set quotas' }).hover();
     await expect(page.getByRole('tooltip')).toContainText('You may not update projects/quotas', { timeout: 5000 });
   }).toPass();
-  await page.getByRole('link', { name: 'Templates and clusters' }).click();
+  await page.getByRole('link', { name: 'Policy' }).click();
   await page.getByRole('link', { name: 'small' }).click();
   await expect(page.getByText('You can read this template, but not change it.')).toBeVisible();
   await expect(page.getByRole('textbox', { name: 'Rendered objects' })).toContainText('unassigned');

@@ -2,6 +2,8 @@ import {
   Boxes,
   FolderKanban,
   Globe,
+  Gpu,
+  HardDrive,
   KeyRound,
   LayoutDashboard,
   LayoutTemplate,
@@ -35,6 +37,9 @@ export const ROUTES: Record<string, Load> = {
   '/clusters': () => import('@/pages/clusters/ClustersPage'),
   '/clusters/$name/{-$tab}': () => import('@/pages/clusters/ClusterPage'),
   '/regions': () => import('@/pages/regions/RegionsPage'),
+  '/nodes/{-$tab}': () => import('@/pages/nodes/NodesPage'),
+  '/nodes/providers/$name/{-$tab}': () => import('@/pages/nodes/providers/ProviderPage'),
+  '/gpus/{-$tab}': () => import('@/pages/gpus/GpusPage'),
 
   '/access/users': () => import('@/pages/access/UsersPage'),
   '/access/users/$name/{-$tab}': () => import('@/pages/access/UserPage'),
@@ -83,6 +88,8 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
     items: [
       { label: 'Connected clusters', to: '/clusters', icon: Server, key: 'c', requires: list(api.CLUSTERS) },
       { label: 'Regions', to: '/regions', icon: Globe, key: 'r', requires: list(api.SERVERS) },
+      { label: 'Nodes', to: '/nodes', icon: HardDrive },
+      { label: 'GPUs', to: '/gpus', icon: Gpu },
     ],
   },
   {

@@ -5,7 +5,8 @@ import { useCan } from '@/api/session';
 import type { Editor } from '@/components/editor/useEditor';
 import { ALL, allowedClusters, templatePolicy, toAllowedTemplates, type TemplatePolicy } from './policy';
 
-function useNames<T extends KubeObject>(resource: Resource<T>): string[] {
+/** Returns the names of the objects of a kind, or none if the user may not list them. */
+export function useNames<T extends KubeObject>(resource: Resource<T>): string[] {
   const enabled = useCan({ verb: 'list', resource }).allowed;
   return useList(resource, { enabled }).items.map(({ metadata }) => metadata.name);
 }
@@ -21,7 +22,7 @@ interface AllowListProps {
   onChange: (names: string[]) => void;
 }
 
-function AllowList({ noun, value, suggestions, whenEmpty, error, onChange }: AllowListProps) {
+export function AllowList({ noun, value, suggestions, whenEmpty, error, onChange }: AllowListProps) {
   const allowsAll = value.includes(ALL);
   const named = value.filter((name) => name !== ALL);
   return (

@@ -15,6 +15,7 @@ import { paths } from '@/lib/paths';
 import { versionsOf } from '../create-tenant/versions';
 import { changeField } from './actions';
 import { allowedQuery } from './allowedQuery';
+import { AllowedNodes, NodePolicyFields } from './NodePolicy';
 import { ALL, allowedClusters, templatePolicy } from './policy';
 import { PolicyFields } from './PolicyFields';
 
@@ -38,6 +39,7 @@ export function PolicyTab({ project }: { project: Project }) {
       </Group>
       <Templates project={project} />
       <Clusters project={project} />
+      <AllowedNodes project={project} />
       {params.edit && <EditPolicy project={project} onClose={() => update({ edit: undefined })} />}
     </>
   );
@@ -134,8 +136,9 @@ function Clusters({ project }: { project: Project }) {
 function EditPolicy({ project, onClose }: { project: Project; onClose: () => void }) {
   const editor = useEditor(PROJECTS, project);
   return (
-    <FormDrawer title={`Templates and clusters of ${project.metadata.name}`} editor={editor} onClose={onClose}>
+    <FormDrawer title={`Policy of ${project.metadata.name}`} editor={editor} onClose={onClose}>
       <PolicyFields editor={editor} />
+      <NodePolicyFields editor={editor} />
     </FormDrawer>
   );
 }

@@ -74,7 +74,7 @@ function Details({ project }: { project: Project }) {
             content: <MembersTab project={project} />,
           },
           { id: 'quotas', label: 'Quotas', content: <QuotasTab project={project} /> },
-          { id: 'allowed', label: 'Templates and clusters', content: <PolicyTab project={project} /> },
+          { id: 'allowed', label: 'Policy', content: <PolicyTab project={project} /> },
           { id: 'secrets', label: 'Secrets', content: <SecretsTab project={project} /> },
           { id: 'settings', label: 'Settings', content: <Settings project={project} /> },
         ]}

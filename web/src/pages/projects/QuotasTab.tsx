@@ -1,4 +1,5 @@
 import { ActionIcon, Group, Stack, Text, TextInput, Title } from '@mantine/core';
+import { useQuery } from '@tanstack/react-query';
 import { Gauge, Pencil, RefreshCw, X } from 'lucide-react';
 import { useMemo, useState } from 'react';
 import { PROJECTS, type Project } from '@/api/resources';
@@ -13,12 +14,15 @@ import { EmptyState, ErrorState, Loading } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
 import { UsageBar } from '@/components/UsageBar';
 import { useSearchParams } from '@/lib/navigation';
+import { gpuModels } from '../nodes/model';
 import { changeField } from './actions';
 import { AddKey } from './AddKey';
+import { allowedQuery } from './allowedQuery';
 import { ALL, templatePolicy } from './policy';
 import classes from './projects.module.css';
 import { QuotaMeter } from './QuotaMeter';
 import {
+  GPU_QUOTA,
   parseQuantity,
   QUOTA_LABELS,
   quotaCommands,
@@ -131,6 +135,8 @@ function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<
     const amount = cluster.used?.[resource] ?? '0';
     return parseQuantity(amount) > 0 ? `${amount} on ${name}` : [];
   });
+  const countsMachines = resource.startsWith(GPU_QUOTA) || resource.startsWith('nodeclaims');
+  const elsewhere = countsMachines ? 'Across all regions' : 'Not placed yet';
   return (
     <Stack gap={6} role="group" aria-label={label}>
       <Group justify="space-between" gap={8} wrap="nowrap" h={20}>
@@ -149,7 +155,7 @@ function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<
       </Text>
       <UsageBar ratio={fraction} label={label} />
       <Text size="xs" c="dimmed">
-        {shares.join(' · ') || (parseQuantity(used) > 0 ? 'Not placed yet' : 'Not in use')}
+        {shares.join(' · ') || (parseQuantity(used) > 0 ? elsewhere : 'Not in use')}
       </Text>
     </Stack>
   );
@@ -158,6 +164,8 @@ function Meter({ usage, clusters = {} }: { usage: QuotaUsage; clusters?: Record<
 function EditQuotas({ project, onClose }: { project: Project; onClose: () => void }) {
   const editor = useEditor(PROJECTS, project);
   const { name } = project.metadata;
+  const models = gpuModels(useQuery(allowedQuery(project, 'nodetypes')).data?.nodeTypes);
+  const nodeLimits = [...models.map((model) => GPU_QUOTA + model), 'nodeclaims'];
   return (
     <FormDrawer
       title={`Quotas of ${name}`}
@@ -165,21 +173,34 @@ function EditQuotas({ project, onClose }: { project: Project; onClose: () => voi
       cli={quotaCommands(name, editor.original.spec?.quotas, editor.draft.spec?.quotas)}
       onClose={onClose}
     >
-      <Limits editor={editor} scope="project" title="Whole project" />
+      <Limits editor={editor} scope="project" title="Whole project" extra={nodeLimits} />
       <Limits editor={editor} scope="user" title="Each owner" />
       <Text c="dimmed" size="xs">
-        Amounts are Kubernetes quantities, such as 10, 500m or 64Gi. A limit below the current usage deletes nothing.
+        Amounts are Kubernetes quantities, such as 10, 500m or 64Gi. A limit below the current usage deletes nothing. A
+        limit such as gpu.hanse.dev/h100 counts the GPUs of that model in the project's nodes, in all regions.
       </Text>
     </FormDrawer>
   );
 }
 
-function Limits({ editor, scope, title }: { editor: Editor<Project>; scope: 'project' | 'user'; title: string }) {
+interface LimitsProps {
+  editor: Editor<Project>;
+  scope: 'project' | 'user';
+  title: string;
+  /** Limits to suggest that only this scope accepts. */
+  extra?: string[];
+}
+
+function Limits({ editor, scope, title, extra = [] }: LimitsProps) {
   const [added, setAdded] = useState<string>();
   const limits = editor.draft.spec?.quotas?.[scope] ?? {};
   const set = (name: string, value: string | undefined) => editor.set(['spec', 'quotas', scope, name], value);
   const templates = templatePolicy(editor.original).allowed.filter((name) => name !== ALL);
-  const suggestions = [...QUOTA_LABELS.keys(), ...templates.map((name) => `virtualclusterinstances.template=${name}`)];
+  const suggestions = [
+    ...QUOTA_LABELS.keys(),
+    ...extra,
+    ...templates.map((name) => `virtualclusterinstances.template=${name}`),
+  ];
   return (
     <Stack gap={8} mb={12} role="group" aria-label={title}>
       <Title order={3}>{title}</Title>

@@ -50,6 +50,15 @@ export function allowedClusters(project: Project): string[] {
   return [...new Set((project.spec?.allowedClusters ?? []).map(({ name }) => name))];
 }
 
+/** Returns the names in `allowedNodeTypes` or `allowedNodeProfiles`. There, an absent list allows all. */
+export function fromNodeList(entries: { name?: string }[] | undefined): string[] {
+  return entries ? [...new Set(entries.flatMap(({ name }) => name || []))] : [ALL];
+}
+
+export function toNodeList(names: string[]): { name: string }[] | undefined {
+  return names.includes(ALL) ? undefined : names.map((name) => ({ name }));
+}
+
 /** Describes a list of allowed names in a few words. */
 export function summarize(names: string[]): string {
   return names.includes(ALL) ? 'All' : names.join(', ') || 'None';

@@ -59,7 +59,12 @@ export const QUOTA_LABELS = new Map([
   ['services.loadbalancers', 'Load balancers'],
 ]);
 
+/** Prefix of a limit on the GPUs of one model. */
+export const GPU_QUOTA = 'gpu.hanse.dev/';
+
 export function quotaLabel(resource: string): string {
+  if (resource.startsWith(GPU_QUOTA)) return `${resource.slice(GPU_QUOTA.length)} GPUs`;
+  if (resource === 'nodeclaims') return 'Node claims';
   const [base = '', template] = resource.split('.template=');
   const label = QUOTA_LABELS.get(base);
   return label && template ? `${label} from ${template}` : (label ?? resource);

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
 import { DEFAULT_ROLE, memberCommand, withRole } from './members';
-import { toAllowedTemplates } from './policy';
-import { parseQuantity, quotaCommands, usageFingerprint, usageOf } from './quotas';
+import { fromNodeList, toAllowedTemplates, toNodeList } from './policy';
+import { parseQuantity, quotaCommands, quotaLabel, usageFingerprint, usageOf } from './quotas';
 import { decodeValue, encodeValue, redactSecret } from './secrets';
 
 test.each([
@@ -102,3 +102,18 @@ test('a redacted secret shows which values changed, and none of them', () => {
   const redacted = redactSecret(secret({ a: 'YQ==', b: 'Yw==' }), secret({ a: 'YQ==', b: 'Yg==' }));
   expect(redacted.spec?.data).toEqual({ a: '<hidden>', b: '<new value in base64>' });
 });
+
+test.each([
+  { entries: undefined, names: ['*'] },
+  { entries: [], names: [] },
+  { entries: [{ name: 'aws.*' }], names: ['aws.*'] },
+])('the list of node types $entries allows $names', ({ entries, names }) => {
+  expect(fromNodeList(entries)).toEqual(names);
+  expect(toNodeList(names)).toEqual(entries);
+});
+
+test.each([
+  ['gpu.hanse.dev/h100', 'h100 GPUs'],
+  ['nodeclaims', 'Node claims'],
+  ['nodeclaims.provider=aws', 'nodeclaims.provider=aws'],
+])('the limit %s is labelled "%s"', (resource, label) => expect(quotaLabel(resource)).toBe(label));

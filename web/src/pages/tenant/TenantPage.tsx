@@ -28,6 +28,7 @@ import { tenantAction, tenantPath, terminatingReason } from './tenant';
 import { UpgradeTab } from './UpgradeTab';
 
 const WorkloadsTab = lazy(async () => ({ default: (await import('../workloads/WorkloadsTab')).WorkloadsTab }));
+const NodesTab = lazy(async () => ({ default: (await import('../nodes/NodesTab')).NodesTab }));
 const LogsTab = lazy(async () => ({ default: (await import('../workloads/ControlPlaneLogsTab')).ControlPlaneLogsTab }));
 
 export default function TenantPage() {
@@ -74,6 +75,7 @@ function tabs(tenant: Tenant): Tab[] {
   return [
     { id: 'overview', label: 'Overview', content: <OverviewTab tenant={tenant} /> },
     { id: 'workloads', label: 'Workloads', content: <WorkloadsTab tenant={tenant} /> },
+    { id: 'nodes', label: 'Nodes', content: <NodesTab tenant={tenant} /> },
     { id: 'logs', label: 'Logs', content: <LogsTab tenant={tenant} /> },
     { id: 'configuration', label: 'Configuration', content: <ConfigurationTab tenant={tenant} /> },
     { id: 'upgrade', label: 'Upgrade', content: <UpgradeTab tenant={tenant} /> },

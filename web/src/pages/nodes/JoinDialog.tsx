@@ -1,0 +1,75 @@
+import { Button, Group, Modal, Stack, Text, TextInput } from '@mantine/core';
+import { useMutation } from '@tanstack/react-query';
+import { useState, type FormEvent } from 'react';
+import { objectPath, TENANTS, type Tenant } from '@/api/resources';
+import { write } from '@/api/write';
+import { Age } from '@/components/Age';
+import { CodeBlock } from '@/components/CodeBlock';
+import { ErrorNotice, Notice } from '@/components/states';
+import { command } from '@/lib/format';
+import { projectOf } from '@/lib/tenant';
+
+interface NodeToken {
+  status: { claim: string; command: string; expires: string };
+}
+
+/** Creates a claim for a machine of the user's own, and shows the command that joins it. */
+export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
+  const { name } = tenant.metadata;
+  const [text, setText] = useState('');
+  const nodeName = text.trim() || undefined;
+  const { data, error, isPending, mutate } = useMutation({
+    mutationFn: () => write<NodeToken>(objectPath(TENANTS, tenant, 'nodetoken'), { body: { spec: { nodeName } } }),
+    gcTime: 0,
+  });
+  const submit = (event: FormEvent) => {
+    event.preventDefault();
+    if (!data && !isPending) mutate();
+  };
+  const flags = nodeName ? ['--node-name', nodeName] : [];
+  const cli = command('hanse', 'node', 'token', name, '--project', projectOf(tenant), ...flags);
+  return (
+    <Modal opened onClose={onClose} title={`Join a machine to ${name}`} size={640} closeOnClickOutside={false}>
+      <form onSubmit={submit}>
+        <Stack>
+          {data ? (
+            <>
+              <Text>Run this as root on the machine. It joins as the node {data.status.claim}.</Text>
+              <CodeBlock label="join command" code={data.status.command} />
+              <Notice tone="warning">
+                The command contains a secret, and is shown only once. It joins one machine, and expires{' '}
+                <Age time={data.status.expires} relative />.
+              </Notice>
+            </>
+          ) : (
+            <>
+              <Text c="dimmed">
+                The machine needs hanse, a kubelet and a container runtime. It dials out over UDP, and needs no inbound
+                port. It can read the secrets of the pods that run on it.
+              </Text>
+              <TextInput
+                label="Node name"
+                placeholder="Generated if empty"
+                data-autofocus
+                value={text}
+                onChange={({ currentTarget }) => setText(currentTarget.value)}
+              />
+              <CodeBlock label="CLI equivalent" code={cli} />
+              <ErrorNotice error={error} />
+            </>
+          )}
+          <Group justify="end" gap="xs">
+            <Button variant="default" onClick={onClose}>
+              {data ? 'Done' : 'Cancel'}
+            </Button>
+            {!data && (
+              <Button type="submit" loading={isPending}>
+                Create join command
+              </Button>
+            )}
+          </Group>
+        </Stack>
+      </form>
+    </Modal>
+  );
+}

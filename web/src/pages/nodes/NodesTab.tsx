@@ -1,0 +1,151 @@
+import { CircleDashed, HardDrive, Plus, TriangleAlert } from 'lucide-react';
+import { useMemo } from 'react';
+import { useList, useObject } from '@/api/live';
+import type { Tenant } from '@/api/resources';
+import { ActionButton } from '@/components/actions';
+import { CodeBlock } from '@/components/CodeBlock';
+import { Feed, FeedItem } from '@/components/Conditions';
+import { Card } from '@/components/Page';
+import { EmptyState, Loading, Notice } from '@/components/states';
+import { DataTable, type Column } from '@/components/table/DataTable';
+import { excerpt, plural, sentence } from '@/lib/format';
+import { useSearchParams } from '@/lib/navigation';
+import { tenantState } from '@/lib/tenant';
+import { definitionOf, tenantAction, terminatingReason } from '../tenant/tenant';
+import { ClaimTable } from './ClaimTable';
+import { JoinDialog } from './JoinDialog';
+import { NODE_CLAIMS, NODE_POOL_SETS, type NodePoolSet } from './kinds';
+import { countGpus, formatLimits } from './model';
+import { lacksPrivateNodes } from './privateNodes';
+
+type Status = NonNullable<NodePoolSet['status']>;
+type Pool = NonNullable<Status['pools']>[number];
+
+const EXAMPLE = `privateNodes:
+  enabled: true
+  autoNodes:
+    - provider: simulated
+      dynamic:
+        - name: workers`;
+
+const POOL_COLUMNS: Column<Pool>[] = [
+  { id: 'name', header: 'Name', width: 160, value: (pool) => pool.name },
+  { id: 'provider', header: 'Provider', width: 140, value: (pool) => pool.provider },
+  {
+    id: 'size',
+    header: 'Size',
+    width: 130,
+    value: ({ quantity }) => (typeof quantity === 'number' ? `Static, ${quantity}` : 'Dynamic'),
+  },
+  { id: 'ready', header: 'Ready', width: 90, value: ({ ready = 0, nodes = 0 }) => `${ready} of ${nodes}` },
+  { id: 'gpus', header: 'GPUs', width: 72, value: (pool) => countGpus(pool.capacity) },
+  { id: 'limits', header: 'Limits', value: formatLimits },
+];
+
+/** The pools, waiting pods and claims of a tenant cluster. */
+export function NodesTab({ tenant }: { tenant: Tenant }) {
+  const { name, namespace } = tenant.metadata;
+  const [params, update] = useSearchParams();
+  const all = useList(NODE_CLAIMS, { namespace });
+  const claims = useMemo(
+    () => ({ ...all, items: all.items.filter(({ spec }) => spec?.vClusterRef === name) }),
+    [all, name],
+  );
+  const { data, loading, error } = useObject(NODE_POOL_SETS, name, { namespace });
+  const values = definitionOf(tenant).helmRelease?.values;
+  const isDisabled = useMemo(() => lacksPrivateNodes(values), [values]);
+  if (claims.loading || loading) return <Loading />;
+  if (isDisabled && claims.items.length === 0) return <Disabled />;
+  const join = (
+    <ActionButton
+      variant="default"
+      icon={Plus}
+      requires={tenantAction('create', tenant, 'nodetoken')}
+      disabledReason={terminatingReason(tenant)}
+      onClick={() => update({ dialog: 'join' }, { push: true })}
+    >
+      Join a machine
+    </ActionButton>
+  );
+  return (
+    <>
+      {tenantState(tenant) === 'Sleeping' && (
+        <Notice tone="neutral">This tenant cluster sleeps. Its pools claim no nodes until it wakes.</Notice>
+      )}
+      <Waiting groups={data?.status?.waiting} />
+      {/* The autoscaler creates the object with its first plan. */}
+      <Pools status={data?.status} error={error?.code === 404 ? undefined : error} />
+      <Card title="Claims" actions={join} flush>
+        <ClaimTable list={claims} ofTenant />
+      </Card>
+      {params.dialog === 'join' && <JoinDialog tenant={tenant} onClose={() => update({ dialog: undefined })} />}
+    </>
+  );
+}
+
+function Disabled() {
+  return (
+    <Card>
+      <EmptyState
+        icon={HardDrive}
+        title="This tenant cluster has no private nodes"
+        action={
+          <div style={{ textAlign: 'left' }}>
+            <CodeBlock label="example of a pool" code={EXAMPLE} />
+          </div>
+        }
+      >
+        For node pools and machines of your own, use a template that has them, or declare them in vcluster.yaml.
+      </EmptyState>
+    </Card>
+  );
+}
+
+function Waiting({ groups = [] }: { groups: Status['waiting'] }) {
+  if (groups.length === 0) return null;
+  const sorted = groups.toSorted((a, b) => Number(b.isBlocked ?? false) - Number(a.isBlocked ?? false));
+  return (
+    <Card title="Waiting pods" flush>
+      <Feed>
+        {sorted.map(({ shape, example, count = 0, isBlocked, reason, message }) => (
+          <FeedItem
+            key={`${shape}/${reason}`}
+            icon={isBlocked ? TriangleAlert : CircleDashed}
+            tone={isBlocked ? 'warning' : 'neutral'}
+            title={reason}
+            note={count > 1 ? `${plural(count, 'pod')}, such as ${excerpt(example)}` : excerpt(example)}
+          >
+            {message && sentence(message)}
+          </FeedItem>
+        ))}
+      </Feed>
+    </Card>
+  );
+}
+
+function Pools({ status, error }: { status?: Status; error: unknown }) {
+  const pools = status?.pools ?? [];
+  const hindered = pools.filter(({ reason }) => reason);
+  return (
+    <>
+      {hindered.map(({ name, reason, message }) => (
+        <Notice key={name} tone="warning" title={`Pool ${name}: ${reason}`}>
+          {message && sentence(message)}
+        </Notice>
+      ))}
+      <Card title="Pools" description="They are declared in privateNodes.autoNodes of vcluster.yaml." flush>
+        <DataTable
+          bare
+          label="Node pools"
+          urlPrefix="pools-"
+          maxHeight={320}
+          list={{ items: pools, error }}
+          columns={POOL_COLUMNS}
+          defaultSort="name"
+          rowKey={({ name = '' }) => name}
+          empty={<EmptyState title="No active pools" />}
+        />
+      </Card>
+    </>
+  );
+}

@@ -1,0 +1,23 @@
+import { CircleCheck, CircleDashed, CircleX, Trash2, type LucideIcon } from 'lucide-react';
+import { Badge, type Tone } from '@/components/Badge';
+
+const STYLES = new Map<string, { tone: Tone; icon?: LucideIcon }>([
+  ['Available', { tone: 'success', icon: CircleCheck }],
+  ['Active', { tone: 'success', icon: CircleCheck }],
+  ['Failed', { tone: 'danger', icon: CircleX }],
+  ['Draining', { tone: 'warning', icon: Trash2 }],
+  ['Releasing', { tone: 'warning', icon: Trash2 }],
+  ['Terminating', { tone: 'warning', icon: Trash2 }],
+  ['No capacity', { tone: 'warning' }],
+  ['All claimed', { tone: 'neutral' }],
+  ['Ended', { tone: 'neutral' }],
+]);
+
+/** The phase of a claim, a provider, a node type or a reservation. */
+export function Phase({ phase, hint }: { phase: string; hint?: string }) {
+  return (
+    <Badge {...(STYLES.get(phase) ?? { tone: 'info', icon: CircleDashed })} hint={hint}>
+      {phase}
+    </Badge>
+  );
+}

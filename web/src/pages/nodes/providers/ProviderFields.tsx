@@ -1,0 +1,177 @@
+import { Autocomplete, Group, Select, Stack, TagsInput, Text, Textarea, TextInput } from '@mantine/core';
+import { useState } from 'react';
+import { useList } from '@/api/live';
+import { CLUSTERS } from '@/api/resources';
+import type { Editor } from '@/components/editor/useEditor';
+import { getIn } from '@/lib/json';
+import { CountField, MapField, NameField } from '../fields';
+import type { NodeProvider } from '../kinds';
+import classes from '../nodes.module.css';
+import { declaredTypes, KIND_LABELS, kindOf, KINDS, withKind, type ProviderKind } from './provider';
+import { PROPERTIES, TypeFields } from './TypeFields';
+
+const DESCRIPTIONS: Record<ProviderKind, string> = {
+  simulated: 'Nodes without machines. They run no containers.',
+  terraform: 'A module creates each machine, for example in a cloud.',
+  kubeVirt: 'Virtual machines in a connected cluster.',
+  metal3: 'Bare-metal hosts in a connected cluster. Name their image in the shared properties.',
+};
+const IMAGE_PROPERTIES = ['url', 'checksum', 'checksum-type', 'format'].map(
+  (key) => `metal3.vcluster.com/image-${key}`,
+);
+const CONTAINER_DISK = 'spec.kubeVirt.virtualMachineTemplate.spec.template.spec.volumes[0].containerDisk';
+
+interface Props {
+  editor: Editor<NodeProvider>;
+}
+
+/** The fields of a new or an existing node provider. */
+export function ProviderFields({ editor }: Props) {
+  // Clearing the last setting removes the kind from the draft.
+  const kind = kindOf(editor.draft) ?? kindOf(editor.original) ?? 'simulated';
+  return (
+    <>
+      <NameField editor={editor} />
+      <TextInput label="Display name" {...editor.text('spec.displayName')} />
+      <Select
+        label="Kind"
+        description={DESCRIPTIONS[kind]}
+        disabled={!editor.isNew}
+        data={KINDS.map((value) => ({ value, label: KIND_LABELS[value] }))}
+        value={kind}
+        onChange={(next) => next !== kind && editor.setDraft((draft) => withKind(draft, next as ProviderKind))}
+      />
+      {kind === 'simulated' && <Simulated editor={editor} />}
+      {kind === 'terraform' && <Terraform editor={editor} />}
+      {(kind === 'kubeVirt' || kind === 'metal3') && <ClusterRef editor={editor} kind={kind} />}
+      {kind === 'kubeVirt' && <KubeVirt editor={editor} />}
+      <MapField
+        editor={editor}
+        path={['spec', 'properties']}
+        label="Shared properties"
+        description="All of its node types inherit them."
+        noun="property"
+        suggestions={kind === 'metal3' ? [...IMAGE_PROPERTIES, ...PROPERTIES] : PROPERTIES}
+      />
+      <TypeFields editor={editor} kind={kind} />
+    </>
+  );
+}
+
+function Simulated({ editor }: Props) {
+  const field = (key: string) => ({ editor, path: ['spec', 'simulated', key], placeholder: '0' });
+  const names = declaredTypes(editor.draft).flatMap(({ name }) => name ?? []);
+  return (
+    <>
+      <Group grow align="start">
+        <CountField {...field('provisioningSeconds')} label="Seconds to provision" />
+        <CountField {...field('gpuStartupSeconds')} label="Seconds until GPUs appear" />
+      </Group>
+      <TagsInput
+        label="Exhausted types"
+        description="The provider reports that it has no capacity for these."
+        data={[...new Set(names)]}
+        {...editor.list('spec.simulated.exhaustedNodeTypes')}
+      />
+    </>
+  );
+}
+
+function Terraform({ editor }: Props) {
+  return (
+    <>
+      <TextInput
+        label="Credentials"
+        description="Name of a SharedSecret. Its keys become environment variables of OpenTofu."
+        {...editor.text('spec.terraform.credentialsSecret')}
+      />
+      <Module
+        editor={editor}
+        path="spec.terraform.nodeTemplate"
+        label="Machine module"
+        description="Creates one machine. In the YAML, a node type can have its own nodeTemplate."
+      />
+      <Module
+        editor={editor}
+        path="spec.terraform.nodeEnvironmentTemplate.infrastructure"
+        label="Environment module"
+        description="Creates what the machines of one tenant cluster share, such as a network."
+      />
+    </>
+  );
+}
+
+function Module({ editor, path, label, description }: Props & { path: string; label: string; description: string }) {
+  const has = (key: string) => getIn(editor.draft, `${path}.${key}`) !== undefined;
+  const written = has('git') ? 'Git' : has('inline') ? 'Inline' : undefined;
+  // The draft does not tell the source while its fields are empty.
+  const [chosen, setChosen] = useState(written ?? 'None');
+  const source = written ?? chosen;
+  const choose = (next: string | null) => {
+    if (!next || next === source) return;
+    setChosen(next);
+    editor.set(path, undefined);
+  };
+  const text = (key: string) => editor.text(`${path}.${key}`);
+  return (
+    <Stack gap="sm" role="group" aria-label={label}>
+      <Select
+        label={label}
+        description={description}
+        data={['None', 'Inline', 'Git']}
+        value={source}
+        onChange={choose}
+      />
+      {source === 'Inline' && (
+        <Textarea label="Source" className={classes.source} rows={10} spellCheck={false} {...text('inline')} />
+      )}
+      {source === 'Git' && (
+        <>
+          <TextInput label="Repository" required {...text('git.repository')} />
+          <Group grow align="start">
+            <TextInput label="Branch" {...text('git.branch')} />
+            <TextInput label="or tag" {...text('git.tag')} />
+            <TextInput label="or commit" {...text('git.commit')} />
+          </Group>
+          <TextInput label="Directory" {...text('git.subPath')} />
+        </>
+      )}
+      {source !== 'None' && <TextInput label="Time limit of one run" placeholder="60m" {...text('timeout')} />}
+    </Stack>
+  );
+}
+
+function ClusterRef({ editor, kind }: Props & { kind: ProviderKind }) {
+  const clusters = useList(CLUSTERS, { enabled: editor.isNew }).items.map(({ metadata }) => metadata.name);
+  const field = (key: string) => ({
+    required: true,
+    disabled: !editor.isNew,
+    ...editor.text(`spec.${kind}.clusterRef.${key}`),
+  });
+  return (
+    <Group grow align="start">
+      <Autocomplete label="Connected cluster" data={clusters} {...field('cluster')} />
+      <TextInput label="Namespace" {...field('namespace')} />
+    </Group>
+  );
+}
+
+function KubeVirt({ editor }: Props) {
+  const image = `${CONTAINER_DISK}.image`;
+  return (
+    <>
+      {getIn(editor.draft, CONTAINER_DISK) !== undefined && (
+        <TextInput
+          label="Disk image"
+          required
+          {...editor.text(image)}
+          // An empty string keeps the disk in the template.
+          onChange={({ currentTarget }) => editor.set(image, currentTarget.value)}
+        />
+      )}
+      <Text size="xs" c="dimmed">
+        Edit virtualMachineTemplate in the YAML. To pass GPUs through, give a node type a mergeVirtualMachineTemplate.
+      </Text>
+    </>
+  );
+}

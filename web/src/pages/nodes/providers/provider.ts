@@ -1,0 +1,73 @@
+import { getIn } from '@/lib/json';
+import type { NodeProvider } from '../kinds';
+
+/** The kinds of provider, by their field in `spec`. */
+export const KIND_LABELS = { simulated: 'Simulated', terraform: 'OpenTofu', kubeVirt: 'KubeVirt', metal3: 'Metal3' };
+export type ProviderKind = keyof typeof KIND_LABELS;
+export const KINDS = Object.keys(KIND_LABELS) as ProviderKind[];
+
+/** The fields of a declared node type that the form reads. */
+export interface DeclaredType {
+  name?: string;
+}
+
+/** The settings with which a new provider of each kind starts. */
+const STARTERS: Record<ProviderKind, object> = {
+  simulated: {},
+  terraform: {},
+  kubeVirt: {
+    virtualMachineTemplate: {
+      spec: {
+        template: {
+          spec: {
+            domain: { devices: { disks: [{ name: 'root', disk: { bus: 'virtio' } }] } },
+            volumes: [{ name: 'root', containerDisk: { image: '' } }],
+          },
+        },
+      },
+    },
+  },
+  metal3: {},
+};
+
+/** Fields of a node type that only one kind of provider accepts. */
+const SPECIFIC = ['nodeTemplate', 'virtualMachineTemplate', 'mergeVirtualMachineTemplate', 'bareMetalHosts'];
+
+export function providerPath(name: string): string {
+  return `/nodes/providers/${encodeURIComponent(name)}`;
+}
+
+export function kindOf(provider: NodeProvider): ProviderKind | undefined {
+  return KINDS.find((kind) => provider.spec?.[kind]);
+}
+
+export function kindLabel(provider: NodeProvider): string | undefined {
+  const kind = kindOf(provider);
+  return kind && KIND_LABELS[kind];
+}
+
+export function providerPhase({ metadata, status }: NodeProvider): string {
+  return metadata.deletionTimestamp ? 'Terminating' : (status?.phase ?? 'Pending');
+}
+
+export function declaredTypes(provider: NodeProvider): DeclaredType[] {
+  const kind = kindOf(provider);
+  const types = kind && getIn(provider, ['spec', kind, 'nodeTypes']);
+  return Array.isArray(types) ? types : [];
+}
+
+/** Returns a node type with a name that none of `others` has. */
+export function newType(others: DeclaredType[]) {
+  let number = others.length + 1;
+  while (others.some(({ name }) => name === `type-${number}`)) number++;
+  return { name: `type-${number}`, resources: { cpu: '4', memory: '16Gi' } };
+}
+
+/** Returns the draft as another kind of provider. It keeps its node types, without what only the old kind accepts. */
+export function withKind(draft: NodeProvider, kind: ProviderKind): NodeProvider {
+  const without = (value: object, keys: string[]) =>
+    Object.fromEntries(Object.entries(value).filter(([key]) => !keys.includes(key)));
+  const nodeTypes = declaredTypes(draft).map((type) => without(type, SPECIFIC));
+  const spec: object = { ...without(draft.spec ?? {}, KINDS), [kind]: { ...STARTERS[kind], nodeTypes } };
+  return { ...draft, spec };
+}
