@@ -55,7 +55,7 @@ impl Tenants for OnceLock<Regions> {
             let object_ref = cache.tenant_ref(tenant)?;
             let (vci, store) = cache.placed(object_ref)?;
             let control_plane = cache.config(object_ref).control_plane_of(&vci.object);
-            Some((store.sealed_pki.clone(), control_plane.service_cidr))
+            Some((store.spec.sealed_pki.clone(), control_plane.service_cidr))
         })
     }
 }
