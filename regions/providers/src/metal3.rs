@@ -180,6 +180,14 @@ impl Metal3 {
                     text(&host["status"]["errorType"])
                 )));
             }
+            // After a failure, the operator clears the error, cleans the host and tries again. The error can come and
+            // go between two reads.
+            if state(&host) == "deprovisioning" {
+                return Err(ProviderError::Failed(format!(
+                    "the BareMetalHost {} is being cleaned after a provisioning error; read its events in the cluster",
+                    namespace::name(&host)
+                )));
+            }
             poll.pause().await?;
         }
     }
@@ -250,7 +258,9 @@ fn release_patch(host: &Value) -> Option<Value> {
     } else if !host["spec"]["image"].is_null() {
         Some(json!({ "metadata": { "resourceVersion": version }, "spec": { "image": null, "userData": null } }))
     } else {
-        let spec = json!({ "consumerRef": null, "userData": null, "online": false });
+        // The operator's webhook refuses to take a host with `disablePowerOff` offline.
+        let online = host["spec"]["disablePowerOff"] == true;
+        let spec = json!({ "consumerRef": null, "userData": null, "online": online });
         is_clean(host).then(|| json!({ "metadata": unlabelled, "spec": spec }))
     }
 }
@@ -322,5 +332,16 @@ mod tests {
         assert_eq!(step("deprovisioning", "u", Value::Null), None);
         assert_eq!(step("available", "u", Value::Null).unwrap()["online"], false);
         assert_eq!(step("provisioned", "other", image), Some(Value::Null));
+    }
+
+    #[test]
+    fn host_that_cannot_be_powered_off_is_released_online() {
+        let mut host = host(
+            "available",
+            json!({ "consumerRef": { "uid": "u" }, "disablePowerOff": true }),
+        );
+        host["metadata"]["labels"] = json!({ CLAIM_LABEL: "u" });
+        let expected = json!({ "consumerRef": null, "userData": null, "online": true });
+        assert_eq!(release_patch(&host).unwrap()["spec"], expected);
     }
 }

@@ -38,5 +38,6 @@ pub(crate) fn ensure_test_tools() -> Result<()> {
     programs::helm()?;
     programs::tofu()?;
     programs::gotemplate()?;
+    programs::kubevirt_crds()?;
     oidc_provider::ensure()
 }

@@ -66,6 +66,12 @@ pub(crate) fn gotemplate() -> Result<PathBuf> {
     from_go("gotemplate", &Versions::read()?.go.helm, "helm", "./gotemplate", "")
 }
 
+/// Installs a small program that derives custom resource definitions from KubeVirt's Go types.
+pub(super) fn kubevirt_crds() -> Result<PathBuf> {
+    let version = Versions::read()?.go.kubevirt;
+    from_go("kubevirt-crds", &version, "kube", "./kubevirt-crds", "")
+}
+
 pub(crate) fn vcluster() -> Result<PathBuf> {
     let version = Versions::read()?.go.vcluster;
     // Without this flag the CLI reports version 0.0.1 and asks for an upgrade on every run.

@@ -38,6 +38,7 @@ pub(super) struct GoVersions {
     pub(super) etcd_benchmark: String,
     pub(super) helm: String,
     pub(super) vcluster: String,
+    pub(super) kubevirt: String,
     /// Version of the build flags and of the Go sources in this repository. It is part of every cache key.
     pub(super) recipe: u32,
 }
@@ -82,6 +83,7 @@ mod tests {
         for (dir, module, version) in [
             ("kube", "k8s.io/kubernetes", &go.kubernetes),
             ("kube", "sigs.k8s.io/kwok", &go.kwok),
+            ("kube", "kubevirt.io/api", &go.kubevirt),
             ("etcd", "go.etcd.io/etcd/server/v3", &go.etcd),
             ("etcd", "go.etcd.io/etcd/etcdctl/v3", &go.etcd),
             ("etcd-suite", "go.etcd.io/etcd/tests/v3", &go.etcd),

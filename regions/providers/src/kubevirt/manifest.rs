@@ -10,6 +10,8 @@ use serde_json::{Map, Value, json};
 const CLOUD_INIT_VOLUME: &str = "hanse-cloud-init";
 /// The kinds of volume that pass data to cloud-init.
 const CLOUD_INIT_SOURCES: [&str; 2] = ["cloudInitNoCloud", "cloudInitConfigDrive"];
+/// The values of `runStrategy` with which KubeVirt starts a new machine by itself.
+const RUN_STRATEGIES: [&str; 3] = ["Always", "RerunOnFailure", "Once"];
 
 /// Returns the VirtualMachine of a request. It and its instance get `labels`.
 pub(super) fn virtual_machine(
@@ -37,6 +39,11 @@ pub(super) fn virtual_machine(
     merge(&mut machine, &inherited);
     let owner = format!("{}/{}", claim.namespace.as_deref().unwrap_or_default(), claim.name);
     let run_strategy = template["spec"]["runStrategy"].as_str().unwrap_or("Always");
+    if !RUN_STRATEGIES.contains(&run_strategy) {
+        return Err(ProviderError::Invalid(format!(
+            "spec.runStrategy of virtualMachineTemplate is {run_strategy}, so the machine would not start; remove it"
+        )));
+    }
     let identity = json!({
         "metadata": { "name": name, "labels": labels, "annotations": { "hanse.dev/node-claim": owner } },
         "spec": { "running": null, "runStrategy": run_strategy, "template": { "metadata": { "labels": labels } } },
@@ -245,6 +252,20 @@ mod tests {
             with(json!({ "userData": "x" })),
             Err(ProviderError::Invalid(_))
         ));
+    }
+
+    #[test]
+    fn run_strategy_must_start_the_machine() {
+        let with = |strategy: &str| {
+            build(
+                json!({ "runStrategy": strategy, "template": { "spec": {} } }),
+                json!({}),
+            )
+        };
+        assert_eq!(with("Once").unwrap()["spec"]["runStrategy"], "Once");
+        for strategy in ["Halted", "Manual"] {
+            assert!(matches!(with(strategy), Err(ProviderError::Invalid(_))), "{strategy}");
+        }
     }
 
     #[test]

@@ -10,12 +10,15 @@ use hanse_testkit::tool;
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 pub const SECRETS: &str = "/api/v1/namespaces/machines/secrets";
+/// Variable that names a directory of definitions to test with, as docs/guides/node-providers.md describes.
+const UPSTREAM_VARIABLE: &str = "HANSE_UPSTREAM_CRDS";
 const LIMITS: Limits = Limits {
     timeout: Duration::from_secs(60),
     max_body_bytes: 16 << 20,
@@ -32,24 +35,6 @@ pub struct Cluster {
 /// Returns the `clusterRef` of a provider that uses the cluster.
 pub fn reference() -> Value {
     json!({ "cluster": "metal", "namespace": "machines" })
-}
-
-/// Returns the schema of an object that has only these fields.
-pub fn object(properties: Value) -> Value {
-    json!({ "type": "object", "properties": properties })
-}
-
-/// Returns the schema of an object that has only these strings.
-pub fn strings(names: &[&str]) -> Value {
-    let fields = names
-        .iter()
-        .map(|name| ((*name).to_owned(), json!({ "type": "string" })));
-    object(Value::Object(fields.collect()))
-}
-
-/// Returns the schema of any object.
-pub fn any_object() -> Value {
-    json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
 impl Cluster {
@@ -108,21 +93,16 @@ impl Cluster {
         .await;
     }
 
-    /// Installs a custom resource definition with a status subresource.
-    pub async fn define(&self, group: &str, version: &str, kind: &str, spec: Value) {
-        let plural = format!("{}s", kind.to_lowercase());
-        let definition = json!({
-            "metadata": { "name": format!("{plural}.{group}") },
-            "spec": {
-                "group": group,
-                "scope": "Namespaced",
-                "names": { "kind": kind, "plural": plural },
-                "versions": [{
-                    "name": version, "served": true, "storage": true, "subresources": { "status": {} },
-                    "schema": { "openAPIV3Schema": object(json!({ "spec": spec, "status": any_object() })) },
-                }],
-            },
-        });
+    /// Installs a custom resource definition, with the schemas from [`UPSTREAM_VARIABLE`] if that is set.
+    pub async fn define(&self, mut definition: Value) {
+        let text = |pointer: &str| definition.pointer(pointer).unwrap().as_str().unwrap().to_owned();
+        let [group, version, plural] = ["/spec/group", "/spec/versions/0/name", "/spec/names/plural"].map(text);
+        if let Some(dir) = std::env::var_os(UPSTREAM_VARIABLE) {
+            let file = Path::new(&dir).join(format!("{plural}.{group}.yaml"));
+            let yaml = fs::read_to_string(&file).unwrap_or_else(|error| panic!("read {}: {error}", file.display()));
+            let upstream: Value = serde_saphyr::from_str(&yaml).unwrap();
+            definition["spec"]["versions"] = upstream["spec"]["versions"].clone();
+        }
         self.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
             .await;
         self.wait_for(&format!("/apis/{group}/{version}/{plural}")).await;
@@ -152,10 +132,12 @@ impl Cluster {
             .any(|secret| secret["metadata"]["name"] == *name && secret["data"][key].is_string())
     }
 
-    /// Changes the status of an object in the collection at `path`, unless the object has changed.
+    /// Changes the status of an object in the collection at `path`, unless the object has changed. Unknown fields
+    /// are rejected, so a stand-in cannot share a wrong name with the provider that reads it.
     pub async fn set_status(&self, path: &str, object: &Value, status: Value) {
         let metadata = &object["metadata"];
-        let path = format!("{path}/{}/status", metadata["name"].as_str().unwrap());
+        let name = metadata["name"].as_str().unwrap();
+        let path = format!("{path}/{name}/status?fieldValidation=Strict");
         let patch = json!({ "metadata": { "resourceVersion": metadata["resourceVersion"] }, "status": status });
         let (status, body) = self.send("PATCH", &path, Some(patch)).await;
         assert!(matches!(status, 200 | 404 | 409), "{body}");

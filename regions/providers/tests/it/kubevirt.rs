@@ -1,13 +1,15 @@
 //! Tests of the `kubeVirt` provider, with a stand-in for KubeVirt's controllers.
 
-use crate::cluster::{self, Cluster, SECRETS, any_object, object, strings, with_operator};
+use crate::cluster::{self, Cluster, SECRETS, with_operator};
 use crate::conformance::{self, Infrastructure};
 use crate::fixture::{Fixture, request, uid, until};
 use async_trait::async_trait;
 use hanse_providers::ProviderError;
+use hanse_testkit::tool;
 use serde_json::{Value, json};
 use std::pin::pin;
 use std::sync::Arc;
+use tokio::process::Command;
 
 const MACHINES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachines";
 const INSTANCES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachineinstances";
@@ -15,28 +17,15 @@ const INSTANCES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachine
 struct KubeVirt(Arc<Cluster>);
 
 impl KubeVirt {
-    /// Defines the part of KubeVirt's schema that the provider and these tests write.
+    /// Installs the definitions that are derived from KubeVirt's Go types.
     async fn start() -> Self {
-        let (cluster, text) = (Cluster::start().await, json!({ "type": "string" }));
-        let list = |items: Value| json!({ "type": "array", "items": items });
-        let volume = json!({
-            "name": text,
-            "containerDisk": strings(&["image"]),
-            "cloudInitNoCloud": object(json!({ "secretRef": strings(&["name"]) })),
-        });
-        let domain = json!({
-            "cpu": object(json!({ "cores": { "type": "integer" } })),
-            "memory": strings(&["guest"]),
-            "devices": object(json!({ "disks": list(object(json!({ "name": text, "disk": strings(&["bus"]) }))) })),
-        });
-        let instance =
-            json!({ "domain": object(domain), "volumes": list(object(volume)), "nodeSelector": any_object() });
-        let template = object(json!({ "metadata": any_object(), "spec": object(instance) }));
-        let spec = object(json!({ "runStrategy": text, "template": template }));
-        cluster.define("kubevirt.io", "v1", "VirtualMachine", spec).await;
-        cluster
-            .define("kubevirt.io", "v1", "VirtualMachineInstance", any_object())
-            .await;
+        let output = Command::new(tool("kubevirt-crds")).output().await.unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let definitions: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        let cluster = Cluster::start().await;
+        for definition in definitions {
+            cluster.define(definition).await;
+        }
         Self(cluster)
     }
 
@@ -49,7 +38,11 @@ impl KubeVirt {
         };
         for machine in machines.iter().filter(|machine| machine["status"].is_null()) {
             let (name, template) = (&machine["metadata"]["name"], &machine["spec"]["template"]);
-            let secret = &template["spec"]["volumes"][1]["cloudInitNoCloud"]["secretRef"]["name"];
+            let volume = &template["spec"]["volumes"][1];
+            let source = volume
+                .get("cloudInitConfigDrive")
+                .unwrap_or(&volume["cloudInitNoCloud"]);
+            let secret = &source["secretRef"]["name"];
             if template["spec"]["nodeSelector"].is_object() {
                 self.0
                     .set_status(MACHINES, machine, json!({ "printableStatus": "ErrorUnschedulable" }))
@@ -67,8 +60,8 @@ impl KubeVirt {
                     .await;
             } else if self.0.has_secret(secret, "userdata").await {
                 let metadata = json!({ "name": name, "labels": template["metadata"]["labels"] });
-                let (version, kind) = ("kubevirt.io/v1", "VirtualMachineInstance");
-                let instance = json!({ "apiVersion": version, "kind": kind, "metadata": metadata });
+                let (version, kind, spec) = ("kubevirt.io/v1", "VirtualMachineInstance", &template["spec"]);
+                let instance = json!({ "apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec });
                 self.0.create(INSTANCES, instance).await;
             }
         }
@@ -97,12 +90,34 @@ impl KubeVirt {
             "nodeTypes": [
                 with("small", json!({})),
                 with("scarce", json!({ "nodeSelector": { "gpu": "h100" } })),
+                { "name": "gpu", "resources": resources, "virtualMachineTemplate": gpu_template() },
                 with("misspelled", json!({ "nodeSelectr": {} })),
             ],
         }}));
         fixture.deps.clusters = self.0.clone();
         fixture
     }
+}
+
+/// Returns a template with a GPU, a disk that is imported, and a cloud-init volume of its own.
+fn gpu_template() -> Value {
+    let disk = json!({
+        "source": { "http": { "url": "https://example.com/node.qcow2" } },
+        "storage": { "resources": { "requests": { "storage": "20Gi" } } },
+    });
+    let devices = json!({
+        "disks": [{ "name": "root" }, { "name": "init" }],
+        "gpus": [{ "name": "gpu", "deviceName": "nvidia.com/AD104GL_L4" }],
+    });
+    let volumes = json!([
+        { "name": "root", "dataVolume": { "name": "root" } },
+        { "name": "init", "cloudInitConfigDrive": { "networkData": "{}" } },
+    ]);
+    json!({ "spec": {
+        "running": true,
+        "dataVolumeTemplates": [{ "metadata": { "name": "root" }, "spec": disk }],
+        "template": { "spec": { "domain": { "devices": devices }, "volumes": volumes } },
+    }})
 }
 
 #[async_trait]
@@ -125,6 +140,17 @@ async fn conforms() {
         conformance::check(&fixture, &kubevirt),
     )
     .await;
+}
+
+#[tokio::test]
+async fn machine_with_a_gpu_and_an_imported_disk_starts() {
+    let (kubevirt, request) = (KubeVirt::start().await, request("gpu"));
+    let fixture = kubevirt.fixture();
+    let creation = async { assert_eq!(fixture.create(&request).await.unwrap().addresses, ["10.0.0.7"]) };
+    with_operator(async || kubevirt.reconcile().await, creation).await;
+    let machines = kubevirt.0.list(MACHINES).await;
+    let disk = &machines[0]["spec"]["dataVolumeTemplates"][0]["metadata"]["name"];
+    assert_eq!(*disk, format!("hanse-{}-root", uid(&request)));
 }
 
 #[tokio::test]

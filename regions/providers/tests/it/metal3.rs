@@ -1,12 +1,12 @@
 //! Tests of the `metal3` provider, with a stand-in for the Bare Metal Operator.
 
-use crate::cluster::{self, Cluster, SECRETS, object, strings, with_operator};
+use crate::cluster::{self, Cluster, SECRETS, with_operator};
 use crate::conformance::{self, Infrastructure};
 use crate::fixture::{Fixture, request};
 use async_trait::async_trait;
 use futures::future::join_all;
 use hanse_providers::ProviderError;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,21 +14,52 @@ const HOSTS: &str = "/apis/metal3.io/v1alpha1/namespaces/machines/baremetalhosts
 const IMAGE_URL: &str = "metal3.vcluster.com/image-url";
 const IMAGE: &str = "https://example.com/node.qcow2";
 const MISSING_IMAGE: &str = "https://example.com/missing.qcow2";
+/// An image whose error is cleared before the provider can read it.
+const CORRUPT_IMAGE: &str = "https://example.com/corrupt.qcow2";
+
+/// Returns a definition of BareMetalHost with only the part of the spec that the provider writes.
+fn definition() -> Value {
+    let text = json!({ "type": "string" });
+    let one_of = |values: &[&str]| json!({ "type": "string", "enum": values });
+    let object =
+        |required: &[&str], fields: Value| json!({ "type": "object", "required": required, "properties": fields });
+    let image = json!({
+        "url": text,
+        "checksum": text,
+        "checksumType": one_of(&["auto", "md5", "sha256", "sha512"]),
+        "format": one_of(&["live-iso", "qcow2", "raw", "vdi", "vmdk"]),
+    });
+    let consumer = json!({ "apiVersion": text, "kind": text, "name": text, "namespace": text, "uid": text });
+    let spec = json!({
+        "online": { "type": "boolean" },
+        "automatedCleaningMode": one_of(&["disabled", "metadata"]),
+        "consumerRef": object(&[], consumer),
+        "image": object(&["url"], image),
+        "userData": object(&[], json!({ "name": text, "namespace": text })),
+    });
+    let status = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+    let schema = object(&[], json!({ "spec": object(&["online"], spec), "status": status }));
+    json!({
+        "metadata": { "name": "baremetalhosts.metal3.io" },
+        "spec": {
+            "group": "metal3.io",
+            "scope": "Namespaced",
+            "names": { "kind": "BareMetalHost", "plural": "baremetalhosts" },
+            "versions": [{
+                "name": "v1alpha1", "served": true, "storage": true, "subresources": { "status": {} },
+                "schema": { "openAPIV3Schema": schema },
+            }],
+        },
+    })
+}
 
 struct Metal3(Arc<Cluster>);
 
 impl Metal3 {
-    /// Defines the part of Metal3's schema that the provider writes, and creates three hosts.
+    /// Starts a cluster with three hosts.
     async fn start() -> Self {
         let cluster = Cluster::start().await;
-        let spec = object(json!({
-            "online": { "type": "boolean" },
-            "automatedCleaningMode": { "type": "string", "enum": ["metadata", "disabled"] },
-            "consumerRef": strings(&["apiVersion", "kind", "name", "namespace", "uid"]),
-            "image": strings(&["url", "checksum", "checksumType", "format"]),
-            "userData": strings(&["name", "namespace"]),
-        }));
-        cluster.define("metal3.io", "v1alpha1", "BareMetalHost", spec).await;
+        cluster.define(definition()).await;
         for name in ["a", "b", "c"] {
             let host = json!({
                 "apiVersion": "metal3.io/v1alpha1",
@@ -49,6 +80,7 @@ impl Metal3 {
             let (spec, state) = (&host["spec"], host["status"]["provisioning"]["state"].as_str());
             let has_user_data = self.0.has_secret(&spec["userData"]["name"], "userData").await;
             let (state, health) = match (state, spec["image"]["url"].as_str()) {
+                (Some("provisioning" | "deprovisioning"), Some(CORRUPT_IMAGE)) => ("deprovisioning", "OK"),
                 (None | Some("deprovisioning"), _) => ("available", "OK"),
                 (Some("available"), Some(_)) if spec["online"] == true => ("provisioning", "OK"),
                 (Some("provisioning"), Some(MISSING_IMAGE)) => ("provisioning", "error"),
@@ -57,7 +89,10 @@ impl Metal3 {
                 _ => continue,
             };
             let status = json!({
-                "provisioning": { "state": state },
+                "provisioning": { "ID": "", "state": state },
+                "poweredOn": spec["online"],
+                "errorCount": 0,
+                "errorMessage": "",
                 "operationalStatus": health,
                 "errorType": (health == "error").then_some("provisioning error"),
                 "hardware": { "nics": [{ "ip": "10.0.0.7" }, {}] },
@@ -69,12 +104,19 @@ impl Metal3 {
     fn fixture(&self) -> Fixture {
         let node_type = |name: &str, size: &str, image: &str| {
             let hosts = json!({ "selector": { "matchLabels": { "size": size } } });
-            json!({ "name": name, "bareMetalHosts": hosts, "properties": { IMAGE_URL: image } })
+            let properties = json!({
+                IMAGE_URL: image,
+                "metal3.vcluster.com/image-checksum": format!("{image}.sha256"),
+                "metal3.vcluster.com/image-checksum-type": "sha256",
+                "metal3.vcluster.com/image-format": "qcow2",
+            });
+            json!({ "name": name, "bareMetalHosts": hosts, "properties": properties })
         };
         let types = [
             node_type("small", "small", IMAGE),
             node_type("scarce", "large", IMAGE),
             node_type("broken", "small", MISSING_IMAGE),
+            node_type("corrupt", "small", CORRUPT_IMAGE),
         ];
         let mut fixture = Fixture::new(json!({ "metal3": { "clusterRef": cluster::reference(), "nodeTypes": types } }));
         fixture.deps.clusters = self.0.clone();
@@ -135,6 +177,19 @@ async fn host_that_fails_with_the_administrators_image_is_reported_and_released(
     let test = async {
         let error = fixture.create(&request).await.unwrap_err();
         assert!(error.to_string().contains("provisioning error"), "{error}");
+        fixture.delete(&request).await.unwrap();
+        assert_eq!(metal3.machines().await, 0);
+    };
+    with_operator(async || metal3.reconcile().await, test).await;
+}
+
+#[tokio::test]
+async fn failure_is_reported_after_the_operator_has_cleared_the_error() {
+    let (metal3, request) = (Metal3::start().await, request("corrupt"));
+    let fixture = metal3.fixture();
+    let test = async {
+        let error = fixture.create(&request).await.unwrap_err();
+        assert!(error.to_string().contains("is being cleaned"), "{error}");
         fixture.delete(&request).await.unwrap();
         assert_eq!(metal3.machines().await, 0);
     };
