@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LOGS,
-    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, PROJECTS, PROVIDER_RECORDS, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_REQUESTED_REGION, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
+    NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, PROJECTS, PROVIDER_RECORDS,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::resources::NodeClaim;
@@ -336,6 +337,31 @@ async fn gpu_quota_is_exact_across_regions() {
     world.until_running(3).await;
     world.advance(5).await;
     assert_eq!(world.created().len(), 3);
+}
+
+#[tokio::test]
+async fn tenant_with_an_invalid_definition_cannot_keep_reserved_gpus() {
+    let mut provider = in_cloud();
+    provider["terraform"]["nodeTypes"][0]["maxCapacity"] = json!(1);
+    let mut world = World::new(provider, &["eu"]).await;
+    world.tenant("eu").pods = 1;
+    world.until_running(1).await;
+    let values = VALUES.replace("nodes: 5", "nodes: many");
+    let invalidate = |vci: &mut Value| vci["spec"]["template"]["helmRelease"]["values"] = json!(values);
+    world
+        .edit(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("eu"), invalidate)
+        .await;
+    world.advance(2).await;
+    assert_eq!(world.claims().await[0].metadata.deletion_timestamp, None);
+
+    let start = world.sim.clock.wall().plus(Duration::from_secs(5));
+    let end = start.plus(Duration::from_secs(3600));
+    let spec = json!({ "project": "other", "model": "l4", "gpus": 1, "start": start, "end": end });
+    let launch = ObjectRef::cluster_scoped("launch");
+    world
+        .edit(GPU_RESERVATIONS, &launch, |object| object["spec"] = spec)
+        .await;
+    world.until_released().await;
 }
 
 #[tokio::test]

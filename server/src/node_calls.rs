@@ -60,6 +60,7 @@ fn reject(tenant: &str, error: &CallError) -> Response<Body> {
     let status = match error {
         CallError::Malformed(_) => StatusCode::BAD_REQUEST,
         CallError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+        CallError::Throttled => StatusCode::TOO_MANY_REQUESTS,
         CallError::NotHost | CallError::Timeout | CallError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
     respond(status, error.to_string())

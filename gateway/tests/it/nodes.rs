@@ -193,6 +193,24 @@ async fn claims_stay_within_what_the_project_and_the_provider_allow() {
 }
 
 #[tokio::test]
+async fn member_who_must_follow_a_template_claims_no_machine_beside_its_pools() {
+    let fixture = start().await;
+    let (bob, dry_run) = (fixture.bob(), format!("{CLAIMS}?dryRun=All"));
+    bob.post(CLAIMS, &claim("a", &json!({}))).await.ok();
+    let required = json!({ "spec": { "requireTemplate": { "disabled": false } } });
+    fixture.admin().merge(PROJECT, &required).await.ok();
+    let extra = claim("b", &json!({}));
+    until("bob must follow a template", async || {
+        bob.post(&dry_run, &extra).await.code == 403
+    })
+    .await;
+    let refused = bob.post(CLAIMS, &extra).await;
+    assert!(refused.text.contains("requires a template"), "{}", refused.text);
+    user(&fixture, "pat").await.post(CLAIMS, &extra).await.ok();
+    bob.delete(&format!("{CLAIMS}/a")).await.ok();
+}
+
+#[tokio::test]
 async fn project_administrator_cannot_forge_or_drop_an_allocation() {
     let fixture = start().await;
     let (pat, path) = (user(&fixture, "pat").await, format!("{CLAIMS}/a"));

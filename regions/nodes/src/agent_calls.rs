@@ -1,7 +1,6 @@
 //! The two store calls of an agent: it follows a tenant cluster's intent, and reports its nodes and pending pods. Any
 //! server answers them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +21,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cache::{Change, NodesCache};
 use crate::intent;
+use crate::pacing::ReportRates;
 use crate::writes::named;
 
-/// Minimum time between two reports of one tenant cluster to one server.
-const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(200);
-/// Rate at which one tenant cluster may report to one server, in bytes per second.
-const REPORT_BYTES_PER_SECOND: u64 = 256 << 10;
 /// Delay after a change, so that a burst of changes results in one intent.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// Interval at which an idle stream checks that this server is still current.
@@ -71,6 +67,9 @@ pub enum CallError {
     /// The report exceeds a limit.
     #[error("the report has more than {MAX_REPORT_BYTES} bytes, {MAX_SHAPES} shapes or {MAX_NODES} nodes")]
     TooLarge,
+    /// The tenant clusters of the project together exceed their rate.
+    #[error("the tenant clusters of this project send too many reports; try again")]
+    Throttled,
     /// The store did not answer in time.
     #[error("timed out while storing the report; try again")]
     Timeout,
@@ -83,7 +82,7 @@ impl CallError {
     /// Returns true if the same call may succeed later, or on another server.
     pub const fn retryable(&self) -> bool {
         match self {
-            Self::NotHost | Self::Timeout | Self::Store(_) => true,
+            Self::NotHost | Self::Throttled | Self::Timeout | Self::Store(_) => true,
             Self::Malformed(_) | Self::TooLarge => false,
         }
     }
@@ -97,8 +96,7 @@ pub struct AgentCalls {
     clock: SharedClock,
     /// Cancelled when the server drains, so that agents move to another one.
     stop: CancellationToken,
-    /// Monotonic time from which each tenant may report again. Past times are removed.
-    next_report: Mutex<BTreeMap<String, Duration>>,
+    rates: Mutex<ReportRates>,
 }
 
 impl AgentCalls {
@@ -115,7 +113,7 @@ impl AgentCalls {
             sealer,
             clock,
             stop,
-            next_report: Mutex::default(),
+            rates: Mutex::default(),
         }
     }
 
@@ -124,9 +122,11 @@ impl AgentCalls {
     ///
     /// # Errors
     ///
-    /// Returns an error if the caller is not the host, if the report is invalid, or if the store is unavailable.
+    /// Returns an error if the caller is not the host, if the report is invalid, if the project exceeds its rate, or
+    /// if the store is unavailable.
     pub async fn report(&self, caller: &Caller, body: &[u8]) -> Result<(), CallError> {
-        let pause = self.pause(&caller.tenant, body.len());
+        let pause = self.rates.lock().admit(&caller.key(), body.len(), self.clock.mono());
+        let pause = pause.ok_or(CallError::Throttled)?;
         if !pause.is_zero() {
             self.clock.sleep(pause).await;
         }
@@ -135,16 +135,6 @@ impl AgentCalls {
         let storing = self.store(caller, host_revision, decode(caller, body)?);
         let stored = timeout(self.clock.as_ref(), COMMIT_TIMEOUT, storing).await;
         stored.map_err(|_| CallError::Timeout)?
-    }
-
-    /// Returns the time for which a report of `bytes` must wait, and charges the tenant for it.
-    fn pause(&self, tenant: &str, bytes: usize) -> Duration {
-        let (now, mut next_report) = (self.clock.mono(), self.next_report.lock());
-        next_report.retain(|_, time| *time > now);
-        let start = next_report.get(tenant).copied().unwrap_or(now);
-        let cost = Duration::from_millis(bytes as u64 * 1000 / REPORT_BYTES_PER_SECOND);
-        next_report.insert(tenant.to_owned(), start + cost.max(MIN_REPORT_INTERVAL));
-        start.saturating_sub(now)
     }
 
     async fn store(&self, caller: &Caller, host_revision: i64, report: NodesReport) -> Result<(), CallError> {

@@ -8,6 +8,7 @@
 //! - `operations`: runs the calls to providers, which `calls` describes.
 //! - `records`, `log`, `cluster_api`: the storage, the provisioning log and the connected clusters of a provider.
 //! - `agent_calls`: receives reports, and streams what `intent` derives.
+//! - `pacing`: limits on the reports and the planning time of one project.
 //! - [`credentials`]: the join tokens and keys of real nodes.
 //! - `writes`, `conditions`, `metrics`: commits, status conditions and metrics.
 
@@ -24,6 +25,7 @@ mod intent;
 mod log;
 mod metrics;
 mod operations;
+mod pacing;
 mod pools;
 mod records;
 mod release;

@@ -1,6 +1,7 @@
 //! The `node_pools` controller: commits what the planner in `hanse-autoscaler` decides for each tenant cluster.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -11,10 +12,13 @@ use hanse_api::resources::node_pool::NodePoolSetStatus;
 use hanse_api::resources::{NodeClaim, NodePoolSet};
 use hanse_autoscaler::{Input, NewClaim, ReleasedClaim, TenantState};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use hanse_runtime::clock::SharedClock;
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::cache::{Change, NodesCache, all};
 use crate::conditions;
+use crate::pacing::PlanPauses;
 use crate::release::mark_deleted;
 use crate::writes::{self, LedgerGuard, MAX_WRITES, Write, named};
 
@@ -22,9 +26,29 @@ use crate::writes::{self, LedgerGuard, MAX_WRITES, Write, named};
 const SUFFIX_LEN: usize = 6;
 
 /// Reconciler of the pools of the tenant clusters in one scope.
-#[derive(Debug)]
 pub struct Pools {
-    pub(crate) scope: Scope,
+    scope: Scope,
+    clock: SharedClock,
+    pauses: Mutex<PlanPauses>,
+}
+
+impl Pools {
+    pub(crate) fn new(scope: Scope, clock: SharedClock) -> Self {
+        let pauses = Mutex::default();
+        Self { scope, clock, pauses }
+    }
+
+    /// Plans the pools of a tenant cluster, unless it is pausing after a slow plan.
+    fn plan_paced(&self, cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Plan<Step> {
+        let (started, mut pauses) = (self.clock.mono(), self.pauses.lock());
+        if let Some(remaining) = pauses.remaining(key, started) {
+            // A timestamp has whole milliseconds.
+            return Plan::requeue(now.plus(remaining + Duration::from_millis(1)));
+        }
+        let plan = plan_pools(cache, key, now);
+        pauses.record(key, started, self.clock.mono());
+        plan.unwrap_or_else(Plan::converged)
+    }
 }
 
 /// A step for one tenant cluster.
@@ -78,7 +102,7 @@ impl Reconciler for Pools {
             }
             match cache.is_tenant_gone(key) {
                 true => plan_removal(cache, key),
-                false => plan_pools(cache, key, now).unwrap_or_else(Plan::converged),
+                false => self.plan_paced(cache, key, now),
             }
         })
     }

@@ -1,5 +1,5 @@
-//! The `gpu_reservations` controller: reports the state of reservations, and releases the standalone machines whose
-//! GPUs they need. The planner does that for the nodes of tenant clusters.
+//! The `gpu_reservations` controller: reports the state of reservations, and releases the machines whose GPUs they
+//! need when their windows start. The planner drains the nodes of tenant clusters before that.
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
@@ -10,7 +10,7 @@ use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutc
 
 use crate::cache::{Change, NodesCache};
 use crate::conditions;
-use crate::release::{is_releasing, release_machine};
+use crate::release::{is_releasing, mark_deleted, release_machine};
 use crate::writes::{self, MAX_WRITES, Write};
 
 /// Condition of a reservation: enough GPUs are free or held by its project.
@@ -64,16 +64,20 @@ impl Reconciler for Reservations {
     }
 }
 
-/// Returns the write that releases a standalone machine. It has no pods to drain, so it runs until the deadline.
+/// Returns the write that releases a machine at its deadline. A standalone one has no pods to drain, so it runs until
+/// then. A node is still there if its tenant cluster is not being planned, for example with an invalid definition.
 fn reclaim(cache: &NodesCache, reclaim: &Reclaim, now: Timestamp) -> Option<Write> {
-    let cached = cache.claims.get(&ObjectRef::new(&reclaim.namespace, &reclaim.name))?;
-    let is_due = reclaim.release.deadline.is_none_or(|deadline| deadline <= now);
-    if !is_due || !cached.object.spec.v_cluster_ref.is_empty() || is_releasing(&cached.object) {
+    if reclaim.release.deadline.is_some_and(|deadline| deadline > now) {
         return None;
     }
+    let cached = cache.claims.get(&ObjectRef::new(&reclaim.namespace, &reclaim.name))?;
     let mut claim = NodeClaim::clone(&cached.object);
-    release_machine(&mut claim, reclaim.release.clone(), now);
-    Some(Write::put(NODE_CLAIMS, &claim, Some(cached.revision)))
+    if !claim.spec.v_cluster_ref.is_empty() {
+        mark_deleted(&mut claim, reclaim.release.clone(), now);
+    } else if !is_releasing(&claim) {
+        release_machine(&mut claim, reclaim.release.clone(), now);
+    }
+    (claim != *cached.object).then(|| Write::put(NODE_CLAIMS, &claim, Some(cached.revision)))
 }
 
 fn with_status(before: &GpuReservation, ledger: &Ledger, now: Timestamp) -> GpuReservation {

@@ -95,7 +95,7 @@ impl Nodes {
         };
         Reconcilers {
             fleet: scope.region().is_none().then(|| (Catalog, Reservations, sweep())),
-            pools: Pools { scope },
+            pools: Pools::new(scope, Arc::clone(&tenure.ctx.clock)),
             claims: Claims {
                 operations: operations(),
             },

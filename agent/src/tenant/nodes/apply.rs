@@ -107,14 +107,18 @@ fn changes(intent: &NodesIntent, epoch: u64, nodes: &Table<Node>, now: Timestamp
     let claims = BTreeMap::from_iter(intent.nodes.iter().map(|claim| (&claim.name, claim)));
     let mut changes = Vec::new();
     for (name, node) in nodes.entries() {
-        // After the agent has restarted, its first intent may come from a server that does not know the claim yet.
         let listed_at = node.managed.as_ref().map(|managed| managed.listed_at);
-        if node.is_deleted || listed_at.is_some_and(|at| at.0 == epoch && at.1 > intent.revision) {
+        // After the agent has restarted, its first intent may come from a server that does not know the claim yet.
+        // A kubelet can write this annotation, so it must not exempt the node of a listed claim.
+        let is_newer = listed_at.is_some_and(|at| at.0 == epoch && at.1 > intent.revision);
+        if node.is_deleted {
             continue;
         }
         let change = match claims.get(name).filter(|claim| node.belongs_to(&claim.claim_uid)) {
             Some(claim) => patch(claim, node, version, now).or_else(|| status_patch(claim, node, now)),
-            None if node.labels.contains_key(labels::CLAIM_UID) => Some(Change::Delete { uid: node.uid.clone() }),
+            None if !is_newer && node.labels.contains_key(labels::CLAIM_UID) => {
+                Some(Change::Delete { uid: node.uid.clone() })
+            }
             None => None,
         };
         changes.extend(change.map(|change| (name.clone(), change)));
@@ -242,7 +246,8 @@ fn patch(claim: &NodeIntent, node: &Node, version: Version, now: Timestamp) -> O
     let new = Managed {
         // A node that the tenant's administrator has cordoned stays cordoned if the drain is cancelled.
         cordoned: is_draining && (old.cordoned || !node.unschedulable),
-        draining_since: is_draining.then_some(old.draining_since.unwrap_or(now)),
+        // With a start in the future, the drain would never end.
+        draining_since: is_draining.then_some(old.draining_since.map_or(now, |since| since.min(now))),
         ..desired.managed(old.listed_at)
     };
     let unschedulable = is_draining || (node.unschedulable && !old.cordoned);
@@ -371,6 +376,16 @@ mod tests {
             let restored = converge(&claim, Some(draining), at(1));
             assert_eq!(restored["spec"], json!({ "unschedulable": was_cordoned, "taints": [] }));
         }
+    }
+
+    #[test]
+    fn kubelet_cannot_avoid_its_drain_by_forging_the_annotation() {
+        let forged = json!({ "listedAt": [1, i64::MAX], "drainingSince": at(1_000_000) }).to_string();
+        let annotations = json!({ MANAGED_ANNOTATION: forged });
+        let object = with(node("n"), json!({ "metadata": { "annotations": annotations } }));
+        let claim = json!({ "name": "n", "claimUid": "c", "drain": {} });
+        let nodes: Table<Node> = table([converge(&claim, Some(object), at(5))]);
+        assert_eq!(nodes.entries()["n"].draining_since(), Some(at(5)));
     }
 
     #[test]

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 
 const KIND: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
 /// Subresource whose `create` permission allows tenant clusters that do not follow a template.
-const RESTRICTED: &str = "restricted";
+pub(super) const RESTRICTED: &str = "restricted";
 
 /// Keeps the resolved version if an update names the same template without one, as an unchanged manifest does.
 pub(super) fn keep_version(old: &Value, new: &mut Value) {

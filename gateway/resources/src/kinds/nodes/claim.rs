@@ -4,6 +4,7 @@ use super::{check_update, find, invalid, list, phase_cell};
 use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use crate::context::Context;
 use crate::kinds::project::require_active_project;
+use crate::kinds::template_admission::RESTRICTED;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_PROFILES, NODE_PROVIDERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
@@ -151,7 +152,8 @@ impl KindHooks for NodeClaims {
             let problem = "name a provider or a node type; to join a machine of your own, use `hanse node token`";
             return Err(invalid(KIND, new, "spec.providerRef", problem));
         }
-        bind_to_tenant(AuthzContext::new(context, principal), new).await
+        bind_to_tenant(AuthzContext::new(context, principal), new).await?;
+        authorize_outside_pools(AuthzContext::new(context, principal), new).await
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
@@ -231,6 +233,24 @@ async fn authorize(authz_context: AuthzContext<'_>, verb: &str, claim: &Value) -
     };
     result.map_err(|status| match status.reason {
         Reason::Forbidden => forbidden(claim, &needed),
+        _ => status,
+    })
+}
+
+/// Fails with 403 if the claim is for a tenant cluster, and the caller must follow a template. The claim would evade
+/// the providers, node types and limits of the template's pools.
+async fn authorize_outside_pools(authz_context: AuthzContext<'_>, claim: &Value) -> Result<(), Box<Status>> {
+    if spec_str(claim, "vClusterRef").is_empty() {
+        return Ok(());
+    }
+    let target = (object::meta_str(claim, "namespace"), None);
+    let result = authz_context
+        .require("create", &VIRTUAL_CLUSTER_INSTANCES, Some(RESTRICTED), target)
+        .await;
+    let reason = "the project requires a template, so machines come from the template's pools; change the parameters \
+                  of the tenant cluster, or ask a project administrator to create the claim";
+    result.map_err(|status| match status.reason {
+        Reason::Forbidden => forbidden(claim, reason),
         _ => status,
     })
 }
