@@ -406,7 +406,7 @@ async fn node_token_creates_one_claim_for_the_owner_only() {
     fixture
         .put(&SERVERS, "", "eu-1", json!({ "tunnel": "hanse.example:4433" }))
         .await;
-    let request = json!({ "spec": { "nodeName": "desk", "nodeLabels": { "room": "4" } } });
+    let request = json!({ "spec": { "nodeName": "desk", "nodeLabels": { "rack": "4" } } });
     user(&fixture, "eve").await.post(&path, &request).await.fails(403);
     bob.get(&path).await.fails(405);
     assert_invalid(
@@ -425,7 +425,7 @@ async fn node_token_creates_one_claim_for_the_owner_only() {
     let claim = bob.get(&format!("{CLAIMS}/desk")).await.ok();
     assert_eq!(
         claim["spec"],
-        json!({ "vClusterRef": "train", "nodeLabels": { "room": "4" } })
+        json!({ "vClusterRef": "train", "nodeLabels": { "rack": "4" } })
     );
     assert!(command.contains(claim["metadata"]["uid"].as_str().unwrap()));
     bob.post(&path, &request).await.fails(409);

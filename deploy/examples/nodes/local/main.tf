@@ -14,7 +14,7 @@ locals {
 }
 
 # A resource of its own, because OpenTofu runs no destroy provisioner for a resource whose creation has failed.
-resource "terraform_data" "removal" {
+resource "terraform_data" "cleanup" {
   input = local.node
 
   provisioner "local-exec" {
@@ -25,7 +25,7 @@ resource "terraform_data" "removal" {
 }
 
 resource "terraform_data" "node" {
-  depends_on = [terraform_data.removal]
+  depends_on = [terraform_data.cleanup]
 
   provisioner "local-exec" {
     command     = "printf '%s' \"$USER_DATA\" | \"$LOCAL_NODE_SCRIPT\" start \"$LOCAL_NODE_ID\""
