@@ -322,6 +322,733 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
+        /** @description A request for one machine, and the record that it exists. Deleting it drains its node and releases the machine. Creating or deleting one requires `update` on its tenant cluster, or for a standalone machine the same verb on `nodeclaims/standalone`. */
+        "sh.loft.management.v1.NodeClaim": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description The request. It cannot be changed, except for `displayName`. */
+            spec?: {
+                /** @description Resources that the machine must have at least. */
+                desiredCapacity?: {
+                    [key: string]: string;
+                };
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description Labels of the node. */
+                nodeLabels?: {
+                    [key: string]: string;
+                };
+                /** @description Name of the NodeProfile. */
+                profileRef?: string;
+                /** @description Properties that are passed to the provider as data. */
+                properties?: {
+                    [key: string]: string;
+                };
+                /** @description Name of the NodeProvider. Empty for a machine of the user's own, which joins with a token. */
+                providerRef?: string;
+                /** @description Requirements on the properties of the node type. */
+                requirements?: {
+                    /** @description Name of the label. */
+                    key?: string;
+                    /**
+                     * @description Relation to the values. The default is `In`.
+                     * @enum {string}
+                     */
+                    operator?: "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt";
+                    /** @description Values to compare with. */
+                    values?: string[];
+                }[];
+                /** @description Taints that the node registers with. */
+                startupTaints?: {
+                    /**
+                     * @description Effect. The default is `NoSchedule`.
+                     * @enum {string}
+                     */
+                    effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
+                    /** @description Key. */
+                    key?: string;
+                    /** @description Value. */
+                    value?: string;
+                }[];
+                /** @description Taints of the node. */
+                taints?: {
+                    /**
+                     * @description Effect. The default is `NoSchedule`.
+                     * @enum {string}
+                     */
+                    effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
+                    /** @description Key. */
+                    key?: string;
+                    /** @description Value. */
+                    value?: string;
+                }[];
+                /** @description Name of the NodeType. If it is empty, the cheapest type that meets the requirements is chosen. */
+                typeRef?: string;
+                /** @description Name of the tenant cluster that the machine joins. Empty for a standalone machine. */
+                vClusterRef?: string;
+            };
+            /** @description Observed state of a node claim. Only controllers write it. */
+            status?: {
+                /** @description Addresses of the machine. */
+                addresses?: string[];
+                /** @description What it holds. Quotas and reservations count it until the claim is gone. */
+                allocation?: {
+                    /** @description Capacity without the overhead. */
+                    allocatable?: {
+                        [key: string]: string;
+                    };
+                    /** @description Cost of the machine. */
+                    cost?: number;
+                    /** @description Model of its GPUs. Empty if it has none. */
+                    gpuModel?: string;
+                    /** @description Number of its GPUs. */
+                    gpus?: number;
+                    /** @description Name of the NodeType. */
+                    nodeType?: string;
+                    /** @description Its properties. */
+                    properties?: {
+                        [key: string]: string;
+                    };
+                    /** @description Region of the machine: that of its type, or else that of its tenant cluster. */
+                    region?: string;
+                    /** @description Capacity of the machine. */
+                    resources?: {
+                        [key: string]: string;
+                    };
+                };
+                /** @description Number of times that the current operation of the provider has failed. */
+                attempts?: number;
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description Region whose coordinator manages the claim. It stays the same if the tenant cluster moves. Empty for the fleet. */
+                coordinator?: string;
+                /** @description UID of the NodeEnvironment that the machine is in. The environment is not released before the machine. */
+                environmentUID?: string;
+                /** @description The gang that it was created for, as `namespace/name`. */
+                gang?: string;
+                /** @description What the claim waits for or why it failed, and what would help. */
+                message?: string;
+                /** @description Number of the pending pods that it was created for, by the ID of their shape. */
+                nominated?: {
+                    [key: string]: number;
+                };
+                /** @description `Pending`, `Provisioning`, `Joining`, `Available`, `Draining`, `Releasing` or `Failed`. */
+                phase?: string;
+                /** @description Name of the pool that created the claim. Empty if a user did. */
+                pool?: string;
+                /** @description The provider's ID of the machine. */
+                providerID?: string;
+                /** @description Why a controller deleted the claim. */
+                release?: {
+                    /**
+                     * Format: date-time
+                     * @description Time after which pods are deleted despite disruption budgets and annotations.
+                     */
+                    deadline?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * @description `Empty`, `Underutilized`, `Drifted`, `ScaledDown`, `Unhealthy`, `GangTimeout`, `Reserved`, `NoCapacity`,
+                     *     `Interrupted`, `LaunchFailed`, `NotJoined`, `TenantAsleep` or `TenantDeleted`.
+                     */
+                    reason?: string;
+                };
+                /** @description GPUs that the pods on its node request. */
+                requested?: {
+                    [key: string]: string;
+                };
+                /**
+                 * Format: date-time
+                 * @description Time at which `requested` last changed.
+                 */
+                requestedAt?: string;
+                /**
+                 * Format: date-time
+                 * @description Time of the next attempt.
+                 */
+                retryAt?: string;
+                /** @description UID of the tenant cluster. A claim never joins another one of the same name. */
+                tenantUID?: string;
+            };
+        };
+        /** @description Infrastructure, such as a network, that the machines of one tenant cluster and provider share. The server creates it for the first claim that needs it. It cannot be deleted while such claims exist. */
+        "sh.loft.management.v1.NodeEnvironment": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Description of a node environment. */
+            spec?: {
+                /** @description Properties that are passed to the provider as data. */
+                properties?: {
+                    [key: string]: string;
+                };
+                /** @description Name of the NodeProvider. */
+                providerRef?: string;
+                /** @description Name of the tenant cluster. Empty for the project's standalone machines. */
+                vClusterRef?: string;
+            };
+            /** @description Observed state of a node environment. */
+            status?: {
+                /** @description Number of times that the current operation of the provider has failed. */
+                attempts?: number;
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description Region whose coordinator manages the environment. Empty for the fleet. */
+                coordinator?: string;
+                /** @description What it waits for or why it failed. */
+                message?: string;
+                /** @description `Pending`, `Available`, `Releasing` or `Failed`. */
+                phase?: string;
+                /**
+                 * Format: date-time
+                 * @description Time of the next attempt.
+                 */
+                retryAt?: string;
+                /** @description UID of the tenant cluster. */
+                tenantUID?: string;
+            };
+        };
+        /** @description Labels, annotations and taints that nodes are kept in line with. It cannot be deleted while a claim uses it or a project has it as its default. */
+        "sh.loft.management.v1.NodeProfile": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Contents of a node profile. It takes precedence over a pool's settings. */
+            spec?: {
+                /** @description Human-readable description. */
+                description?: string;
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description Annotations of the nodes. */
+                nodeAnnotations?: {
+                    [key: string]: string;
+                };
+                /** @description Labels of the nodes. */
+                nodeLabels?: {
+                    [key: string]: string;
+                };
+                /** @description Taints that nodes register with, and that something inside the tenant cluster removes. */
+                startupTaints?: {
+                    /**
+                     * @description Effect. The default is `NoSchedule`.
+                     * @enum {string}
+                     */
+                    effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
+                    /** @description Key. */
+                    key?: string;
+                    /** @description Value. */
+                    value?: string;
+                }[];
+                /** @description Taints of the nodes. */
+                taints?: {
+                    /**
+                     * @description Effect. The default is `NoSchedule`.
+                     * @enum {string}
+                     */
+                    effect?: "NoSchedule" | "PreferNoSchedule" | "NoExecute";
+                    /** @description Key. */
+                    key?: string;
+                    /** @description Value. */
+                    value?: string;
+                }[];
+            };
+            /** @description Observed state. */
+            status?: Record<string, unknown>;
+        };
+        /** @description A source of machines, and the node types that it offers. Only administrators may create or change one, because its modules run on the servers. It cannot be deleted while it has claims or environments. */
+        "sh.loft.management.v1.NodeProvider": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state of a node provider. Exactly one kind of provider is set, and it cannot be changed. */
+            spec?: {
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description KubeVirt virtual machines in a connected cluster. */
+                kubeVirt?: {
+                    /** @description Where the virtual machines are created. It cannot be changed. */
+                    clusterRef?: {
+                        /** @description Name of the connected cluster. */
+                        cluster?: string;
+                        /** @description Namespace. */
+                        namespace?: string;
+                    };
+                    /** @description Its node types. */
+                    nodeTypes?: {
+                        /** @description For `metal3`: the hosts of this type. */
+                        bareMetalHosts?: {
+                            /** @description Selects BareMetalHosts. */
+                            selector?: {
+                                /** @description Labels that a host must have. */
+                                matchLabels?: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                        /**
+                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
+                         */
+                        cost?: number;
+                        /** @description Human-readable name. */
+                        displayName?: string;
+                        /** @description Maximum number of machines. Unset means no limit. */
+                        maxCapacity?: number;
+                        /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
+                        mergeVirtualMachineTemplate?: unknown;
+                        /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
+                        name?: string;
+                        /** @description For `terraform`: replaces the provider's module. */
+                        nodeTemplate?: {
+                            /** @description Location of the module. */
+                            git?: {
+                                /** @description Branch. */
+                                branch?: string;
+                                /** @description Commit. */
+                                commit?: string;
+                                /** @description URL of the repository. */
+                                repository?: string;
+                                /** @description Directory of the module. */
+                                subPath?: string;
+                                /** @description Tag. */
+                                tag?: string;
+                            };
+                            /** @description Source of the module. */
+                            inline?: string;
+                            /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                            timeout?: string;
+                        };
+                        /** @description Resources that pods cannot use. */
+                        overhead?: {
+                            /** @description Resources that are reserved for the kubelet and the container runtime. */
+                            kubeReserved?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Properties that selectors match. Nodes get them as labels. */
+                        properties?: {
+                            [key: string]: string;
+                        };
+                        /** @description Capacity of one machine. */
+                        resources?: {
+                            [key: string]: string;
+                        };
+                        /** @description For `kubeVirt`: replaces the provider's template. */
+                        virtualMachineTemplate?: unknown;
+                    }[];
+                    /** @description The `metadata` and `spec` of each VirtualMachine. */
+                    virtualMachineTemplate?: unknown;
+                };
+                /** @description Metal3 hosts in a connected cluster. */
+                metal3?: {
+                    /** @description Where the BareMetalHosts are. It cannot be changed. */
+                    clusterRef?: {
+                        /** @description Name of the connected cluster. */
+                        cluster?: string;
+                        /** @description Namespace. */
+                        namespace?: string;
+                    };
+                    /** @description Its node types. */
+                    nodeTypes?: {
+                        /** @description For `metal3`: the hosts of this type. */
+                        bareMetalHosts?: {
+                            /** @description Selects BareMetalHosts. */
+                            selector?: {
+                                /** @description Labels that a host must have. */
+                                matchLabels?: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                        /**
+                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
+                         */
+                        cost?: number;
+                        /** @description Human-readable name. */
+                        displayName?: string;
+                        /** @description Maximum number of machines. Unset means no limit. */
+                        maxCapacity?: number;
+                        /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
+                        mergeVirtualMachineTemplate?: unknown;
+                        /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
+                        name?: string;
+                        /** @description For `terraform`: replaces the provider's module. */
+                        nodeTemplate?: {
+                            /** @description Location of the module. */
+                            git?: {
+                                /** @description Branch. */
+                                branch?: string;
+                                /** @description Commit. */
+                                commit?: string;
+                                /** @description URL of the repository. */
+                                repository?: string;
+                                /** @description Directory of the module. */
+                                subPath?: string;
+                                /** @description Tag. */
+                                tag?: string;
+                            };
+                            /** @description Source of the module. */
+                            inline?: string;
+                            /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                            timeout?: string;
+                        };
+                        /** @description Resources that pods cannot use. */
+                        overhead?: {
+                            /** @description Resources that are reserved for the kubelet and the container runtime. */
+                            kubeReserved?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Properties that selectors match. Nodes get them as labels. */
+                        properties?: {
+                            [key: string]: string;
+                        };
+                        /** @description Capacity of one machine. */
+                        resources?: {
+                            [key: string]: string;
+                        };
+                        /** @description For `kubeVirt`: replaces the provider's template. */
+                        virtualMachineTemplate?: unknown;
+                    }[];
+                };
+                /** @description Properties that all of its node types inherit. */
+                properties?: {
+                    [key: string]: string;
+                };
+                /** @description Nodes without machines, which kwok runs. */
+                simulated?: {
+                    /** @description Names of the types for which it reports that it has no capacity. */
+                    exhaustedNodeTypes?: string[];
+                    /** @description Time between a node's registration and the appearance of its GPUs. */
+                    gpuStartupSeconds?: number;
+                    /** @description Its node types. */
+                    nodeTypes?: {
+                        /** @description For `metal3`: the hosts of this type. */
+                        bareMetalHosts?: {
+                            /** @description Selects BareMetalHosts. */
+                            selector?: {
+                                /** @description Labels that a host must have. */
+                                matchLabels?: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                        /**
+                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
+                         */
+                        cost?: number;
+                        /** @description Human-readable name. */
+                        displayName?: string;
+                        /** @description Maximum number of machines. Unset means no limit. */
+                        maxCapacity?: number;
+                        /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
+                        mergeVirtualMachineTemplate?: unknown;
+                        /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
+                        name?: string;
+                        /** @description For `terraform`: replaces the provider's module. */
+                        nodeTemplate?: {
+                            /** @description Location of the module. */
+                            git?: {
+                                /** @description Branch. */
+                                branch?: string;
+                                /** @description Commit. */
+                                commit?: string;
+                                /** @description URL of the repository. */
+                                repository?: string;
+                                /** @description Directory of the module. */
+                                subPath?: string;
+                                /** @description Tag. */
+                                tag?: string;
+                            };
+                            /** @description Source of the module. */
+                            inline?: string;
+                            /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                            timeout?: string;
+                        };
+                        /** @description Resources that pods cannot use. */
+                        overhead?: {
+                            /** @description Resources that are reserved for the kubelet and the container runtime. */
+                            kubeReserved?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Properties that selectors match. Nodes get them as labels. */
+                        properties?: {
+                            [key: string]: string;
+                        };
+                        /** @description Capacity of one machine. */
+                        resources?: {
+                            [key: string]: string;
+                        };
+                        /** @description For `kubeVirt`: replaces the provider's template. */
+                        virtualMachineTemplate?: unknown;
+                    }[];
+                    /** @description Time that it takes to create a machine. */
+                    provisioningSeconds?: number;
+                };
+                /** @description Machines that an OpenTofu module creates. */
+                terraform?: {
+                    /** @description Name of a SharedSecret whose keys become environment variables of OpenTofu. */
+                    credentialsSecret?: string;
+                    /** @description Modules for what the machines of one tenant cluster share. */
+                    nodeEnvironmentTemplate?: {
+                        /** @description The module that creates shared infrastructure, such as a network. */
+                        infrastructure?: {
+                            /** @description Location of the module. */
+                            git?: {
+                                /** @description Branch. */
+                                branch?: string;
+                                /** @description Commit. */
+                                commit?: string;
+                                /** @description URL of the repository. */
+                                repository?: string;
+                                /** @description Directory of the module. */
+                                subPath?: string;
+                                /** @description Tag. */
+                                tag?: string;
+                            };
+                            /** @description Source of the module. */
+                            inline?: string;
+                            /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                            timeout?: string;
+                        };
+                    };
+                    /** @description The module that creates one machine. */
+                    nodeTemplate?: {
+                        /** @description Location of the module. */
+                        git?: {
+                            /** @description Branch. */
+                            branch?: string;
+                            /** @description Commit. */
+                            commit?: string;
+                            /** @description URL of the repository. */
+                            repository?: string;
+                            /** @description Directory of the module. */
+                            subPath?: string;
+                            /** @description Tag. */
+                            tag?: string;
+                        };
+                        /** @description Source of the module. */
+                        inline?: string;
+                        /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                        timeout?: string;
+                    };
+                    /** @description Its node types. */
+                    nodeTypes?: {
+                        /** @description For `metal3`: the hosts of this type. */
+                        bareMetalHosts?: {
+                            /** @description Selects BareMetalHosts. */
+                            selector?: {
+                                /** @description Labels that a host must have. */
+                                matchLabels?: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                        /**
+                         * @description Cost of one machine. The cheapest type that fits is chosen. By convention it is in thousandths of a US dollar
+                         *     per hour. The default is 10 per CPU, 2 per GB of memory and 10,000 per unit of any other resource.
+                         */
+                        cost?: number;
+                        /** @description Human-readable name. */
+                        displayName?: string;
+                        /** @description Maximum number of machines. Unset means no limit. */
+                        maxCapacity?: number;
+                        /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
+                        mergeVirtualMachineTemplate?: unknown;
+                        /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
+                        name?: string;
+                        /** @description For `terraform`: replaces the provider's module. */
+                        nodeTemplate?: {
+                            /** @description Location of the module. */
+                            git?: {
+                                /** @description Branch. */
+                                branch?: string;
+                                /** @description Commit. */
+                                commit?: string;
+                                /** @description URL of the repository. */
+                                repository?: string;
+                                /** @description Directory of the module. */
+                                subPath?: string;
+                                /** @description Tag. */
+                                tag?: string;
+                            };
+                            /** @description Source of the module. */
+                            inline?: string;
+                            /** @description Time limit of one run, such as `30m`. The default is `60m`. */
+                            timeout?: string;
+                        };
+                        /** @description Resources that pods cannot use. */
+                        overhead?: {
+                            /** @description Resources that are reserved for the kubelet and the container runtime. */
+                            kubeReserved?: {
+                                [key: string]: string;
+                            };
+                        };
+                        /** @description Properties that selectors match. Nodes get them as labels. */
+                        properties?: {
+                            [key: string]: string;
+                        };
+                        /** @description Capacity of one machine. */
+                        resources?: {
+                            [key: string]: string;
+                        };
+                        /** @description For `kubeVirt`: replaces the provider's template. */
+                        virtualMachineTemplate?: unknown;
+                    }[];
+                };
+            };
+            /** @description Observed state of a node provider. */
+            status?: {
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description `Pending`, `Available` or `Failed`. */
+                phase?: string;
+            };
+        };
+        /** @description One kind of machine, named `PROVIDER.TYPE`. To change it, change its NodeProvider. Members see the types that they may use in the subresource `nodetypes` of their project. */
+        "sh.loft.management.v1.NodeType": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Description of a node type, with all defaults applied. */
+            spec?: {
+                /** @description Cost of one machine, by convention in thousandths of a US dollar per hour. */
+                cost?: number;
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description Maximum number of machines. Unset means no limit. */
+                maxCapacity?: number;
+                /** @description Resources that pods cannot use. */
+                overhead?: {
+                    /** @description Resources that are reserved for the kubelet and the container runtime. */
+                    kubeReserved?: {
+                        [key: string]: string;
+                    };
+                };
+                /** @description Its own, inherited and built-in properties. Nodes get them as labels. */
+                properties?: {
+                    [key: string]: string;
+                };
+                /** @description Name of its NodeProvider. */
+                providerRef?: string;
+                /** @description Capacity of one machine, including `pods`. */
+                resources?: {
+                    [key: string]: string;
+                };
+            };
+            /** @description Observed state of a node type. */
+            status?: {
+                /** @description Numbers of machines. */
+                capacity?: {
+                    /** @description Number of claims. */
+                    claimed?: number;
+                    /** @description Maximum number. Unset means no limit. */
+                    total?: number;
+                };
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /**
+                 * Format: date-time
+                 * @description Time until which the type is not chosen, because its provider had no capacity.
+                 */
+                unavailableUntil?: string;
+            };
+        };
         /** @description An application that uses Hanse as its OpenID provider. Its secret is stored as a hash and never returned. */
         "sh.loft.management.v1.OIDCClient": {
             /** @description Group and version of this object. */
@@ -501,10 +1228,16 @@ export interface components {
                     /** @description Name of the cluster, or `*` for all clusters. */
                     name: string;
                 }[];
-                /** @description Node profiles that the project may use. Not supported in this version. */
-                allowedNodeProfiles?: unknown[];
-                /** @description Node types that the project may use. Not supported in this version. */
-                allowedNodeTypes?: unknown[];
+                /** @description Node profiles that the project may use. If the list is absent, it may use all. An empty list allows none. */
+                allowedNodeProfiles?: {
+                    /** @description An exact name, or a prefix that ends in `.*`, as in `aws.*`. */
+                    name?: string;
+                }[];
+                /** @description Node types that the project may use. If the list is absent, it may use all. An empty list allows none. */
+                allowedNodeTypes?: {
+                    /** @description An exact name, or a prefix that ends in `.*`, as in `aws.*`. */
+                    name?: string;
+                }[];
                 /** @description Runners that the project may use. Not supported in this version. */
                 allowedRunners?: unknown[];
                 /** @description Templates that the project's tenant clusters may be created from. An empty list allows none. */
@@ -520,7 +1253,7 @@ export interface components {
                 }[];
                 /** @description Integration with Argo CD. Not supported in this version. */
                 argoCD?: Record<string, unknown>;
-                /** @description Node profile for tenant clusters that do not specify one. Not supported in this version. */
+                /** @description Node profile of the pools and claims that name none. */
                 defaultNodeProfile?: string;
                 /** @description Human-readable description. */
                 description?: string;
@@ -550,7 +1283,10 @@ export interface components {
                 };
                 /** @description Limits on the number of tenant clusters and on what runs in them. */
                 quotas?: {
-                    /** @description Limits for all tenant clusters of the project together, such as `virtualclusterinstances` or `requests.cpu`. */
+                    /**
+                     * @description Limits for all tenant clusters of the project together, such as `virtualclusterinstances`, `requests.cpu`,
+                     *     `nodeclaims` or `gpu.hanse.dev/h100`.
+                     */
                     project?: {
                         [key: string]: string;
                     };
@@ -1432,6 +2168,62 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
+        /** @description GPUs of one model that are held for a project during a time window. It must fit beside the other reservations, can only shrink afterwards, and is deleted with its project. */
+        "dev.hanse.v1.GpuReservation": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description What is reserved. */
+            spec?: {
+                /**
+                 * Format: date-time
+                 * @description End of the window. It is required.
+                 */
+                end?: string;
+                /** @description Number of GPUs. */
+                gpus?: number;
+                /** @description GPU model, as in the property `hanse.dev/gpu-model` of node types. */
+                model?: string;
+                /** @description Name of the project. */
+                project?: string;
+                /**
+                 * Format: date-time
+                 * @description Start of the window. The default is the time of creation.
+                 */
+                start?: string;
+            };
+            /** @description Observed state of a reservation. */
+            status?: {
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description `Upcoming`, `Active` or `Ended`. */
+                phase?: string;
+                /** @description Number of the reserved GPUs that the project's claims hold. */
+                used?: number;
+            };
+        };
         /** @description Links an account at an identity provider to a user. Its name is derived from the issuer and subject. */
         "dev.hanse.v1.Identity": {
             /** @description Group and version of this object. */
@@ -1505,6 +2297,74 @@ export interface components {
             };
             /** @description Observed state. */
             status?: Record<string, unknown>;
+        };
+        /** @description The state of the node pools of the tenant cluster of the same name, and what its pending pods wait for. The pools are declared in `privateNodes.autoNodes` of its `vcluster.yaml`. */
+        "dev.hanse.v1.NodePoolSet": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state. */
+            spec?: Record<string, unknown>;
+            /** @description The result of the autoscaler's latest plan. */
+            status?: {
+                /** @description Pools and gangs for which no claim is created for a while, after failures. */
+                backoffs?: {
+                    /** @description Number of consecutive failures. */
+                    failures?: number;
+                    /** @description What is paused: `pool/<name>`, `gang/<namespace>/<name>` or `shape/<id>/<pods>`. */
+                    key?: string;
+                    /** @description The latest failure. */
+                    message?: string;
+                    /**
+                     * Format: date-time
+                     * @description End of the pause.
+                     */
+                    until?: string;
+                }[];
+                /** @description The state of each pool. */
+                pools?: {
+                    /** @description Total capacity of its claims. */
+                    capacity?: {
+                        [key: string]: string;
+                    };
+                    /** @description Its limits. */
+                    limits?: {
+                        [key: string]: string;
+                    };
+                    /** @description Human-readable explanation, with what would help. */
+                    message?: string;
+                    /** @description Name of the pool. */
+                    name?: string;
+                    /** @description Number of its claims. */
+                    nodes?: number;
+                    /** @description Name of its NodeProvider. */
+                    provider?: string;
+                    /** @description Desired number of nodes of a static pool. */
+                    quantity?: number;
+                    /** @description Number of its nodes that are initialized and healthy. */
+                    ready?: number;
+                    /** @description Machine-readable reason why it is not at its target, such as `RepairPaused`. Usually empty. */
+                    reason?: string;
+                }[];
+                /** @description Pending pods, and what they wait for. */
+                waiting?: {
+                    /** @description Number of pods. */
+                    count?: number;
+                    /** @description One of the pods, as `namespace/name`. */
+                    example?: string;
+                    /** @description True if they keep waiting unless something changes, and false if nodes are on their way. */
+                    isBlocked?: boolean;
+                    /** @description Why they wait, and what would help. */
+                    message?: string;
+                    /** @description Machine-readable reason, such as `NoNodeTypeFits` or `GpuQuotaExceeded`. */
+                    reason?: string;
+                    /** @description ID of the shape. */
+                    shape?: string;
+                }[];
+            };
         };
         /** @description A user's login at an OpenID client. Deleting it invalidates all tokens of that login. */
         "dev.hanse.v1.OidcGrant": {
