@@ -590,9 +590,9 @@ mod tests {
                 vec![Component::Kwok],
             ),
             (
-                "only private nodes, which may be simulated",
+                "only private nodes, for which kwok keeps running",
                 rendered(|i, _, _| (i.simulated_nodes, i.private_nodes) = (0, true)),
-                vec![],
+                vec![Component::ApiServer, Component::ControllerManager],
             ),
             ("exec", rendered(|_, f, _| f.exec_on_host = true), vec![Component::Kwok]),
             ("port of kwok", rendered(|_, _, p| p.kubelet = 1), vec![Component::Kwok]),
