@@ -224,7 +224,10 @@ fn pool_scales_a_real_node_from_zero_and_leaves_nothing_behind() -> Result<()> {
     )?;
     let proxy = "/api/v1/namespaces/default/pods/web/proxy";
     let server = journey.kubectl(TENANT, "config view --minify -o=jsonpath={.clusters[0].cluster.server}")?;
-    journey.wait_for(TENANT, &format!("get --raw {server}{proxy}/"), "hello from web")?;
+    // Only some versions of kubectl put the path of the server's URL before that of `--raw`.
+    let (origin, prefix) = server.split_at(server.find("/kubernetes/").context("the URL has no path")?);
+    let line = format!("get --server {origin} --raw {prefix}{proxy}/");
+    journey.wait_for(TENANT, &line, "hello from web")?;
     let service = json!({ "namespace": "default", "name": "web", "path": "/deny" });
     let bundle = logs.split_whitespace().nth(1);
     journey.check_webhook(&json!({ "service": service, "caBundle": bundle }), "denied by a pod")?;

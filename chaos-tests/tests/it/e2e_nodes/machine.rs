@@ -2,8 +2,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::fs::{self, File};
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
@@ -67,18 +68,24 @@ fn parents() -> BTreeMap<u32, u32> {
     entries("/proc").iter().filter_map(parse).collect()
 }
 
-/// Returns the namespaces of a process, such as `net:[4026531840]`.
-fn namespaces(pid: u32) -> Vec<PathBuf> {
-    let links = ["mnt", "net", "pid", "uts", "ipc"].map(|kind| fs::read_link(format!("/proc/{pid}/ns/{kind}")));
-    links.into_iter().flatten().collect()
+/// Opens the namespaces of a process, and returns them by their inode numbers.
+fn namespaces(pid: u32) -> BTreeMap<u64, File> {
+    let open = |kind: &str| {
+        let file = File::open(format!("/proc/{pid}/ns/{kind}")).ok()?;
+        Some((file.metadata().ok()?.ino(), file))
+    };
+    ["mnt", "net", "pid", "uts", "ipc"]
+        .into_iter()
+        .filter_map(open)
+        .collect()
 }
 
 /// The nodes of one test. Dropping it prints the logs of those that remain, and removes them.
 pub struct Machine {
     state: TempDir,
     before: BTreeSet<String>,
-    /// The namespaces of the nodes and their pods.
-    namespaces: BTreeSet<PathBuf>,
+    /// The namespaces of the nodes and their pods. They stay open, or unrelated namespaces would get their numbers.
+    namespaces: BTreeMap<u64, File>,
 }
 
 impl Machine {
@@ -87,7 +94,7 @@ impl Machine {
         Ok(Self {
             state: tempfile::Builder::new().prefix("hanse-nodes-").tempdir()?,
             before: snapshot()?,
-            namespaces: BTreeSet::new(),
+            namespaces: BTreeMap::new(),
         })
     }
 
@@ -136,9 +143,9 @@ impl Machine {
         let now = snapshot()?;
         let changed = Vec::from_iter(now.symmetric_difference(&self.before));
         ensure!(changed.is_empty(), "the machine has changed: {changed:#?}");
-        // A namespace lasts only while a process, a mount or an interface refers to it.
+        // A namespace lasts only while a process, a mount or an open file refers to it.
         let mut processes = parents();
-        processes.retain(|pid, _| namespaces(*pid).iter().any(|link| self.namespaces.contains(link)));
+        processes.retain(|pid, _| namespaces(*pid).keys().any(|inode| self.namespaces.contains_key(inode)));
         ensure!(processes.is_empty(), "processes remain: {:?}", processes.keys());
         let files = entries(self.state());
         ensure!(files.is_empty(), "files remain: {files:?}");
