@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt};
 use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
-    NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, PROJECTS, PROVIDER_RECORDS,
+    NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS,
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::nodes::intent::NodesIntent;
-use hanse_api::resources::NodeClaim;
+use hanse_api::resources::{NodeClaim, NodeType};
 use hanse_controller::ObjectRef;
 use hanse_nodes::{CallError, Caller};
 use hanse_runtime::clock::Clock;
@@ -314,6 +314,26 @@ async fn type_without_capacity_falls_back_to_the_next() {
     world.tenant("eu").pods = 1;
     world.until_running(1).await;
     assert_eq!(world.created(), ["dear"]);
+}
+
+#[tokio::test]
+async fn missing_capacity_for_a_members_properties_pauses_the_type_only_for_that_project() {
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    let values = VALUES.replace("provider: dc", "provider: dc\n    properties: {zone: sold-out}");
+    let set_values = |vci: &mut Value| vci["spec"]["template"]["helmRelease"]["values"] = json!(values);
+    world
+        .edit(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("eu"), set_values)
+        .await;
+    world.advance(2).await;
+    world.sim.cloud.0.lock().exhausted.insert("cheap".into());
+    world.tenant("eu").pods = 1;
+    world.until_running(1).await;
+    assert_eq!(world.created(), ["dear"]);
+    let key = ObjectRef::cluster_scoped("dc.cheap").key(NODE_TYPES);
+    let stored = world.sim.objects.get(&key).await.unwrap().unwrap();
+    let status = serde_json::from_slice::<NodeType>(&stored.value).unwrap().status;
+    assert!(status.unavailable_for("default").is_some());
+    assert_eq!(status.unavailable_for("other"), None);
 }
 
 #[tokio::test]

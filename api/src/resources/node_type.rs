@@ -6,6 +6,7 @@ use crate::nodes::{Labels, ResourceList};
 use crate::time::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A node type, named `<provider>.<type>`.
 pub type NodeType = Object<NodeTypeSpec, NodeTypeStatus>;
@@ -47,10 +48,28 @@ pub struct NodeTypeStatus {
     /// Time until which the type is not chosen, because its provider had no capacity.
     #[serde(skip_serializing_if = "is_default")]
     pub unavailable_until: Option<Timestamp>,
+    /// The same time for single projects. If a claim with properties of its own finds no capacity, those properties may
+    /// be the cause, so other projects are not affected.
+    #[serde(skip_serializing_if = "is_default")]
+    pub unavailable_for_projects: BTreeMap<String, Timestamp>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+impl NodeTypeStatus {
+    /// Returns the time until which `project` cannot have this type. It may be in the past.
+    pub fn unavailable_for(&self, project: &str) -> Option<Timestamp> {
+        let own = self.unavailable_for_projects.get(project).copied();
+        own.max(self.unavailable_until)
+    }
+
+    /// Returns the times at which the type becomes available again, to any project.
+    pub fn pause_ends(&self) -> impl Iterator<Item = Timestamp> {
+        let of_projects = self.unavailable_for_projects.values().copied();
+        of_projects.chain(self.unavailable_until)
+    }
 }
 
 /// Numbers of machines of a type.

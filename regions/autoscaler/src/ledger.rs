@@ -199,7 +199,7 @@ impl Ledger {
         for (model, supply) in Supply::by_model(types) {
             ledger.models.entry(model).or_default().supply = supply;
         }
-        let mut changes = Vec::from_iter(types.iter().filter_map(|t| t.status.unavailable_until));
+        let mut changes = Vec::from_iter(types.iter().flat_map(|t| t.status.pause_ends()));
         for reservation in reservations.iter().filter(|r| r.metadata.deletion_timestamp.is_none()) {
             let (spec, window) = (&reservation.spec, Window::of(reservation, now));
             changes.extend([window.effective, window.start, window.end]);
@@ -330,7 +330,7 @@ impl Ledger {
             });
         }
         limits.extend(self.reservation_limit(project_name, machine));
-        if node_type.status.unavailable_until.is_some_and(|until| until > self.now) {
+        if node_type.status.unavailable_for(project_name) > Some(self.now) {
             let message = format!(
                 "the provider has no capacity for node type {name}; wait for the next attempt, or allow other node \
                  types"

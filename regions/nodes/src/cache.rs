@@ -214,7 +214,8 @@ impl NodesCache {
             }
             k if k == NODE_TYPES => {
                 let provider = split_type_name(&key.name).map_or("", |(provider, _)| provider);
-                match set(&mut self.types, event, |t| (t.spec.clone(), t.status.unavailable_until)) {
+                let relevant = |t: &NodeType| (t.spec.clone(), Vec::from_iter(t.status.pause_ends()));
+                match set(&mut self.types, event, relevant) {
                     true => vec![Change::All],
                     false => vec![Change::TypeStatus(provider.to_owned())],
                 }

@@ -63,7 +63,7 @@ impl Reconciler for Catalog {
                 writes.extend(is_changed.then(|| Write::put(NODE_PROVIDERS, &next, Some(cached.revision))));
             }
             let own_types = all(&cache.types).into_iter().filter(|t| t.spec.provider_ref == *name);
-            let pauses = own_types.filter_map(|t| t.status.unavailable_until);
+            let pauses = own_types.flat_map(|t| t.status.pause_ends());
             let mut plan = Plan::converged().with_requeue(pauses.filter(|until| *until > now).min());
             for batch in writes.chunks(MAX_WRITES) {
                 plan = plan.then("the provider or its claims have changed", batch.to_vec());
@@ -110,6 +110,7 @@ fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
     let (total, claimed) = (spec.max_capacity, ledger.claimed(&metadata.name));
     status.capacity = NodeTypeCapacity { total, claimed };
     status.unavailable_until = status.unavailable_until.filter(|until| *until > now);
+    status.unavailable_for_projects.retain(|_, until| *until > now);
     let (reason, message) = match status.unavailable_until {
         Some(_) => (
             "ProviderExhausted",

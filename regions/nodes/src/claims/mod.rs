@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_TYPES};
+use hanse_api::name::project_of_namespace;
 use hanse_api::resources::node_claim::{Allocation, FINALIZER};
 use hanse_api::resources::{NodeClaim, NodeEnvironment, NodeType};
 use hanse_api::{ObjectMeta, Timestamp};
@@ -25,6 +26,8 @@ use lifecycle::{Decision, Environment, Inputs, Node};
 
 /// Time for which a node type is not chosen after its provider had no capacity. It is Karpenter's.
 const UNAVAILABLE_PERIOD: Duration = Duration::from_secs(180);
+/// Number of projects for which a node type can be unavailable, before it is unavailable for all.
+const MAX_PAUSED_PROJECTS: usize = 64;
 
 /// Reconciler of the claims of one scope.
 pub struct Claims {
@@ -239,13 +242,28 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
         writes.push(Write::require(key, environment.revision));
     }
     if let Some(cached) = (decision.exhausted_type.as_ref()).and_then(|name| cache.types.get_by_name(name))
-        && cached.object.status.unavailable_until.is_none_or(|until| until <= now)
+        && let Some(node_type) = paused(&cached.object, after, now)
     {
-        let mut node_type = NodeType::clone(&cached.object);
-        node_type.status.unavailable_until = Some(now.plus(UNAVAILABLE_PERIOD));
         writes.push(Write::put(NODE_TYPES, &node_type, Some(cached.revision)));
     }
     writes
+}
+
+/// Returns a node type as it is after its provider had no capacity for `claim`, or `None` if it is paused already.
+fn paused(before: &NodeType, claim: &NodeClaim, now: Timestamp) -> Option<NodeType> {
+    let project = project_of_namespace(claim.metadata.namespace.as_deref()?)?;
+    if before.status.unavailable_for(project) > Some(now) {
+        return None;
+    }
+    let (mut node_type, until) = (before.clone(), now.plus(UNAVAILABLE_PERIOD));
+    let status = &mut node_type.status;
+    // A member who names a zone that is sold out must not close the type for other projects.
+    if claim.spec.properties.is_empty() || status.unavailable_for_projects.len() >= MAX_PAUSED_PROJECTS {
+        status.unavailable_until = Some(until);
+    } else {
+        status.unavailable_for_projects.insert(project.to_owned(), until);
+    }
+    Some(node_type)
 }
 
 /// Returns the environment for the first claim of a tenant cluster and provider. It has that claim's properties.

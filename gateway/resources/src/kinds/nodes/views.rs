@@ -60,6 +60,11 @@ pub(crate) async fn project_node_types(backend: &Backend, name: &str) -> Result<
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
     let mut types: Vec<NodeType> = list(backend, &NODE_TYPES, None).await?;
     types.retain(|node_type| project.spec.allows_node_type(&node_type.metadata.name));
+    for NodeType { status, .. } in &mut types {
+        // Members do not learn the names of other projects.
+        status.unavailable_until = status.unavailable_for(name);
+        status.unavailable_for_projects.clear();
+    }
     let mut profiles: Vec<NodeProfile> = list(backend, &NODE_PROFILES, None).await?;
     profiles.retain(|profile| project.spec.allows_node_profile(&profile.metadata.name));
     for profile in &mut profiles {
