@@ -49,8 +49,15 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
             .with_hint("pass --template, --template-version, --set, --unset, --params, --values or --sync"));
     }
     let management = app.management()?;
-    if !write(&management, args).await? {
+    let Some(old) = write(&management, args).await? else {
         return app.output.line(&format!("{} unchanged", args.name));
+    };
+    let template = text(&old, "/spec/templateRef/name");
+    if definition.values.is_some() && !template.is_empty() {
+        app.output.note(&format!(
+            "{} no longer uses the template {template}; the file replaces all of its settings and node pools",
+            args.name
+        ));
     }
     if !args.no_wait && definition.values.is_some() {
         let step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
@@ -64,8 +71,8 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     app.output.line(&format!("{} updated", args.name))
 }
 
-/// Writes the change. Returns false if there is none.
-async fn write(management: &ManagementClient, args: &UpdateArgs) -> Result<bool> {
+/// Writes the change. Returns the tenant cluster as it was before, or `None` if there is no change.
+async fn write(management: &ManagementClient, args: &UpdateArgs) -> Result<Option<Value>> {
     let (name, project) = (&args.name, &args.project.project);
     let namespace = project_namespace(project);
     let mut attempts = 0;
@@ -82,14 +89,14 @@ async fn write(management: &ManagementClient, args: &UpdateArgs) -> Result<bool>
             new["spec"]["templateRef"]["syncOnce"] = true.into();
         }
         if new == old {
-            return Ok(false);
+            return Ok(None);
         }
         match management
             .replace(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name, &new)
             .await
         {
             Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_ATTEMPTS => {}
-            result => return result.map(|()| true),
+            result => return result.map(|()| Some(old)),
         }
     }
 }

@@ -57,6 +57,25 @@ fn watch_of_an_idle_tenant_lasts_until_its_timeout() {
     user.log_in(&server);
     let run = user.run(&["nodes", "train", "--watch", "--timeout", "1s"]);
     assert_eq!(run.code, 124, "{run:?}");
+    assert!(run.err.contains("no nodes and no pods"), "{run:?}");
+}
+
+#[test]
+fn values_that_replace_a_template_are_pointed_out() {
+    let tenant = json!({ "metadata": { "name": "train" }, "spec": { "templateRef": { "name": "gpu" } } });
+    let (user, server) = (User::new(), Server::start(move |_, _, _| (200, tenant.to_string())));
+    user.log_in(&server);
+    let values = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(values.path(), "privateNodes: {enabled: true}").unwrap();
+    let run = user.run(&[
+        "update",
+        "train",
+        "--no-wait",
+        "--values",
+        values.path().to_str().unwrap(),
+    ]);
+    assert_eq!(run.code, 0, "{run:?}");
+    assert!(run.err.contains("no longer uses the template gpu"), "{run:?}");
 }
 
 #[test]

@@ -157,6 +157,7 @@ async fn claims_stay_within_what_the_project_and_the_provider_allow() {
     for (changes, field) in [
         (json!({ "vClusterRef": "plain" }), "spec.vClusterRef"),
         (json!({ "typeRef": "" }), "spec.providerRef"),
+        (json!({ "typeRef": "h100" }), "spec.typeRef"),
         (json!({ "typeRef": "other.h100" }), "spec.providerRef"),
         (json!({ "typeRef": "simulated.t4" }), "spec.typeRef"),
         (json!({ "profileRef": "missing" }), "spec.profileRef"),

@@ -47,7 +47,7 @@ pub fn choose_type(
         spec.requirements.iter().all(|r| r.matches(&t.spec.properties))
     })?;
     let desired = &spec.desired_capacity;
-    let problem = "has the resources in spec.desiredCapacity; ask for less";
+    let problem = "has the resources in spec.desiredCapacity; check their names, or ask for less";
     narrow("NoNodeTypeFits", problem, &|t| {
         desired
             .keys()

@@ -352,7 +352,7 @@ impl Ledger {
             };
             let message = format!(
                 "more nodes would exceed the quota {key}={quota} of project {name}; release other nodes, or ask an \
-                 administrator to raise it in spec.quotas.project"
+                 administrator to raise it with `hanse quota set`"
             );
             limits.push(Limit {
                 key: format!("quota/{key}"),

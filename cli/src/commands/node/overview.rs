@@ -28,8 +28,8 @@ pub(super) struct Entry {
     pub(super) subject: String,
     pub(super) state: String,
     pub(super) detail: String,
-    /// The state to report once the subject is no longer listed.
-    final_state: &'static str,
+    /// The state to report once the subject is no longer listed, if that is news.
+    final_state: Option<&'static str>,
 }
 
 impl Overview {
@@ -49,8 +49,13 @@ impl Overview {
 
     /// Returns true if there is no node, and neither a pod nor a static pool waits for one.
     pub(super) fn is_idle(&self) -> bool {
+        self.claims.is_empty() && self.waiting.is_empty() && !self.has_static_nodes()
+    }
+
+    /// Returns true if a static pool keeps at least one node.
+    pub(super) fn has_static_nodes(&self) -> bool {
         let wants_nodes = |pool: &PoolStatus| pool.quantity.is_some_and(|quantity| quantity > 0);
-        self.claims.is_empty() && self.waiting.is_empty() && !self.pools.iter().any(wants_nodes)
+        self.pools.iter().any(wants_nodes)
     }
 
     /// Renders a table each for the pools, the claims and the pending pods, if there are any.
@@ -77,10 +82,12 @@ impl Overview {
         let changed = new.iter().filter(|(key, entry)| old.get(*key) != Some(*entry));
         let mut changes = Vec::from_iter(changed.map(|(_, entry)| entry.clone()));
         let gone = old.into_iter().filter(|(key, _)| !new.contains_key(key));
-        changes.extend(gone.map(|(_, entry)| Entry {
-            state: entry.final_state.to_owned(),
-            detail: String::new(),
-            ..entry
+        changes.extend(gone.filter_map(|(_, entry)| {
+            Some(Entry {
+                state: entry.final_state?.to_owned(),
+                detail: String::new(),
+                ..entry
+            })
         }));
         changes
     }
@@ -97,7 +104,8 @@ impl Overview {
                 subject: format!("pod/{}", pods.example),
                 state: if pods.is_blocked { "Blocked" } else { "Pending" }.to_owned(),
                 detail: tables::join(&[&others, &pods.reason, &pods.message], ": "),
-                final_state: "NotPending",
+                // Pods that leave the list may have been scheduled, deleted or blocked. Other lines tell which.
+                final_state: pods.is_blocked.then_some("Unblocked"),
             };
             entries.insert((0, format!("{}/{}", pods.shape, pods.is_blocked)), entry);
         }
@@ -106,7 +114,7 @@ impl Overview {
                 subject: format!("pool/{}", pool.name),
                 state: "Blocked".to_owned(),
                 detail: tables::join(&[&pool.reason, &pool.message], ": "),
-                final_state: "Unblocked",
+                final_state: Some("Unblocked"),
             };
             entries.insert((1, pool.name.clone()), entry);
         }
@@ -115,7 +123,7 @@ impl Overview {
                 subject: format!("node/{}", claim.metadata.name),
                 state: tables::phase(claim).to_owned(),
                 detail: claim_detail(claim),
-                final_state: "Released",
+                final_state: Some("Released"),
             };
             entries.insert((2, format!("{}/{}", claim.metadata.name, claim.metadata.uid)), entry);
         }
@@ -172,11 +180,25 @@ mod tests {
             "pod/default/job|Pending|one of 2 pods: Provisioning",
             "node/a|Provisioning|cloud.l4",
             "node/a|Available|cloud.l4: Ready, 1/1 l4 GPUs in use",
-            "pod/default/job|NotPending|",
             "node/a|Available|cloud.l4: Ready, 0/1 l4 GPUs in use",
             "node/a|Released|",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn only_blocked_pods_get_a_line_when_they_leave_the_list() {
+        let pods = |is_blocked| Overview {
+            waiting: vec![WaitingPods {
+                is_blocked,
+                ..WaitingPods::default()
+            }],
+            ..Overview::default()
+        };
+        let states =
+            |old: Overview, new: Overview| Vec::from_iter(new.changes_since(&old).into_iter().map(|e| e.state));
+        assert_eq!(states(pods(false), pods(true)), ["Blocked"]);
+        assert_eq!(states(pods(true), Overview::default()), ["Unblocked"]);
     }
 
     #[test]

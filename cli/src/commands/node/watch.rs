@@ -65,9 +65,12 @@ pub(crate) async fn nodes(app: &App, args: &NodesArgs) -> Result<()> {
 async fn watch(app: &App, management: &ManagementClient, args: &NodesArgs, mut shown: Overview) -> Result<()> {
     let (name, format, start) = (&args.name, args.output.output, app.clock.mono());
     let (mut had_nodes, mut outage_since) = (false, None);
-    let until = match args.forever {
-        true => "",
-        false => " until it has released its last node",
+    let until = if args.forever || shown.has_static_nodes() {
+        ""
+    } else if shown.is_idle() {
+        ", which has no nodes and no pods that wait for one"
+    } else {
+        " until it has released its last node"
     };
     app.output.note(&format!("\nwatching {name}{until}; Ctrl-C stops"));
     loop {

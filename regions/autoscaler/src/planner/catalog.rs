@@ -3,7 +3,7 @@
 use super::backoff::{Backoffs, pool_key};
 use super::bins::HOSTNAME;
 use super::shapes::{Shapes, Space};
-use crate::blocker::Blocker;
+use crate::blocker::{Blocker, clip};
 use crate::ledger::Limit;
 use crate::machine::{allocation, includes_gpu, node_labels, node_taints, whole_units};
 use crate::model::{Input, NewClaim};
@@ -104,7 +104,7 @@ impl<'a> Catalog<'a> {
                 catalog.offerings.push(offering);
             }
             let is_empty = catalog.offerings.len() == before;
-            if let Some(problem) = problem.or_else(|| is_empty.then(|| no_types(pool))) {
+            if let Some(problem) = problem.or_else(|| is_empty.then(|| no_types(input, pool))) {
                 catalog.problems.insert(&pool.name, problem);
             }
         }
@@ -229,11 +229,25 @@ fn pool_problem(input: &Input<'_>, pool: &Pool, backoffs: &Backoffs) -> Option<B
     Some(Blocker::new("PoolBackoff", message))
 }
 
-fn no_types(pool: &Pool) -> Blocker {
+fn no_types(input: &Input<'_>, pool: &Pool) -> Blocker {
+    let (name, provider) = (&pool.name, &pool.provider);
+    let types = Vec::from_iter(input.types.iter().filter(|t| t.spec.provider_ref == *provider));
+    if types.is_empty() {
+        let message = format!(
+            "node provider {provider} of pool {name} does not exist or is not available; correct it in \
+             privateNodes.autoNodes, or ask an administrator to check `hanse node providers`"
+        );
+        return Blocker::new("NodeProviderUnavailable", message);
+    }
+    let mut requirements = pool.node_type_selector.iter();
+    let what = match requirements.find(|r| !types.iter().any(|t| r.matches(&t.spec.properties))) {
+        Some(r) => format!("the requirement {} {:?} [{}]", r.key, r.operator, r.values.join(", ")),
+        None => "all requirements together".to_owned(),
+    };
     let message = format!(
-        "no available node type of provider {} meets the nodeTypeSelector of pool {}; check the provider's name and \
-         status, and compare the selector with the properties of its node types",
-        pool.provider, pool.name
+        "no node type of provider {provider} meets {} in the nodeTypeSelector of pool {name}; compare it with the \
+         properties in `hanse node types -o yaml`",
+        clip(&what)
     );
     Blocker::new("NoNodeTypeMatches", message)
 }

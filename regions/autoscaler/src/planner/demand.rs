@@ -171,7 +171,7 @@ impl<'a> Planner<'a> {
                 let pool = label(NODE_POOL)
                     .map(|name| format!(" in pool {name}"))
                     .unwrap_or_default();
-                let message = format!("waiting for new nodes{node_type}{pool}; their NodeClaims show the progress");
+                let message = format!("waiting for new nodes{node_type}{pool}");
                 (waiting.pods.count, false, Blocker::new("Provisioning", message))
             }
             (None, None) => {

@@ -103,8 +103,15 @@ fn pod_without_a_node_gets_a_reason_and_a_remedy() {
     check(
         cpu(),
         |s, _| s.pools[0].provider = "none".into(),
-        "NoNodeTypeMatches",
+        "NodeProviderUnavailable",
         "provider none",
+    );
+    let change: Change = |s, _| s.pools[0].node_type_selector = vec![requirement("rack", "7")];
+    check(
+        cpu(),
+        change,
+        "NoNodeTypeMatches",
+        "rack In [7] in the nodeTypeSelector",
     );
     check(
         cpu(),

@@ -29,6 +29,8 @@ use crate::writes::Event;
 pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Time in which a registered node must become initialized. Installing a GPU driver can take a large part of it.
 pub(super) const INITIALIZATION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// Time after its registration in which a node is usually initialized. Its claim names a remedy only after that.
+pub(super) const USUAL_STARTUP: Duration = Duration::from_secs(2 * 60);
 /// Time after the deadline of a drain in which deleted pods may still stop.
 pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(30);
 /// Minimum time between changes of what a tenant controls, such as the condition `Healthy`. It could otherwise cause
@@ -306,7 +308,10 @@ impl<'a> Transition<'a> {
             _ if self.is_true(INITIALIZED) => return true,
             Node::Unknown => return false,
             Node::Absent => Some(("NodeMissing", "the node was deleted from its tenant cluster".to_owned())),
-            Node::Present(node) => obstacle(&self.next.claim, node, &self.inputs.startup_taints),
+            Node::Present(node) => {
+                let is_late = self.has_lasted(REGISTERED, USUAL_STARTUP);
+                obstacle(&self.next.claim, node, &self.inputs.startup_taints, is_late)
+            }
         };
         let Some((reason, message)) = obstacle else {
             return self.reach(INITIALIZED, "the node is ready, and advertises all of its resources");
@@ -616,10 +621,21 @@ impl<'a> Transition<'a> {
 }
 
 /// Returns the reason and message for what keeps a registered node from being initialized.
-fn obstacle(claim: &NodeClaim, node: &NodeReport, startup_taints: &[Taint]) -> Option<(&'static str, String)> {
+fn obstacle(
+    claim: &NodeClaim,
+    node: &NodeReport,
+    startup_taints: &[Taint],
+    is_late: bool,
+) -> Option<(&'static str, String)> {
+    let message = |awaited: &str, suspect: &str| match is_late {
+        true => format!("it still waits for {awaited}; check {suspect}"),
+        false => format!("it waits for {awaited}"),
+    };
     if !node.ready {
-        let message = "the node is not ready; if this lasts, check its kubelet and its network plugin";
-        return Some(("NodeNotReady", message.to_owned()));
+        return Some((
+            "NodeNotReady",
+            message("the node to become ready", "its kubelet and its network plugin"),
+        ));
     }
     let is_set = |taint: &&Taint| {
         node.taints
@@ -627,8 +643,8 @@ fn obstacle(claim: &NodeClaim, node: &NodeReport, startup_taints: &[Taint]) -> O
             .any(|t| t.key == taint.key && t.effect == taint.effect)
     };
     if let Some(Taint { key, .. }) = startup_taints.iter().find(is_set) {
-        let message = format!("the node still has the startup taint {key}; if this lasts, check what should remove it");
-        return Some(("StartupTaintsExist", message));
+        let awaited = format!("the removal of the startup taint {key}");
+        return Some(("StartupTaintsExist", message(&awaited, "what should remove it")));
     }
     let resources = &claim.status.allocation.as_ref()?.resources;
     let is_missing = |name: &&String| {
@@ -636,6 +652,6 @@ fn obstacle(claim: &NodeClaim, node: &NodeReport, startup_taints: &[Taint]) -> O
         is_expected && amount(&node.allocatable, name) == Quantity::ZERO
     };
     let name = resources.keys().find(is_missing)?;
-    let message = format!("the node does not advertise {name} yet; if this lasts, check its device plugin");
-    Some(("ResourceNotRegistered", message))
+    let awaited = format!("the node to advertise {name}");
+    Some(("ResourceNotRegistered", message(&awaited, "its device plugin")))
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::lifecycle::{
     DRAIN_GRACE, Decision, Environment, FAILURE_RETENTION, INITIALIZATION_TIMEOUT, Inputs, JOIN_TIMEOUT,
-    MIN_UPDATE_INTERVAL, Node, decide,
+    MIN_UPDATE_INTERVAL, Node, USUAL_STARTUP, decide,
 };
 use crate::cache::Owner;
 use crate::calls::{Call, MAX_ATTEMPTS, Outcome, Verb};
@@ -287,6 +287,16 @@ fn node_is_initialized_only_when_it_can_run_its_pods() {
         case.wait(INITIALIZATION_TIMEOUT);
         assert_eq!(case.claim.status.release.is_some(), reason != INITIALIZED, "{reason}");
     }
+}
+
+#[test]
+fn remedy_is_named_only_for_a_node_that_is_late() {
+    let mut case = Case::launched();
+    case.node = node(json!({ "ready": false }));
+    assert_eq!(case.settle().requeue_at, Some(case.now.plus(USUAL_STARTUP)));
+    assert_eq!(case.claim.status.message, "it waits for the node to become ready");
+    case.wait(USUAL_STARTUP);
+    assert!(case.claim.status.message.contains("; check its kubelet"));
 }
 
 #[test]

@@ -149,6 +149,10 @@ impl KindHooks for NodeClaims {
             return Ok(());
         }
         if spec_str(new, "providerRef").is_empty() {
+            if !spec_str(new, "typeRef").is_empty() {
+                let problem = "a node type is named PROVIDER.TYPE; `hanse node types` lists them";
+                return Err(invalid(KIND, new, "spec.typeRef", problem));
+            }
             let problem = "name a provider or a node type; to join a machine of your own, use `hanse node token`";
             return Err(invalid(KIND, new, "spec.providerRef", problem));
         }
@@ -308,13 +312,13 @@ async fn admit_provider(
             KIND,
             claim,
             "spec.providerRef",
-            &format!("node provider {name:?} does not exist"),
+            &format!("node provider {name:?} does not exist; `hanse node types` lists what the project may use"),
         ));
     };
     let mut types = node_types(&provider);
     types.retain(|node_type| wanted.is_empty() || node_type.metadata.name == *wanted);
     if types.is_empty() && !wanted.is_empty() {
-        let problem = format!("node provider {name:?} has no node type {wanted:?}; a type is named PROVIDER.TYPE");
+        let problem = format!("node provider {name:?} has no node type {wanted:?}; `hanse node types` lists them");
         return Err(invalid(KIND, claim, "spec.typeRef", &problem));
     }
     if !types
