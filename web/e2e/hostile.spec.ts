@@ -67,9 +67,9 @@ const markup = (label: string) => `<img src=x data-injected=${label}>`;
 const texts = (kind: string) => ({ displayName: markup(`${kind}-name`), description: markup(`${kind}-description`) });
 
 /** Opens a path below /ui, and checks that it shows the markup with these labels as text. */
-async function expectText(page: Page, path: string, labels: string[]): Promise<void> {
+async function expectText(page: Page, path: string, labels: string[], role: 'main' | 'dialog' = 'main'): Promise<void> {
   await page.goto(`/ui${path}`);
-  for (const label of labels) await expect(page.getByRole('main'), path).toContainText(markup(label));
+  for (const label of labels) await expect(page.getByRole(role), path).toContainText(markup(label));
   await expect(page.locator('[data-injected]'), path).toHaveCount(0);
 }
 
@@ -108,6 +108,31 @@ test('display names and descriptions that contain HTML are shown as text', async
   } finally {
     for (const plural of ['projects', 'virtualclustertemplates', 'teams']) {
       await expect.soft(api('DELETE', `${LOFT}/${plural}/${name}`)).resolves.toBeDefined();
+    }
+  }
+});
+
+test('HTML in node providers, profiles and claims is shown as text', async ({ page, api }) => {
+  const name = uniqueName('hostile');
+  const claims = 'namespaces/p-default/nodeclaims';
+  const create = (plural: string, spec: object) => api('POST', `${LOFT}/${plural}`, { metadata: { name }, spec });
+  const nodeTypes = [{ name: 'small', displayName: markup('type-name'), resources: { cpu: '1', memory: '1Gi' } }];
+  try {
+    await create('nodeproviders', { displayName: markup('provider-name'), simulated: { nodeTypes } });
+    await create('nodeprofiles', texts('profile'));
+    // No type is this large, so the claim gets no machine.
+    await create(claims, { displayName: markup('claim-name'), providerRef: name, desiredCapacity: { cpu: '2' } });
+
+    await expectText(page, `/nodes/providers?q=${name}`, ['provider-name']);
+    await expectText(page, `/nodes/providers/${name}`, ['provider-name', 'type-name']);
+    await expectText(page, `/nodes/profiles?q=${name}`, ['profile-name', 'profile-description']);
+    await expectText(page, '/projects/default/allowed', ['profile-description']);
+    await expectText(page, `/nodes?claim=default/${name}`, ['claim-name'], 'dialog');
+  } finally {
+    await expect.soft(api('DELETE', `${LOFT}/${claims}/${name}`)).resolves.toBeDefined();
+    // A provider cannot be deleted until its claims are gone.
+    for (const plural of ['nodeproviders', 'nodeprofiles']) {
+      await expect(() => api('DELETE', `${LOFT}/${plural}/${name}`)).toPass({ timeout: 90_000 });
     }
   }
 });

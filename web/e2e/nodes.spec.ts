@@ -1,24 +1,22 @@
 import type { Page } from '@playwright/test';
-import { UI_HEADER } from './accounts';
 import { expectAccessible } from './axe';
 import { expect, hanse, LOFT, signIn, test, uniqueName, type Api } from './fixtures';
+import { createGpuPod } from './gpuPods';
 import { visit } from './visit';
 
-/** Name of the provider, its GPU model, the project, its member and the reservation. */
+/** Name of the provider, its GPU model, the profile, the project, its member and the reservation. */
 const name = uniqueName('nodes');
 const NAMESPACE = `${LOFT}/namespaces/p-${name}`;
+const RESERVATION = `/apis/hanse.dev/v1/gpureservations/${name}`;
 
 test.afterEach(async ({ api }) => {
   // A test that has failed leaves only some of these behind.
-  await Promise.allSettled([
-    api('DELETE', `${NAMESPACE}/virtualclusterinstances/train`),
-    api('DELETE', `/apis/hanse.dev/v1/gpureservations/${name}`),
-  ]);
+  await Promise.allSettled([api('DELETE', `${NAMESPACE}/virtualclusterinstances/train`), api('DELETE', RESERVATION)]);
   for (const plural of ['virtualclusterinstances', 'nodeclaims']) {
     await expect.poll(async () => (await api('GET', `${NAMESPACE}/${plural}`)).items).toEqual([]);
   }
   await Promise.allSettled(
-    ['projects', 'nodeproviders', 'users'].map((kind) => api('DELETE', `${LOFT}/${kind}/${name}`)),
+    ['projects', 'nodeproviders', 'nodeprofiles', 'users'].map((kind) => api('DELETE', `${LOFT}/${kind}/${name}`)),
   );
 });
 
@@ -45,6 +43,17 @@ async function createProvider(page: Page) {
   await expect(page.getByRole('row', { name: `${name}.gpu` })).toContainText('0 of 4');
 }
 
+async function createProfile(page: Page) {
+  await visit(page, '/nodes/profiles?create=true');
+  const dialog = page.getByRole('dialog');
+  await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);
+  const taints = dialog.getByRole('group', { name: 'Taints', exact: true });
+  await taints.getByRole('button', { name: 'Add taint' }).click();
+  await taints.getByRole('textbox', { name: 'Key' }).fill('dedicated');
+  await dialog.getByRole('button', { name: 'Create', exact: true }).click();
+  await expect(page.getByRole('row', { name })).toContainText('dedicated:NoSchedule');
+}
+
 async function restrictProject(page: Page) {
   const dialog = page.getByRole('dialog');
   await visit(page, `/projects/${name}/allowed?edit=true`);
@@ -64,17 +73,23 @@ async function restrictProject(page: Page) {
   await expect(dialog).toBeHidden();
 }
 
-async function reserve(page: Page) {
+async function reserve(page: Page, api: Api) {
   const dialog = page.getByRole('dialog');
   await visit(page, '/gpus/reservations?create=true');
   await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);
   await dialog.getByRole('combobox', { name: 'Project' }).fill(name);
   await page.getByRole('option', { name }).click();
   await dialog.getByRole('combobox', { name: 'GPU model' }).fill(name);
-  await dialog.getByRole('textbox', { name: 'Number of GPUs' }).fill('2');
+  await dialog.getByRole('textbox', { name: 'Number of GPUs' }).fill('3');
   await dialog.getByLabel('End (UTC)').fill(new Date(Date.now() + 86_400_000).toISOString().slice(0, 16));
   await dialog.getByRole('button', { name: 'Reserve', exact: true }).click();
   await expect(page.getByRole('row', { name })).toContainText('Active');
+
+  await page.getByRole('row', { name }).getByRole('button').first().click();
+  await dialog.getByRole('textbox', { name: 'Number of GPUs' }).fill('2');
+  await dialog.getByRole('button', { name: 'Save' }).click();
+  await expect(dialog).toBeHidden();
+  expect((await api('GET', RESERVATION)).spec).toMatchObject({ project: name, model: name, gpus: 2 });
 }
 
 /** Creates a tenant cluster with a dynamic pool, and two pods that need a GPU each. */
@@ -82,13 +97,7 @@ async function startWork(page: Page, api: Api) {
   const privateNodes = { enabled: true, autoNodes: [{ provider: name, dynamic: [{ name: 'workers' }] }] };
   const tenant = { owner: { user: name }, template: { helmRelease: { values: JSON.stringify({ privateNodes }) } } };
   await api('POST', `${NAMESPACE}/virtualclusterinstances`, { metadata: { name: 'train' }, spec: tenant });
-  const pods = `/kubernetes/project/${name}/virtualcluster/train/api/v1/namespaces/default/pods`;
-  const containers = [{ name: 'train', image: 'train', resources: { limits: { 'nvidia.com/gpu': '1' } } }];
-  for (const pod of ['first', 'second']) {
-    const data = { apiVersion: 'v1', kind: 'Pod', metadata: { name: pod }, spec: { containers } };
-    // The request fails until the control plane runs and the default service account exists.
-    await expect.poll(async () => (await page.request.post(pods, { data, headers: UI_HEADER })).status()).toBe(201);
-  }
+  for (const pod of ['first', 'second']) await createGpuPod(page, { project: name, name: 'train' }, pod, 1, name);
 }
 
 async function inspectAndRelease(page: Page) {
@@ -114,8 +123,9 @@ test('an administrator offers GPUs, and a member uses them within a quota', asyn
   const members = [{ kind: 'User', name, clusterRole: 'loft-management-project-user' }];
   await api('POST', `${LOFT}/projects`, { metadata: { name }, spec: { allowedClusters: [{ name: '*' }], members } });
   await createProvider(page);
+  await createProfile(page);
   await restrictProject(page);
-  await reserve(page);
+  await reserve(page, api);
   await startWork(page, api);
 
   await page.goto('about:blank');
@@ -131,8 +141,11 @@ test('an administrator offers GPUs, and a member uses them within a quota', asyn
   await visit(page, `/tenants/${name}/train/nodes`);
   await page.getByRole('button', { name: 'Join a machine' }).click();
   await page.getByRole('textbox', { name: 'Node name' }).fill('workstation');
+  await page.getByRole('combobox', { name: 'Node profile' }).click();
+  await page.getByRole('option', { name }).click();
   await page.getByRole('button', { name: 'Create join command' }).click();
   await expect(page.getByRole('group', { name: 'join command' })).toContainText('hanse node join');
   await page.getByRole('button', { name: 'Done' }).click();
   await expect(page.getByRole('row', { name: 'workstation' })).toContainText('Own machine');
+  expect((await api('GET', `${NAMESPACE}/nodeclaims/workstation`)).spec.profileRef).toBe(name);
 });

@@ -8,7 +8,7 @@ import { EmptyState, Loading } from '@/components/states';
 import { DataTable, type Column } from '@/components/table/DataTable';
 import { paths } from '@/lib/paths';
 import { GPU_RESERVATIONS } from '../nodes/kinds';
-import { formatRegions, rowsBy, type Grouping, type Row } from './report';
+import { formatRegions, regionLimit, rowsBy, type Grouping, type Row } from './report';
 import { ReservationsTab } from './ReservationsTab';
 import { Share } from './Share';
 import { useReport } from './useReport';
@@ -24,14 +24,14 @@ function limit(id: 'capacity' | 'quota' | 'available', header: string, whenAbsen
   return { id, header, width: 110, unsearchable: true, value: (row) => row[id], cell: (row) => row[id] ?? whenAbsent };
 }
 
-function allocated(of: 'capacity' | 'quota', label: (row: Row) => string): Column<Row> {
+function allocated(limitOf: (row: Row) => number | undefined, label: (row: Row) => string): Column<Row> {
   return {
     id: 'allocated',
     header: 'Allocated',
     width: 190,
     unsearchable: true,
     value: (row) => row.allocated ?? 0,
-    cell: (row) => <Share count={row.allocated} limit={row[of]} label={label(row)} />,
+    cell: (row) => <Share count={row.allocated} limit={limitOf(row)} label={label(row)} />,
   };
 }
 
@@ -41,7 +41,10 @@ const COLUMNS: Record<Grouping, Column<Row>[]> = {
   model: [
     MODEL,
     limit('capacity', 'Capacity', 'No limit'),
-    allocated('capacity', (row) => `Allocated ${modelOf(row)} GPUs`),
+    allocated(
+      (row) => row.capacity,
+      (row) => `Allocated ${modelOf(row)} GPUs`,
+    ),
     count('used', 'In use'),
     count('reserved', 'Reserved'),
     limit('available', 'Available', 'No limit'),
@@ -50,7 +53,10 @@ const COLUMNS: Record<Grouping, Column<Row>[]> = {
     { id: 'project', header: 'Project', facet: true, value: (row) => row.project },
     MODEL,
     limit('quota', 'Quota', 'No limit'),
-    allocated('quota', (row) => `${modelOf(row)} GPUs of ${row.project}`),
+    allocated(
+      (row) => row.quota,
+      (row) => `${modelOf(row)} GPUs of ${row.project}`,
+    ),
     count('used', 'In use'),
     count('reserved', 'Reserved'),
     { id: 'regions', header: 'Regions', wideOnly: true, value: (row) => formatRegions(row.regions) },
@@ -59,7 +65,7 @@ const COLUMNS: Record<Grouping, Column<Row>[]> = {
     { id: 'region', header: 'Region', facet: true, value: regionOf },
     MODEL,
     limit('capacity', 'Capacity'),
-    allocated('capacity', (row) => `${modelOf(row)} GPUs in ${regionOf(row)}`),
+    allocated(regionLimit, (row) => `${modelOf(row)} GPUs in ${regionOf(row)}`),
     count('used', 'In use'),
   ],
 };

@@ -13,10 +13,15 @@ import { DeleteItem } from '../nodes/DeleteItem';
 import { CountField, NameField } from '../nodes/fields';
 import { GPU_RESERVATIONS, type GpuReservation } from '../nodes/kinds';
 import { Phase } from '../nodes/Phase';
+import { EditGuard } from '../projects/EditGuard';
 import { Share } from './Share';
 import { useReport } from './useReport';
 
 const NEW_RESERVATION: GpuReservation = { metadata: { name: '' }, spec: { gpus: 8 } };
+
+const DRAIN_NOTE =
+  'If other projects hold GPUs that the reservation needs, their newest nodes are drained, and pods that remain at ' +
+  'the start are deleted.';
 
 const phaseOf = ({ status }: GpuReservation) => status?.phase ?? 'Pending';
 
@@ -64,14 +69,17 @@ const COLUMNS: Column<GpuReservation>[] = [
 
 export function ReservationsTab() {
   const [params, update] = useSearchParams();
+  const list = useList(GPU_RESERVATIONS);
+  const shown = params.create ? NEW_RESERVATION : list.items.find(({ metadata }) => metadata.name === params.edit);
   return (
     <>
       <DataTable
         label="Reservations"
-        list={useList(GPU_RESERVATIONS)}
+        list={list}
         columns={COLUMNS}
         defaultSort="start"
         rowKey={objectKey}
+        onRowClick={({ metadata }) => update({ edit: metadata.name }, { push: true })}
         rowMenu={(reservation) => (
           <DeleteItem
             resource={GPU_RESERVATIONS}
@@ -95,28 +103,54 @@ export function ReservationsTab() {
           </EmptyState>
         }
       />
-      {params.create && <CreateDrawer onClose={() => update({ create: undefined })} />}
+      {shown && (
+        <ReservationDrawer
+          key={shown.metadata.name}
+          reservation={shown}
+          onClose={() => update({ create: undefined, edit: undefined })}
+        />
+      )}
     </>
   );
 }
 
-function CreateDrawer({ onClose }: { onClose: () => void }) {
-  const editor = useEditor(GPU_RESERVATIONS, NEW_RESERVATION);
+function ReservationDrawer({ reservation, onClose }: { reservation: GpuReservation; onClose: () => void }) {
+  const editor = useEditor(GPU_RESERVATIONS, reservation);
+  const { isNew } = editor;
   const projects = useList(PROJECTS).items.map(({ metadata }) => metadata.name);
   const models = useReport().data?.flatMap(({ model }) => model || []);
   const project = editor.text('spec.project');
   return (
-    <FormDrawer title="Reserve GPUs" editor={editor} submitLabel="Reserve" onClose={onClose}>
-      <NameField editor={editor} />
-      <Select label="Project" required searchable data={projects} {...project} value={project.value || null} />
-      <Autocomplete label="GPU model" required data={models} {...editor.text('spec.model')} />
-      <CountField editor={editor} path={['spec', 'gpus']} label="Number of GPUs" />
-      <TimeField editor={editor} path="spec.start" label="Start (UTC)" description="Leave it empty to start now." />
-      <TimeField editor={editor} path="spec.end" label="End (UTC)" required />
-      <Text c="dimmed">
-        If other projects hold GPUs that the reservation needs, their newest nodes are drained, and pods that remain at
-        the start are deleted.
-      </Text>
+    <FormDrawer
+      title={isNew ? 'Reserve GPUs' : `Reservation ${reservation.metadata.name}`}
+      editor={editor}
+      submitLabel={isNew ? 'Reserve' : 'Save'}
+      onClose={onClose}
+    >
+      <EditGuard requires={editor.requires}>
+        <NameField editor={editor} />
+        <Select
+          label="Project"
+          required
+          searchable
+          readOnly={!isNew}
+          data={projects}
+          {...project}
+          value={project.value || null}
+        />
+        <Autocomplete label="GPU model" required readOnly={!isNew} data={models} {...editor.text('spec.model')} />
+        <CountField editor={editor} path={['spec', 'gpus']} label="Number of GPUs" required />
+        <TimeField
+          editor={editor}
+          path="spec.start"
+          label="Start (UTC)"
+          description={isNew ? 'Leave it empty to start now.' : undefined}
+        />
+        <TimeField editor={editor} path="spec.end" label="End (UTC)" required />
+        <Text c="dimmed">
+          {isNew ? DRAIN_NOTE : 'A reservation can only shrink. For more GPUs or more time, create another one.'}
+        </Text>
+      </EditGuard>
     </FormDrawer>
   );
 }

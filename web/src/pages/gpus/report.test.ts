@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { formatRegions, rowsBy, share, type GpuCapacity } from './report';
+import { formatRegions, regionLimit, rowsBy, share, type GpuCapacity } from './report';
 
 const REPORT: GpuCapacity[] = [
   {
@@ -26,6 +26,11 @@ test.each([
   [0, 0, 0],
   [8, 0, 1],
 ])('%d of %d is a share of %d', (allocated, limit, expected) => expect(share(allocated, limit)).toBe(expected));
+
+test('only the capacity of a named region limits its allocation', () => {
+  expect(regionLimit({ region: 'eu', capacity: 8 })).toBe(8);
+  expect(regionLimit({ capacity: 64 })).toBeUndefined();
+});
 
 test('machines without a region are named as such', () => {
   expect(

@@ -36,6 +36,11 @@ export function share(allocated: number, limit: number): number {
   return limit > 0 ? allocated / limit : Math.min(allocated, 1);
 }
 
+/** Returns the limit of a region's allocation. Capacity without a region has none, because other rows use it too. */
+export function regionLimit({ region, capacity }: RegionGpus): number | undefined {
+  return region ? capacity : undefined;
+}
+
 /** Describes where a project's GPUs are. */
 export function formatRegions(regions: RegionGpus[] = []): string {
   return regions.map(({ region, allocated = 0 }) => `${allocated} in ${region || 'no region'}`).join(', ');

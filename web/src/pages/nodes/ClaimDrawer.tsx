@@ -11,11 +11,21 @@ import { CodeBlock } from '@/components/CodeBlock';
 import { Conditions, ObjectEvents } from '@/components/Conditions';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { EmptyState, ErrorNotice, ErrorState, Loading, Notice } from '@/components/states';
-import { sentence } from '@/lib/format';
+import { excerpt, sentence } from '@/lib/format';
 import { paths } from '@/lib/paths';
 import { projectNamespace, projectOf } from '@/lib/tenant';
 import { NODE_CLAIMS, type NodeClaim } from './kinds';
-import { CAPACITY_TYPE, claimPhase, claimType, countGpus, formatCost, formatGpus, formatPairs, ZONE } from './model';
+import {
+  CAPACITY_TYPE,
+  claimPhase,
+  claimType,
+  countGpus,
+  formatCost,
+  formatGpus,
+  formatPairs,
+  formatTaints,
+  ZONE,
+} from './model';
 import { Phase } from './Phase';
 import { releaseControl } from './release';
 
@@ -75,8 +85,10 @@ function facts(claim: NodeClaim): Fact[] {
   const { metadata, spec, status } = claim;
   const [project, tenant, machine] = [projectOf(claim), spec?.vClusterRef, status?.allocation];
   const gpus = formatGpus(machine?.gpus, machine?.gpuModel);
+  const deadline = status?.release?.deadline;
   const link = tenant && <AppLink to={paths.tenant(project, tenant, 'nodes')}>{tenant}</AppLink>;
   return [
+    ['Display name', excerpt(spec?.displayName)],
     ['Project', project],
     ['Tenant cluster', link || 'None'],
     ['Pool', status?.pool],
@@ -88,8 +100,12 @@ function facts(claim: NodeClaim): Fact[] {
     ['Location', [machine?.region, machine?.properties?.[ZONE]].filter(Boolean).join(' · ')],
     ['Capacity type', machine?.properties?.[CAPACITY_TYPE]],
     ['Cost', machine?.nodeType && formatCost(machine.cost)],
+    ['Labels', excerpt(formatPairs(spec?.nodeLabels))],
+    ['Taints', excerpt(formatTaints(spec?.taints))],
+    ['Provider ID', status?.providerID],
     ['Addresses', status?.addresses?.join(', ')],
     ['Next attempt', status?.retryAt && <Age key="retry" time={status.retryAt} relative />],
+    ['Drain deadline', deadline && <Age key="deadline" time={deadline} relative />],
     ['Created', <Age key="created" time={metadata.creationTimestamp} relative />],
   ];
 }

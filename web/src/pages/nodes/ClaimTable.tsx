@@ -8,12 +8,19 @@ import { useSearchParams } from '@/lib/navigation';
 import { projectOf } from '@/lib/tenant';
 import { ClaimDrawer } from './ClaimDrawer';
 import type { NodeClaim } from './kinds';
-import { claimPhase, claimType, formatGpus } from './model';
+import { claimPhase, claimType, countGpus, formatGpus } from './model';
 import { Phase } from './Phase';
 import { releaseControl } from './release';
 
+const IN_USE: Column<NodeClaim> = {
+  id: 'used',
+  header: 'In use',
+  width: 70,
+  value: ({ status }) => (status?.allocation?.gpus ? countGpus(status.requested) : undefined),
+};
+
 const COLUMNS: Column<NodeClaim>[] = [
-  { id: 'name', header: 'Name', value: ({ metadata }) => metadata.name },
+  { id: 'name', header: 'Name', width: 210, value: ({ metadata }) => metadata.name },
   {
     id: 'phase',
     header: 'Phase',
@@ -25,14 +32,14 @@ const COLUMNS: Column<NodeClaim>[] = [
   { id: 'project', header: 'Project', facet: true, value: projectOf },
   { id: 'tenant', header: 'Tenant cluster', facet: true, value: ({ spec }) => spec?.vClusterRef },
   { id: 'pool', header: 'Pool', wideOnly: true, value: ({ status }) => status?.pool },
-  { id: 'type', header: 'Node type', facet: true, value: claimType },
+  { id: 'type', header: 'Node type', width: 190, wideOnly: true, facet: true, value: claimType },
   {
     id: 'gpus',
     header: 'GPUs',
     width: 104,
     value: ({ status }) => formatGpus(status?.allocation?.gpus, status?.allocation?.gpuModel),
   },
-  { id: 'region', header: 'Region', width: 90, wideOnly: true, value: ({ status }) => status?.allocation?.region },
+  { id: 'region', header: 'Region', width: 80, wideOnly: true, value: ({ status }) => status?.allocation?.region },
   {
     id: 'age',
     header: 'Age',
@@ -42,7 +49,12 @@ const COLUMNS: Column<NodeClaim>[] = [
     cell: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
   },
 ];
-const TENANT_COLUMNS = COLUMNS.filter(({ id }) => id !== 'project' && id !== 'tenant');
+/** The columns for one tenant cluster, which leave room for the node type and the use of GPUs. */
+const TENANT_COLUMNS = COLUMNS.flatMap((column) => {
+  if (column.id === 'project' || column.id === 'tenant') return [];
+  if (column.id === 'name' || column.id === 'type') return [{ ...column, width: undefined, wideOnly: false }];
+  return column.id === 'gpus' ? [column, IN_USE] : [column];
+});
 
 /** A table of claims, and the drawer of the one that `?claim=PROJECT/NAME` selects. */
 export function ClaimTable({ list, ofTenant }: { list: DataTableProps<NodeClaim>['list']; ofTenant?: boolean }) {

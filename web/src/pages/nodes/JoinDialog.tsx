@@ -1,13 +1,15 @@
-import { Button, Group, Modal, Stack, Text, TextInput } from '@mantine/core';
-import { useMutation } from '@tanstack/react-query';
+import { Button, Group, Modal, Select, Stack, Text, TextInput } from '@mantine/core';
+import { useMutation, useQuery } from '@tanstack/react-query';
 import { useState, type FormEvent } from 'react';
-import { objectPath, TENANTS, type Tenant } from '@/api/resources';
+import { request } from '@/api/client';
+import { objectPath, PROJECTS, TENANTS, type Tenant } from '@/api/resources';
 import { write } from '@/api/write';
 import { Age } from '@/components/Age';
 import { CodeBlock } from '@/components/CodeBlock';
 import { ErrorNotice, Notice } from '@/components/states';
 import { command } from '@/lib/format';
 import { projectOf } from '@/lib/tenant';
+import type { AllowedNodes } from './kinds';
 
 interface NodeToken {
   status: { claim: string; command: string; expires: string };
@@ -17,17 +19,20 @@ interface NodeToken {
 export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
   const { name } = tenant.metadata;
   const [text, setText] = useState('');
+  const [profileRef, setProfileRef] = useState<string>();
+  const project = projectOf(tenant);
   const nodeName = text.trim() || undefined;
   const { data, error, isPending, mutate } = useMutation({
-    mutationFn: () => write<NodeToken>(objectPath(TENANTS, tenant, 'nodetoken'), { body: { spec: { nodeName } } }),
+    mutationFn: () =>
+      write<NodeToken>(objectPath(TENANTS, tenant, 'nodetoken'), { body: { spec: { nodeName, profileRef } } }),
     gcTime: 0,
   });
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (!data && !isPending) mutate();
   };
-  const flags = nodeName ? ['--node-name', nodeName] : [];
-  const cli = command('hanse', 'node', 'token', name, '--project', projectOf(tenant), ...flags);
+  const flags = [...(nodeName ? ['--node-name', nodeName] : []), ...(profileRef ? ['--profile', profileRef] : [])];
+  const cli = command('hanse', 'node', 'token', name, '--project', project, ...flags);
   return (
     <Modal opened onClose={onClose} title={`Join a machine to ${name}`} size={640} closeOnClickOutside={false}>
       <form onSubmit={submit}>
@@ -54,6 +59,7 @@ export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
                 value={text}
                 onChange={({ currentTarget }) => setText(currentTarget.value)}
               />
+              <ProfileSelect project={project} value={profileRef} onChange={setProfileRef} />
               <CodeBlock label="CLI equivalent" code={cli} />
               <ErrorNotice error={error} />
             </>
@@ -71,5 +77,32 @@ export function JoinDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
         </Stack>
       </form>
     </Modal>
+  );
+}
+
+interface ProfileSelectProps {
+  project: string;
+  value?: string;
+  onChange: (name?: string) => void;
+}
+
+/** A choice among the profiles that a project may use, if there are any. */
+function ProfileSelect({ project, value, onChange }: ProfileSelectProps) {
+  const { data, error } = useQuery({
+    queryKey: ['node-profiles', project],
+    queryFn: () => request<AllowedNodes>(objectPath(PROJECTS, { metadata: { name: project } }, 'nodetypes')),
+  });
+  if (!data?.nodeProfiles?.length) return <ErrorNotice error={error} />;
+  return (
+    <Select
+      label="Node profile"
+      description="It gives the node labels, annotations and taints."
+      placeholder={data.defaultNodeProfile || 'None'}
+      clearable
+      clearButtonProps={{ 'aria-label': 'Remove the node profile' }}
+      data={data.nodeProfiles.map(({ metadata }) => metadata.name)}
+      value={value ?? null}
+      onChange={(name) => onChange(name ?? undefined)}
+    />
   );
 }

@@ -29,16 +29,16 @@ const EXAMPLE = `privateNodes:
         - name: workers`;
 
 const POOL_COLUMNS: Column<Pool>[] = [
-  { id: 'name', header: 'Name', width: 160, value: (pool) => pool.name },
-  { id: 'provider', header: 'Provider', width: 140, value: (pool) => pool.provider },
+  { id: 'name', header: 'Name', width: 130, value: (pool) => pool.name },
+  { id: 'provider', header: 'Provider', width: 110, value: (pool) => pool.provider },
   {
     id: 'size',
     header: 'Size',
-    width: 130,
+    width: 96,
     value: ({ quantity }) => (typeof quantity === 'number' ? `Static, ${quantity}` : 'Dynamic'),
   },
-  { id: 'ready', header: 'Ready', width: 90, value: ({ ready = 0, nodes = 0 }) => `${ready} of ${nodes}` },
-  { id: 'gpus', header: 'GPUs', width: 72, value: (pool) => countGpus(pool.capacity) },
+  { id: 'ready', header: 'Ready', width: 84, value: ({ ready = 0, nodes = 0 }) => `${ready} of ${nodes}` },
+  { id: 'gpus', header: 'GPUs', width: 64, value: (pool) => countGpus(pool.capacity) },
   { id: 'limits', header: 'Limits', value: formatLimits },
 ];
 

@@ -37,6 +37,7 @@ function TypeStatus({ type }: { type: NodeType }) {
 /** The columns that describe a node type. They need no watch. */
 export const TYPE_COLUMNS: Column<NodeType>[] = [
   { id: 'name', header: 'Name', value: ({ metadata }) => metadata.name },
+  { id: 'displayName', header: 'Display name', wideOnly: true, value: ({ spec }) => excerpt(spec?.displayName) },
   { id: 'provider', header: 'Provider', hidden: true, facet: true, value: ({ spec }) => spec?.providerRef },
   { id: 'model', header: 'GPU model', hidden: true, facet: true, value: ({ spec }) => spec?.properties?.[GPU_MODEL] },
   resourceColumn('cpu', 'CPUs'),
@@ -47,7 +48,7 @@ export const TYPE_COLUMNS: Column<NodeType>[] = [
     width: 104,
     value: ({ spec }) => formatGpus(countGpus(spec?.resources), spec?.properties?.[GPU_MODEL]),
   },
-  { id: 'zone', header: 'Zone', width: 100, wideOnly: true, value: ({ spec }) => spec?.properties?.[ZONE] },
+  { id: 'zone', header: 'Zone', width: 90, wideOnly: true, value: ({ spec }) => spec?.properties?.[ZONE] },
   {
     id: 'capacityType',
     header: 'Capacity type',
@@ -82,7 +83,11 @@ export const LIVE_TYPE_COLUMNS: Column<NodeType>[] = [
 
 export const PROFILE_COLUMNS: Column<NodeProfile>[] = [
   { id: 'name', header: 'Name', width: 190, value: ({ metadata }) => metadata.name },
-  { id: 'description', header: 'Description', value: ({ spec }) => excerpt(spec?.description ?? spec?.displayName) },
+  {
+    id: 'description',
+    header: 'Description',
+    value: ({ spec }) => excerpt([spec?.displayName, spec?.description].filter(Boolean).join(' · ')),
+  },
   { id: 'labels', header: 'Labels', value: ({ spec }) => excerpt(formatPairs(spec?.nodeLabels)) },
   { id: 'taints', header: 'Taints', value: ({ spec }) => excerpt(formatTaints(spec?.taints)) },
 ];

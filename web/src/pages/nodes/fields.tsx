@@ -31,7 +31,11 @@ export function NameField<T extends KubeObject>({ editor }: { editor: Editor<T> 
 }
 
 /** A whole number that is not negative. Clearing it removes the field. */
-export function CountField<T extends KubeObject>({ editor, path, ...input }: FieldProps<T> & { placeholder?: string }) {
+export function CountField<T extends KubeObject>({
+  editor,
+  path,
+  ...input
+}: FieldProps<T> & { placeholder?: string; required?: boolean }) {
   const value = getIn(editor.draft, path);
   return (
     <NumberInput

@@ -35,8 +35,8 @@ export function ProviderFields({ editor }: Props) {
       <TextInput label="Display name" {...editor.text('spec.displayName')} />
       <Select
         label="Kind"
-        description={DESCRIPTIONS[kind]}
-        disabled={!editor.isNew}
+        description={`${DESCRIPTIONS[kind]} The kind cannot be changed later.`}
+        readOnly={!editor.isNew}
         data={KINDS.map((value) => ({ value, label: KIND_LABELS[value] }))}
         value={kind}
         onChange={(next) => next !== kind && editor.setDraft((draft) => withKind(draft, next as ProviderKind))}
@@ -145,7 +145,7 @@ function ClusterRef({ editor, kind }: Props & { kind: ProviderKind }) {
   const clusters = useList(CLUSTERS, { enabled: editor.isNew }).items.map(({ metadata }) => metadata.name);
   const field = (key: string) => ({
     required: true,
-    disabled: !editor.isNew,
+    readOnly: !editor.isNew,
     ...editor.text(`spec.${kind}.clusterRef.${key}`),
   });
   return (
