@@ -27,6 +27,8 @@ export interface ObjectFormProps<T extends KubeObject> {
   /** Label of the view that is shown until the user chooses one. The default is the first. */
   defaultView?: string;
   submitLabel?: string;
+  /** Why the draft cannot be saved yet, for what the server does not check. */
+  incomplete?: string;
   /** Called after saving. The default shows a notification. */
   onSaved?: (saved: T) => void;
   onCancel?: () => void;
@@ -56,7 +58,7 @@ export function ObjectForm<T extends KubeObject>(props: ObjectFormProps<T>) {
   };
   const disabledReason = yaml.error
     ? 'Correct the YAML first.'
-    : !editor.isNew && !editor.dirty && 'Nothing has changed.';
+    : (props.incomplete ?? (!editor.isNew && !editor.dirty && 'Nothing has changed.'));
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (event.target === event.currentTarget && !disabledReason && !editor.saving) void save(false);

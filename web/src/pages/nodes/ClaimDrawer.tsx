@@ -71,9 +71,11 @@ function Claim({ claim }: { claim: NodeClaim }) {
       <Card title="Conditions" flush>
         <Conditions conditions={conditions} />
       </Card>
-      <Card title="Provisioning log">
-        <Log claim={claim} />
-      </Card>
+      {claim.spec?.providerRef && (
+        <Card title="Provisioning log">
+          <Log claim={claim} />
+        </Card>
+      )}
       <Card title="Events" flush>
         <ObjectEvents object={claim} />
       </Card>

@@ -13,6 +13,9 @@ import { allowedQuery } from './allowedQuery';
 import { ALL, fromNodeList, toNodeList } from './policy';
 import { AllowList, useNames } from './PolicyFields';
 
+/** Height of a table, in pixels. It ends in the middle of a row, to show that more follow. */
+const MAX_HEIGHT = 412;
+
 function describe(names: string[]): string {
   return names.includes(ALL) ? 'All, including those that are added later' : names.join(', ');
 }
@@ -34,7 +37,7 @@ export function AllowedNodes({ project }: { project: Project }) {
           bare
           label="Allowed node types"
           urlPrefix="types-"
-          maxHeight={400}
+          maxHeight={MAX_HEIGHT}
           list={{ items: data?.nodeTypes ?? [], loading, error }}
           columns={TYPE_COLUMNS}
           defaultSort="name"
@@ -51,7 +54,7 @@ export function AllowedNodes({ project }: { project: Project }) {
           bare
           label="Allowed node profiles"
           urlPrefix="profiles-"
-          maxHeight={400}
+          maxHeight={MAX_HEIGHT}
           list={{ items: data?.nodeProfiles ?? [], loading, error }}
           columns={[...PROFILE_COLUMNS, isDefault]}
           defaultSort="name"

@@ -7,7 +7,7 @@ import { getIn } from '@/lib/json';
 import { CountField, MapField, NameField } from '../fields';
 import type { NodeProvider } from '../kinds';
 import classes from '../nodes.module.css';
-import { declaredTypes, KIND_LABELS, kindOf, KINDS, withKind, type ProviderKind } from './provider';
+import { CONTAINER_DISK, declaredTypes, KIND_LABELS, kindOf, KINDS, withKind, type ProviderKind } from './provider';
 import { PROPERTIES, TypeFields } from './TypeFields';
 
 const DESCRIPTIONS: Record<ProviderKind, string> = {
@@ -19,7 +19,6 @@ const DESCRIPTIONS: Record<ProviderKind, string> = {
 const IMAGE_PROPERTIES = ['url', 'checksum', 'checksum-type', 'format'].map(
   (key) => `metal3.vcluster.com/image-${key}`,
 );
-const CONTAINER_DISK = 'spec.kubeVirt.virtualMachineTemplate.spec.template.spec.volumes[0].containerDisk';
 
 interface Props {
   editor: Editor<NodeProvider>;
@@ -110,7 +109,8 @@ function Module({ editor, path, label, description }: Props & { path: string; la
   const choose = (next: string | null) => {
     if (!next || next === source) return;
     setChosen(next);
-    editor.set(path, undefined);
+    // An empty source makes the server reject a module that was chosen and then left blank.
+    editor.set(path, { Git: { git: { repository: '' } }, Inline: { inline: '' } }[next]);
   };
   const text = (key: string) => editor.text(`${path}.${key}`);
   return (
@@ -143,11 +143,11 @@ function Module({ editor, path, label, description }: Props & { path: string; la
 
 function ClusterRef({ editor, kind }: Props & { kind: ProviderKind }) {
   const clusters = useList(CLUSTERS, { enabled: editor.isNew }).items.map(({ metadata }) => metadata.name);
-  const field = (key: string) => ({
-    required: true,
-    readOnly: !editor.isNew,
-    ...editor.text(`spec.${kind}.clusterRef.${key}`),
-  });
+  const field = (key: string) => {
+    const input = editor.text(`spec.${kind}.clusterRef.${key}`);
+    const error = input.error && !input.value ? 'This is required.' : input.error;
+    return { ...input, error, required: true, readOnly: !editor.isNew };
+  };
   return (
     <Group grow align="start">
       <Autocomplete label="Connected cluster" data={clusters} {...field('cluster')} />

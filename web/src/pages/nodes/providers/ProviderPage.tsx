@@ -16,7 +16,7 @@ import { LIVE_TYPE_COLUMNS } from '../columns';
 import { NODE_CLAIMS, NODE_PROVIDERS, NODE_TYPES, type NodeProvider } from '../kinds';
 import { Phase } from '../Phase';
 import { DeleteProvider } from './DeleteProvider';
-import { kindLabel, providerPath, providerPhase } from './provider';
+import { kindLabel, providerPath, providerPhase, whatIsMissing } from './provider';
 import { ProviderFields } from './ProviderFields';
 
 const BREADCRUMBS = [
@@ -91,7 +91,7 @@ function Settings({ provider }: { provider: NodeProvider }) {
   const editor = useEditor(NODE_PROVIDERS, provider);
   return (
     <Card>
-      <ObjectForm editor={editor}>
+      <ObjectForm editor={editor} incomplete={whatIsMissing(editor.draft)}>
         <EditGuard requires={editor.requires}>
           <ProviderFields editor={editor} />
         </EditGuard>

@@ -10,7 +10,7 @@ import { useGo, useSearchParams } from '@/lib/navigation';
 import { NODE_PROVIDERS, type NodeProvider } from '../kinds';
 import { Phase } from '../Phase';
 import { DeleteProvider } from './DeleteProvider';
-import { declaredTypes, kindLabel, newType, providerPath, providerPhase } from './provider';
+import { declaredTypes, kindLabel, newType, providerPath, providerPhase, whatIsMissing } from './provider';
 import { ProviderFields } from './ProviderFields';
 
 const NEW_PROVIDER: NodeProvider = { metadata: { name: '' }, spec: { simulated: { nodeTypes: [newType([])] } } };
@@ -80,6 +80,7 @@ function CreateDrawer({ onClose }: { onClose: () => void }) {
     <FormDrawer
       title="Create a node provider"
       editor={editor}
+      incomplete={whatIsMissing(editor.draft)}
       onSaved={({ metadata }) => go(providerPath(metadata.name), { replace: true })}
       onClose={onClose}
     >

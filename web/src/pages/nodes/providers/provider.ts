@@ -33,6 +33,14 @@ const STARTERS: Record<ProviderKind, object> = {
 /** Fields of a node type that only one kind of provider accepts. */
 const SPECIFIC = ['nodeTemplate', 'virtualMachineTemplate', 'mergeVirtualMachineTemplate', 'bareMetalHosts'];
 
+/** Path of the root disk in the template with which a KubeVirt provider starts. */
+export const CONTAINER_DISK = 'spec.kubeVirt.virtualMachineTemplate.spec.template.spec.volumes[0].containerDisk';
+
+/** Returns what a draft lacks. The server does not look into KubeVirt templates, so only its machines would fail. */
+export function whatIsMissing(draft: NodeProvider): string | undefined {
+  return getIn(draft, `${CONTAINER_DISK}.image`) === '' ? 'Enter a disk image first.' : undefined;
+}
+
 export function providerPath(name: string): string {
   return `/nodes/providers/${encodeURIComponent(name)}`;
 }

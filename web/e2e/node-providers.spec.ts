@@ -1,0 +1,42 @@
+import type { Locator, Page } from '@playwright/test';
+import { expect, LOFT, test, uniqueName } from './fixtures';
+import { visit } from './visit';
+
+async function choose(dialog: Locator, field: string, option: string) {
+  await dialog.getByRole('combobox', { name: field }).click();
+  await dialog.page().getByRole('option', { name: option }).click();
+}
+
+async function openForm(page: Page, name: string, kind: string) {
+  await visit(page, '/nodes/providers?create=true');
+  const dialog = page.getByRole('dialog');
+  await dialog.getByRole('textbox', { name: /^Name/ }).fill(name);
+  await choose(dialog, 'Kind', kind);
+  return { dialog, create: dialog.getByRole('button', { name: 'Create', exact: true }) };
+}
+
+test('a module that is chosen and left blank is rejected at its field', async ({ page }) => {
+  const { dialog, create } = await openForm(page, uniqueName('tofu'), 'OpenTofu');
+  await choose(dialog, 'Machine module', 'Inline');
+  await dialog.getByRole('textbox', { name: 'Source' }).fill('# Nothing');
+  await choose(dialog, 'Environment module', 'Git');
+  await create.click();
+  await expect(dialog.getByRole('textbox', { name: 'Repository' })).toHaveAttribute('aria-invalid', 'true');
+});
+
+test('a KubeVirt provider needs a disk image', async ({ page, api }) => {
+  const name = uniqueName('kubevirt');
+  const { dialog, create } = await openForm(page, name, 'KubeVirt');
+  await dialog.getByRole('combobox', { name: 'Connected cluster' }).fill('eu');
+  await dialog.getByRole('textbox', { name: 'Namespace' }).fill('machines');
+  await expect(create).toBeDisabled();
+  await dialog.getByRole('textbox', { name: 'Disk image' }).fill('example.com/node:1');
+  await create.click();
+  await expect(page.getByRole('heading', { name })).toBeVisible();
+  const { spec } = await api('GET', `${LOFT}/nodeproviders/${name}`);
+  await api('DELETE', `${LOFT}/nodeproviders/${name}`);
+  expect(spec.kubeVirt.clusterRef).toEqual({ cluster: 'eu', namespace: 'machines' });
+  expect(spec.kubeVirt.virtualMachineTemplate.spec.template.spec.volumes).toEqual([
+    { name: 'root', containerDisk: { image: 'example.com/node:1' } },
+  ]);
+});
