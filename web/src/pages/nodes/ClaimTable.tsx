@@ -49,7 +49,7 @@ const COLUMNS: Column<NodeClaim>[] = [
     cell: ({ metadata }) => <Age time={metadata.creationTimestamp} />,
   },
 ];
-/** The columns for one tenant cluster, which leave room for the node type and the use of GPUs. */
+/** The columns for one tenant cluster, which leave space for the node type and the use of GPUs. */
 const TENANT_COLUMNS = COLUMNS.flatMap((column) => {
   if (column.id === 'project' || column.id === 'tenant') return [];
   if (column.id === 'name' || column.id === 'type') return [{ ...column, width: undefined, wideOnly: false }];
