@@ -1043,6 +1043,13 @@ export interface components {
                     type: string;
                 }[];
                 /**
+                 * @description The same time for single projects. If a claim with properties of its own finds no capacity, those properties may
+                 *     be the cause, so other projects are not affected.
+                 */
+                unavailableForProjects?: {
+                    [key: string]: string;
+                };
+                /**
                  * Format: date-time
                  * @description Time until which the type is not chosen, because its provider had no capacity.
                  */
