@@ -388,6 +388,26 @@ impl Ledger {
         })
     }
 
+    /// Returns the limit within which machines of this type count towards the reservations of `project`, or `None` if
+    /// the next one would not.
+    pub(crate) fn own_reservation(&self, project: &str, machine: &Allocation) -> Option<Limit> {
+        let name = &machine.gpu_model;
+        let model = self.models.get(name)?;
+        model.supply.types.get(&machine.node_type)?;
+        let (remaining, amount) = (
+            *model.outstanding(&self.usage, self.now).get(project)?,
+            u64::from(machine.gpus),
+        );
+        let message =
+            format!("the project uses all of its reserved {name} GPUs, and can get no others; see `hanse gpus`");
+        (amount <= remaining).then(|| Limit {
+            key: format!("own-reservation/{name}"),
+            remaining,
+            amount,
+            blocker: Blocker::new("NoCapacity", message),
+        })
+    }
+
     /// Chooses the newest claims that no reservation covers, until the reservations fit.
     fn find_reclaims(&self, claims: &[&NodeClaim]) -> Vec<Reclaim> {
         let mut reclaims = Vec::new();

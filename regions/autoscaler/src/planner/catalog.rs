@@ -17,8 +17,12 @@ use std::collections::BTreeMap;
 
 /// Key in a pool's `limits` for the number of its nodes.
 const NODES: &str = "nodes";
+/// Divisor of the cost of a machine that the project has reserved. Such machines come first, as in Karpenter, and keep
+/// their order among themselves.
+const RESERVED_DISCOUNT: u64 = 100;
 
-/// A node type in a pool.
+/// A node type in a pool. A type that the project has reserved has a second, cheaper offering for that many GPUs.
+#[derive(Clone)]
 pub(super) struct Offering<'a> {
     pub(super) pool: &'a Pool,
     pub(super) claim: NewClaim,
@@ -99,8 +103,15 @@ impl<'a> Catalog<'a> {
                 limits.extend(pool_limits(pool, &used, &machine));
                 limits.extend(input.ledger.limits(input.project, node_type, &machine));
                 limits.push(tenant_limit(input));
+                let own_reservation = input.ledger.own_reservation(&input.project.metadata.name, &machine);
                 let mut offering = offering(input, shapes, pool, profile, machine);
                 offering.needs = limits.into_iter().map(|limit| catalog.add_limit(limit)).collect();
+                if let Some(limit) = own_reservation {
+                    let mut reserved = offering.clone();
+                    reserved.cost /= RESERVED_DISCOUNT;
+                    reserved.needs.push(catalog.add_limit(limit));
+                    catalog.offerings.push(reserved);
+                }
                 catalog.offerings.push(offering);
             }
             let is_empty = catalog.offerings.len() == before;

@@ -86,6 +86,28 @@ fn reserved_gpus_are_only_for_their_project() {
 }
 
 #[test]
+fn project_uses_its_reserved_gpus_before_cheaper_spot_machines() {
+    for (project, window, on_demand) in [(PROJECT, (0, 60), 2), (PROJECT, (5, 60), 0), ("other", (0, 60), 0)] {
+        let mut s = four_gpus(0);
+        let mut spot = s.types[0].clone();
+        spot.metadata.name.push_str("-spot");
+        spot.spec.properties.insert(CAPACITY_TYPE.into(), SPOT.into());
+        spot.spec.cost /= 3;
+        s.types.push(spot);
+        reserve(&mut s, project, 2, window);
+        s.set_pending("job", shape(1, 1, 1), 3);
+        let plan = s.plan();
+        let types = created(&plan);
+        let spot = types.iter().filter(|name| name.ends_with("-spot")).count();
+        assert_eq!(
+            (types.len() - spot, spot),
+            (on_demand, 3 - on_demand),
+            "{project} {window:?}"
+        );
+    }
+}
+
+#[test]
 fn newest_nodes_are_reclaimed_once_by_the_start_of_the_window() {
     let mut s = four_gpus(3);
     reserve(&mut s, "other", 2, (20, 60));
