@@ -75,9 +75,11 @@ pub struct ProviderNodeType {
     pub node_template: Option<TerraformTemplate>,
     /// For `kubeVirt`: replaces the provider's template.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub virtual_machine_template: Option<Value>,
     /// For `kubeVirt`: a JSON merge patch for the provider's template.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub merge_virtual_machine_template: Option<Value>,
     /// For `metal3`: the hosts of this type.
     #[serde(skip_serializing_if = "is_default")]
@@ -198,6 +200,7 @@ pub struct KubeVirtProvider {
     pub cluster_ref: ProviderClusterRef,
     /// The `metadata` and `spec` of each VirtualMachine.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub virtual_machine_template: Option<Value>,
 }
 
