@@ -646,7 +646,7 @@ export interface components {
                         /** @description Maximum number of machines. Unset means no limit. */
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
-                        mergeVirtualMachineTemplate?: unknown;
+                        mergeVirtualMachineTemplate?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -685,10 +685,10 @@ export interface components {
                             [key: string]: string;
                         };
                         /** @description For `kubeVirt`: replaces the provider's template. */
-                        virtualMachineTemplate?: unknown;
+                        virtualMachineTemplate?: Record<string, unknown>;
                     }[];
                     /** @description The `metadata` and `spec` of each VirtualMachine. */
-                    virtualMachineTemplate?: unknown;
+                    virtualMachineTemplate?: Record<string, unknown>;
                 };
                 /** @description Metal3 hosts in a connected cluster. */
                 metal3?: {
@@ -721,7 +721,7 @@ export interface components {
                         /** @description Maximum number of machines. Unset means no limit. */
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
-                        mergeVirtualMachineTemplate?: unknown;
+                        mergeVirtualMachineTemplate?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -760,7 +760,7 @@ export interface components {
                             [key: string]: string;
                         };
                         /** @description For `kubeVirt`: replaces the provider's template. */
-                        virtualMachineTemplate?: unknown;
+                        virtualMachineTemplate?: Record<string, unknown>;
                     }[];
                 };
                 /** @description Properties that all of its node types inherit. */
@@ -795,7 +795,7 @@ export interface components {
                         /** @description Maximum number of machines. Unset means no limit. */
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
-                        mergeVirtualMachineTemplate?: unknown;
+                        mergeVirtualMachineTemplate?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -834,7 +834,7 @@ export interface components {
                             [key: string]: string;
                         };
                         /** @description For `kubeVirt`: replaces the provider's template. */
-                        virtualMachineTemplate?: unknown;
+                        virtualMachineTemplate?: Record<string, unknown>;
                     }[];
                     /** @description Time that it takes to create a machine. */
                     provisioningSeconds?: number;
@@ -908,7 +908,7 @@ export interface components {
                         /** @description Maximum number of machines. Unset means no limit. */
                         maxCapacity?: number;
                         /** @description For `kubeVirt`: a JSON merge patch for the provider's template. */
-                        mergeVirtualMachineTemplate?: unknown;
+                        mergeVirtualMachineTemplate?: Record<string, unknown>;
                         /** @description Name within the provider. The NodeType is named `<provider>.<name>`. */
                         name?: string;
                         /** @description For `terraform`: replaces the provider's module. */
@@ -947,7 +947,7 @@ export interface components {
                             [key: string]: string;
                         };
                         /** @description For `kubeVirt`: replaces the provider's template. */
-                        virtualMachineTemplate?: unknown;
+                        virtualMachineTemplate?: Record<string, unknown>;
                     }[];
                 };
             };
