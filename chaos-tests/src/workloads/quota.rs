@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PROJECT: &str = "quota-race";
-/// The project's quota of tenant clusters. It is below the number of regions, each of which sends one request.
-const LIMIT: usize = 2;
+/// The project's quota of tenant clusters. Each region sends one request, so two still race while the third is down.
+const LIMIT: usize = 1;
 /// Pause between races.
 const INTERVAL: Duration = Duration::from_secs(3);
 

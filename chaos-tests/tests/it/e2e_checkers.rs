@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::lab::Fault;
 use hanse_chaos_tests::runner::{self, RunOptions};
-use hanse_chaos_tests::schedule::{HOST, Round, SECOND, Schedule, Step};
+use hanse_chaos_tests::schedule::{HOST, Round, SECOND, Schedule, Step, THIRD};
 use hanse_chaos_tests::workloads::Selection;
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
 
@@ -19,10 +19,10 @@ const MANAGEMENT: Selection = Selection {
     ..NOTHING
 };
 
-/// Runs one round for each step with `bug` planted, and requires that `checker` reports a violation with `text`.
+/// Runs one round of `steps` with `bug` planted, and requires that `checker` reports a violation with `text`.
 async fn catches(checker: &str, text: &str, bug: Bug, selection: Selection, steps: Vec<Step>) -> Result<()> {
     let out = tempfile::tempdir()?;
-    let rounds = steps.into_iter().map(|step| Round::new(vec![step])).collect();
+    let rounds = vec![Round::new(steps)];
     let mut options = RunOptions::new(bug.name(), Schedule::new(rounds), out.path().to_owned());
     options.selection = selection;
     options.env = vec![(PLANTED_BUG_VARIABLE.to_owned(), bug.name().to_owned())];
@@ -82,8 +82,12 @@ async fn write_of_the_previous_host_is_caught() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quota_that_is_checked_outside_the_transaction_is_caught() -> Result<()> {
     let selection = Selection { quota: true, ..NOTHING };
-    // With this delay, every region has counted the usage before the first write is committed.
-    let steps = vec![Step::fault(0, 15, Fault::Delay { millis: 100 })];
+    // Slow disks delay commits but not reads, so every region counts the usage before the first write is committed.
+    let slow_disk = |role: &str| Fault::SlowDisk {
+        region: role.to_owned(),
+        millis: 200,
+    };
+    let steps = Vec::from([HOST, SECOND, THIRD].map(|role| Step::fault(0, 20, slow_disk(role))));
     catches("quotas", "the quota is", Bug::QuotaRace, selection, steps).await
 }
 
