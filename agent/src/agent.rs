@@ -12,7 +12,9 @@ use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
 use crate::re_enrolment::ReEnrolment;
 use crate::runtime::TenantRuntime;
+use crate::runtime::disabled::DisabledRuntime;
 use crate::runtime::process::{ProcessRuntime, Releases};
+use crate::self_upgrade::SelfUpgrade;
 use crate::server_list::KnownServers;
 use crate::tenant::render::{CLUSTER_NETWORKS, HostInfo};
 use crate::tenant::{Host, StatusCache};
@@ -207,13 +209,22 @@ impl Agent {
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
         raise_open_file_limit();
         // Check everything local before using the network.
-        let tools = ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?;
+        let tools = match config.is_in_cluster() {
+            true => Vec::new(),
+            false => ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?,
+        };
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
         let settings = Settings::default();
         let servers = Arc::new(KnownServers::open(Layout::new(&config.data_dir).servers(), &config)?);
-        let credentials = identity::load_or_enrol(&config, &servers.current().all, &settings, &deps.clock).await?;
-        let agent = Self::start(&config, &deps, tools, &credentials.ca, (lock, servers)).await?;
+        let credentials = identity::load_or_enrol(
+            &config,
+            &servers.current().enrolment_addresses(),
+            &settings,
+            &deps.clock,
+        )
+        .await?;
+        let agent = Self::start(&config, &deps, tools, &credentials.ca.signer, (lock, servers)).await?;
         agent.connect(&config, &deps, credentials, settings)?;
         deps.supervisor.shutdown_token().cancelled().await;
         Ok(())
@@ -254,12 +265,13 @@ impl Agent {
             servers: Arc::clone(&self.servers),
             dialer: dialer.clone(),
         };
-        let stopped = stop();
-        // Both replace the certificate file, so they share one task and never write at the same time.
+        let (stopped, verifier) = (stop(), self.proxy.verifier());
+        // Renewal and re-enrolment both replace the certificate file. In one task, they never write at the same time.
         deps.supervisor.spawn(TaskKind::BestEffort, "credentials", async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
                 () = identity::follow_renewals(&renewal.config, &renewal.dialer) => {}
+                () = identity::follow_trusted_cas(&renewal.dialer, &verifier) => {}
                 () = renewal.run() => {}
             }
             Ok(())
@@ -303,10 +315,10 @@ impl Agent {
         let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
         let uplink = Arc::new(DeferredUplink::default());
         let targets = Arc::new(Targets::default());
-        let releases = load_releases(config, &isolation, tools, &*deps.clock).await?;
+        let (info, releases) = load_releases(config, &isolation, tools, &*deps.clock).await?;
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let host = Arc::new(Host {
-            info: releases.default_info().clone(),
+            info,
             isolation,
             ports,
             egress: Arc::new(egress::Policy {
@@ -321,13 +333,17 @@ impl Agent {
             certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
             role_definitions: watch::Sender::default(),
             cluster_roles: watch::Sender::default(),
+            self_upgrade: SelfUpgrade::from_env(&deps.version)?,
             clock: deps.clock.clone(),
             rng: deps.rng.clone(),
             supervisor: deps.supervisor.clone(),
             startup_permits: Arc::new(Semaphore::new(cpus)),
         });
         let inbox = Arc::new(IntentInbox::default());
-        let runtime: Arc<dyn TenantRuntime> = Arc::new(ProcessRuntime::new(host.clone(), releases));
+        let runtime: Arc<dyn TenantRuntime> = match releases {
+            Some(releases) => Arc::new(ProcessRuntime::new(host.clone(), releases)),
+            None => Arc::new(DisabledRuntime(host.clone())),
+        };
         let executor = Executor::new(host.clone(), runtime.clone(), intent_store, inbox.clone());
         let position = executor.position();
         deps.supervisor.spawn(
@@ -368,7 +384,13 @@ impl Agent {
 
     fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<IntentPosition>) {
         let (host, uplink) = (self.host.clone(), self.uplink.clone());
-        let versions = self.runtime.versions().clone();
+        let versions = self.runtime.versions();
+        let available: Vec<String> = versions
+            .iter()
+            .flat_map(|all| &all.available)
+            .map(Version::to_string)
+            .collect();
+        let default = versions.map(|all| all.default.to_string()).unwrap_or_default();
         self.host.supervisor.spawn(TaskKind::BestEffort, "reports", async move {
             let shutdown = host.supervisor.shutdown_token();
             let mut changes = host.status_cache.changes();
@@ -378,8 +400,10 @@ impl Agent {
                 let report = AgentReport {
                     cluster: cluster.clone(),
                     version: version.clone(),
-                    kubernetes_versions: versions.available.iter().map(Version::to_string).collect(),
-                    default_kubernetes_version: versions.default.to_string(),
+                    can_upgrade: host.self_upgrade.is_enabled(),
+                    upgrade_error: host.self_upgrade.error(),
+                    kubernetes_versions: available.clone(),
+                    default_kubernetes_version: default.clone(),
                     intent_epoch,
                     intent_revision,
                     observed_at: host.clock.wall(),
@@ -415,13 +439,14 @@ impl Agent {
     }
 }
 
-/// Makes the programs of each Kubernetes version available to tenants, and finds out their versions.
+/// Makes the programs of each Kubernetes version available to tenants, and finds out their versions. Returns the host
+/// with the default programs, and no releases if there are no programs.
 async fn load_releases(
     config: &AgentConfig,
     isolation: &Isolation,
     tools: Vec<KubeTools>,
     clock: &dyn Clock,
-) -> Result<Releases, AgentError> {
+) -> Result<(HostInfo, Option<Releases>), AgentError> {
     let status = isolation.status();
     let host_info = |tools: KubeTools| HostInfo {
         layout: isolation.layout().clone(),
@@ -433,8 +458,12 @@ async fn load_releases(
         read_only: status.read_only,
         restricts_ports: status.read_only && process::can_restrict_ports(),
     };
+    if tools.is_empty() {
+        return Ok((host_info(KubeTools::default()), None));
+    }
     let installed: Vec<HostInfo> = isolation.share_tools(tools)?.into_iter().map(host_info).collect();
-    Releases::load(installed, status.own_user, clock).await
+    let releases = Releases::load(installed, status.own_user, clock).await?;
+    Ok((releases.default_info().clone(), Some(releases)))
 }
 
 fn rotate_all(layout: &Layout) -> Result<(), AgentError> {

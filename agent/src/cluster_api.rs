@@ -87,32 +87,44 @@ async fn connect_and_reconcile(
         clock: host.clock.clone(),
         rng: host.rng.clone(),
     };
-    reconciler.run(client).await
+    tokio::select! {
+        never = Box::pin(host.self_upgrade.run(client.clone(), &*host.clock)) => match never {},
+        result = reconciler.run(client) => result,
+    }
 }
 
 async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<(Arc<ApiTarget>, Client), AgentError> {
-    let (access, proxy) = read_kubeconfig(config).await?;
-    let endpoint =
-        endpoint_from_config(owner, &access, proxy).map_err(|reason| invalid_kubeconfig(&config.kubeconfig, reason))?;
+    let (access, proxy) = read_access(config).await?;
+    let endpoint = endpoint_from_config(owner, &access, proxy).map_err(|reason| unusable(config, reason))?;
     // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
-    let client = Client::try_from(access).map_err(|error| invalid_kubeconfig(&config.kubeconfig, error.to_string()))?;
+    let client = Client::try_from(access).map_err(|error| unusable(config, error.to_string()))?;
     let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
     Ok((Arc::new(target), client))
 }
 
-fn invalid_kubeconfig(file: &Path, reason: String) -> AgentError {
-    AgentError::Malformed {
-        what: "kubeconfig of the connected cluster",
-        reason: format!("{}: {reason}", file.display()),
+fn unusable(config: &KubernetesConfig, reason: String) -> AgentError {
+    match &config.kubeconfig {
+        Some(file) => AgentError::Malformed {
+            what: "kubeconfig of the connected cluster",
+            reason: format!("{}: {reason}", file.display()),
+        },
+        None => AgentError::Malformed {
+            what: "service account of the agent's pod",
+            reason: format!("{reason}; kubernetes.in_cluster needs a pod with a service account token"),
+        },
     }
 }
 
-/// Reads the kubeconfig, and chooses the proxy for its server.
-async fn read_kubeconfig(config: &KubernetesConfig) -> Result<(Config, Option<ForwardProxy>), AgentError> {
-    let invalid = |error: kube::config::KubeconfigError| invalid_kubeconfig(&config.kubeconfig, error.to_string());
-    let kubeconfig = Kubeconfig::read_from(&config.kubeconfig).map_err(invalid)?;
+/// Reads the kubeconfig or the pod's service account, and chooses the proxy for its server.
+async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<ForwardProxy>), AgentError> {
+    let Some(file) = &config.kubeconfig else {
+        let access = Config::incluster().map_err(|error| unusable(config, error.to_string()))?;
+        return Ok((access, None));
+    };
+    let invalid = |error: kube::config::KubeconfigError| unusable(config, error.to_string());
+    let kubeconfig = Kubeconfig::read_from(file).map_err(invalid)?;
     let options = KubeConfigOptions {
         context: config.context.clone(),
         ..KubeConfigOptions::default()
@@ -124,7 +136,7 @@ async fn read_kubeconfig(config: &KubernetesConfig) -> Result<(Config, Option<Fo
     let proxy = ForwardProxy::select(&access.cluster_url, proxy_url.as_deref(), |name| {
         std::env::var(name).ok()
     })
-    .map_err(|reason| invalid_kubeconfig(&config.kubeconfig, reason))?;
+    .map_err(|reason| unusable(config, reason))?;
     // Overrule kube's own choice, so that both clients take the same route.
     access.proxy_url = proxy.as_ref().and_then(|proxy| proxy.url().parse().ok());
     Ok((access, proxy))
@@ -220,10 +232,11 @@ mod tests {
         );
         std::fs::write(&kubeconfig, text).unwrap();
         let config = KubernetesConfig {
-            kubeconfig,
+            kubeconfig: Some(kubeconfig),
+            in_cluster: false,
             context: None,
         };
-        let (access, proxy) = read_kubeconfig(&config).await.unwrap();
+        let (access, proxy) = read_access(&config).await.unwrap();
         let error = endpoint_from_config("it", &access, proxy).err();
         error.or_else(|| Client::try_from(access).err().map(|error| error.to_string()))
     }

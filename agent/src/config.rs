@@ -9,9 +9,10 @@ use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_runtime::telemetry::Format;
+use hanse_tunnel::address::{check_host_port, gateway_address};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
 /// Contents of `agent.toml`.
@@ -62,6 +63,10 @@ pub struct AgentConfig {
     /// Log output format.
     #[serde(default)]
     pub log_format: Format,
+    /// URL of a gateway, or of a load balancer in front of the gateways. It needs only TCP, and makes `servers`
+    /// optional.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
     /// Bootstrap servers. Once connected, the agent receives the full server list and uses that instead.
     #[serde(rename = "server", default)]
     pub servers: Vec<ServerEntry>,
@@ -73,10 +78,38 @@ pub struct AgentConfig {
 pub struct KubernetesConfig {
     /// Path of a kubeconfig with a client certificate or token. Its user must be allowed to impersonate users and
     /// groups, and to create ClusterRoles and ClusterRoleBindings.
-    pub kubeconfig: PathBuf,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Uses the service account of the agent's pod instead of a kubeconfig. Such an agent runs no tenant processes,
+    /// because they would end with the pod and could read its token.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_cluster: bool,
     /// Context to use. Defaults to the kubeconfig's current context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
+}
+
+impl KubernetesConfig {
+    fn validate(&self, errors: &mut ConfigErrors) {
+        if self.in_cluster {
+            let message = "cannot be combined with kubernetes.kubeconfig or kubernetes.context";
+            errors.require(
+                self.kubeconfig.is_none() && self.context.is_none(),
+                "kubernetes.in_cluster",
+                message,
+            );
+        } else {
+            let is_absolute = self.kubeconfig.as_ref().is_some_and(|path| path.is_absolute());
+            errors.require(is_absolute, "kubernetes.kubeconfig", "must be an absolute path");
+        }
+    }
+}
+
+impl AgentConfig {
+    /// Returns true if the agent runs in a pod of the connected cluster.
+    pub fn is_in_cluster(&self) -> bool {
+        self.kubernetes.as_ref().is_some_and(|access| access.in_cluster)
+    }
 }
 
 /// A server to stay connected to.
@@ -87,8 +120,8 @@ pub struct ServerEntry {
     pub name: String,
     /// Region of the server.
     pub region: String,
-    /// Address of its tunnel endpoint (UDP).
-    pub address: SocketAddr,
+    /// Address of its tunnel endpoint (UDP), as `host:port`.
+    pub address: String,
 }
 
 /// Inclusive range of ports that the agent may allocate.
@@ -230,10 +263,11 @@ impl Validate for AgentConfig {
             errors.add("region", error);
         }
         if let Some(kubernetes) = &self.kubernetes {
+            kubernetes.validate(errors);
             errors.require(
-                kubernetes.kubeconfig.is_absolute(),
-                "kubernetes.kubeconfig",
-                "must be an absolute path",
+                !kubernetes.in_cluster || self.kube_tools.is_none() && self.additional_kube_tools.is_empty(),
+                "kube_tools",
+                "cannot be combined with kubernetes.in_cluster, because an agent in a pod runs no tenant processes",
             );
         }
         errors.require(
@@ -270,7 +304,11 @@ impl AgentConfig {
     }
 
     fn validate_servers(&self, errors: &mut ConfigErrors) {
-        errors.require(!self.servers.is_empty(), "server", "needs at least one [[server]]");
+        let has_any = self.url.is_some() || !self.servers.is_empty();
+        errors.require(has_any, "url", "is required unless there is a [[server]]");
+        if let Some(Err(error)) = self.url.as_deref().map(gateway_address) {
+            errors.add("url", error);
+        }
         errors.require(self.servers.len() <= MAX_SERVERS, "server", "has more than 32 entries");
         let mut names = BTreeSet::new();
         for (n, server) in self.servers.iter().enumerate().take(MAX_SERVERS) {
@@ -285,8 +323,8 @@ impl AgentConfig {
                     format!("{:?} is listed more than once", server.name),
                 );
             }
-            if server.address.port() == 0 {
-                errors.add(format!("server[{n}].address"), "needs a port");
+            if let Err(error) = check_host_port(&server.address) {
+                errors.add(format!("server[{n}].address"), error);
             }
         }
     }

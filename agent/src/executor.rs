@@ -157,6 +157,7 @@ impl Executor {
             }
             changed
         });
+        self.host.self_upgrade.request(&intent.agent_version);
         self.host.cluster_roles.send_if_modified(|current| {
             let changed = *current != intent.cluster_roles;
             if changed {

@@ -11,9 +11,11 @@ use crate::paths::Layout;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::pki;
 use hanse_runtime::supervisor::error_chain;
+use hanse_tunnel::assertion::Verifier;
+use hanse_tunnel::ca_bundle;
 use hanse_tunnel::enrol::{EnrolmentToken, enrol};
 use hanse_tunnel::settings::Settings;
-use hanse_tunnel::{Credentials, Dialer, EnrolledAgent, Identity, ServerAddress, TunnelError};
+use hanse_tunnel::{Credentials, Dialer, EnrolledAgent, Identity, TunnelError};
 use std::fs;
 use std::path::Path;
 
@@ -25,7 +27,7 @@ use std::path::Path;
 /// another cluster.
 pub async fn load_or_enrol(
     config: &AgentConfig,
-    servers: &[ServerAddress],
+    servers: &[String],
     settings: &Settings,
     clock: &SharedClock,
 ) -> Result<Credentials, AgentError> {
@@ -71,6 +73,27 @@ pub async fn load_or_enrol(
     Ok(credentials)
 }
 
+/// Enrols at `url` before there is a configuration, and stores the key and certificate in `data_dir`. It may be retried
+/// with the same token.
+///
+/// # Errors
+///
+/// Returns an error if the token is malformed or rejected, no server responds, or a file cannot be written.
+pub async fn enrol_at(
+    url: &str,
+    token: &str,
+    data_dir: &Path,
+    clock: &SharedClock,
+) -> Result<EnrolledAgent, AgentError> {
+    let layout = Layout::new(data_dir);
+    let token = EnrolmentToken::parse(token).map_err(AgentError::Enrolment)?;
+    let key = load_or_generate_key(&layout.key())?;
+    let enrolled = enrol(url, &token, &key, &Settings::default(), clock).await;
+    let enrolled = enrolled.map_err(AgentError::Enrolment)?;
+    files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
+    Ok(enrolled)
+}
+
 fn check_cluster(actual: &str, config: &AgentConfig) -> Result<(), AgentError> {
     if actual == config.cluster {
         return Ok(());
@@ -97,7 +120,7 @@ fn read(path: &Path) -> Result<String, AgentError> {
 pub async fn re_enrol(
     config: &AgentConfig,
     token: &EnrolmentToken,
-    servers: &[ServerAddress],
+    servers: &[String],
     settings: &Settings,
     clock: &SharedClock,
 ) -> Result<Credentials, AgentError> {
@@ -129,13 +152,25 @@ pub(crate) async fn follow_renewals(config: &AgentConfig, dialer: &Dialer) {
     }
 }
 
+/// Makes `verifier` trust the same CAs as the dialer, for as long as the dialer exists.
+pub(crate) async fn follow_trusted_cas(dialer: &Dialer, verifier: &Verifier) {
+    let mut trusted = dialer.trusted_cas();
+    trusted.mark_changed();
+    while trusted.changed().await.is_ok() {
+        if let Err(error) = verifier.trust(&trusted.borrow_and_update()) {
+            tracing::error!(%error, "cannot use the new CA bundle");
+        }
+    }
+}
+
 fn install_renewed(config: &AgentConfig, dialer: &Dialer, cert: &[u8]) -> Result<(), AgentError> {
     let layout = Layout::new(&config.data_dir);
     let (key, ca) = (read(&layout.key())?, read(&config.ca_file)?);
     let credentials = Credentials::from_pem(&String::from_utf8_lossy(cert), &key, &ca).map_err(AgentError::Tunnel)?;
     // This fails for another name or key, so only a usable certificate is stored.
-    dialer.renew(&credentials).map_err(AgentError::Tunnel)?;
-    files::write_atomic(&layout.cert(), cert)
+    dialer.check_credentials(&credentials).map_err(AgentError::Tunnel)?;
+    files::write_atomic(&layout.cert(), cert)?;
+    dialer.renew(&credentials).map_err(AgentError::Tunnel)
 }
 
 fn read_token(config: &AgentConfig, layout: &Layout) -> Result<EnrolmentToken, AgentError> {
@@ -159,7 +194,7 @@ fn load_or_generate_key(path: &Path) -> Result<String, AgentError> {
 async fn request_enrolment(
     token: &EnrolmentToken,
     key: &str,
-    servers: &[ServerAddress],
+    servers: &[String],
     settings: &Settings,
     clock: &SharedClock,
 ) -> Result<EnrolledAgent, AgentError> {
@@ -167,10 +202,14 @@ async fn request_enrolment(
         peer: "any server".into(),
     };
     for server in servers {
-        match enrol(&server.address, token, key, settings, clock).await {
-            Ok(enrolled) => return Ok(enrolled),
+        match enrol(server, token, key, settings, clock).await {
+            Ok(enrolled) => {
+                // The CA may have been rotated since `ca_file` was written.
+                let cert_pem = ca_bundle::attach(&enrolled.cert_pem, &enrolled.ca_pem);
+                return Ok(EnrolledAgent { cert_pem, ..enrolled });
+            }
             Err(error) => {
-                tracing::warn!(server = server.name, error = %error, "enrolment failed");
+                tracing::warn!(server, error = %error, "enrolment failed");
                 let refused = matches!(error, TunnelError::EnrolmentRefused { .. });
                 last_error = error;
                 if refused {

@@ -4,6 +4,7 @@
 //! - [`Agent`]: startup, which connects the modules below.
 //! - [`config`], [`identity`], [`server_list`]: the configuration, the agent's credentials and the servers to dial.
 //! - `re_enrolment`: enrols again after a revocation.
+//! - [`self_upgrade`]: changes the image of an agent in a pod when the servers ask for it.
 //! - [`intent_store`], [`executor`]: the latest intent, and its distribution to one worker per tenant.
 //! - [`runtime`]: the ways to run a tenant's control plane. The `process` runtime executes the pure plans of [`plan`].
 //! - [`tenant`]: the files, probes and reconcilers of one tenant.
@@ -34,6 +35,7 @@ pub mod ports;
 pub mod process;
 mod re_enrolment;
 pub mod runtime;
+pub mod self_upgrade;
 pub mod server_list;
 mod simulated_pods;
 pub mod store_socket;

@@ -4,6 +4,7 @@
 //! decides what happens to them.
 
 use crate::config::AgentConfig;
+use crate::error::AgentError;
 use crate::identity::re_enrol;
 use crate::server_list::KnownServers;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -66,10 +67,12 @@ impl ReEnrolment {
         if tried_tokens.contains(token.id()) {
             return;
         }
-        let servers = self.servers.current().all;
+        let servers = self.servers.current().enrolment_addresses();
         let enrolled = re_enrol(&self.config, &token, &servers, &self.settings, &self.clock).await;
         let renewed = match enrolled {
             Ok(credentials) => self.dialer.renew(&credentials).map_err(|error| error_chain(&error)),
+            // The token pins a CA that no longer signs.
+            Err(AgentError::Enrolment(error)) if error.is_unknown_ca() => Err(error_chain(&error)),
             // No server was reachable or the response was lost, so retry with the same token.
             Err(error) if error.retryable() => {
                 tracing::warn!(
@@ -105,6 +108,7 @@ fn revocation_message(config: &AgentConfig) -> String {
     };
     format!(
         "the servers refuse this agent: it was revoked, or another agent of cluster {cluster} has enrolled since, or \
-         it is not registered, or its certificate expired too long ago. To bring it back, put the output of {instruction}"
+         it is not registered, or its certificate expired too long ago, or the CA was rotated while it was offline. \
+         To bring it back, put the output of {instruction}"
     )
 }

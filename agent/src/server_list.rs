@@ -9,7 +9,7 @@ use crate::files;
 use bytes::Bytes;
 use hanse_api::server_list::{MAX_SERVERS, SavedServerList, ServerEndpoint, ServerList};
 use hanse_runtime::supervisor::error_chain;
-use hanse_tunnel::{Dialer, ServerAddress, Servers};
+use hanse_tunnel::{Dialer, Servers};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use tokio::sync::Notify;
@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub struct KnownServers {
     path: PathBuf,
     region: String,
+    url: Option<String>,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -47,13 +48,14 @@ impl KnownServers {
         let configured = config.servers_by_preference().into_iter().map(|server| ServerEndpoint {
             name: server.name.clone(),
             region: server.region.clone(),
-            tunnel: server.address.to_string(),
+            tunnel: server.address.clone(),
             gateway: String::new(),
         });
         let current = persisted.initial_servers(configured.collect());
         Ok(Self {
             path,
             region: config.region.clone(),
+            url: config.url.clone(),
             state: Mutex::new(State { persisted, current }),
             changed: Notify::new(),
         })
@@ -65,6 +67,7 @@ impl KnownServers {
         let members = &state.persisted.members;
         Servers {
             keys: members.keys.clone(),
+            url: self.url.clone(),
             ..select_servers(&state.current, &self.region, &members.revoked_keys)
         }
     }
@@ -129,15 +132,8 @@ fn select_servers(endpoints: &[ServerEndpoint], region: &str, revoked_keys: &[St
     let local = usable.iter().filter(|endpoint| endpoint.region == region);
     Servers {
         preferred: local.map(|endpoint| endpoint.name.clone()).collect(),
-        all: usable
-            .iter()
-            .map(|endpoint| ServerAddress {
-                name: endpoint.name.clone(),
-                address: endpoint.tunnel.clone(),
-            })
-            .collect(),
         revoked_keys: revoked_keys.iter().cloned().collect(),
-        ..Servers::default()
+        ..Servers::from_endpoints(usable.iter().copied())
     }
 }
 

@@ -24,7 +24,7 @@ const STAGES: [&str; 5] = [
 const PATH_KEYWORD: &str = "PATH";
 
 /// Paths of the Kubernetes binaries.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KubeTools {
     /// kube-apiserver.
     pub apiserver: PathBuf,

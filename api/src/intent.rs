@@ -27,6 +27,9 @@ pub struct Intent {
     /// ClusterRoles of the connected cluster itself that ClusterAccess objects refer to.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub cluster_roles: BTreeSet<String>,
+    /// Version that the agent is asked to upgrade itself to, if any.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub agent_version: String,
 }
 
 /// A ClusterRole to create in tenant clusters and connected clusters.
@@ -157,6 +160,12 @@ pub struct AgentReport {
     pub cluster: String,
     /// Version of the agent binary.
     pub version: String,
+    /// True if the agent upgrades itself on request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_upgrade: bool,
+    /// Reason why the requested upgrade has failed, if it has.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub upgrade_error: String,
     /// Kubernetes versions that the agent can run.
     pub kubernetes_versions: Vec<String>,
     /// Kubernetes version of tenant clusters that request none.

@@ -125,6 +125,8 @@ pub const AGENT_KEYS: KindName = hanse("AgentKey", "agentkeys", false);
 pub const JOIN_TOKENS: KindName = hanse("JoinToken", "jointokens", false);
 /// Key hashes of removed servers, whose certificates are rejected. Never served.
 pub const REVOKED_KEYS: KindName = hanse("RevokedKey", "revokedkeys", false);
+/// The installation's keys after a rotation, encrypted for each server. Never served.
+pub const KEYRINGS: KindName = hanse("Keyring", "keyrings", false);
 /// Sources of machines.
 pub const NODE_PROVIDERS: KindName = loft("NodeProvider", "nodeproviders", false);
 /// Kinds of machines that providers offer.

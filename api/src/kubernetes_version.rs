@@ -19,8 +19,8 @@ const MAX_QUOTED_CHARS: usize = 40;
 /// A release of Kubernetes. It is displayed without a leading `v`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version {
-    major: u16,
-    minor: u16,
+    pub(crate) major: u16,
+    pub(crate) minor: u16,
     patch: u16,
 }
 

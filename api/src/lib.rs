@@ -9,9 +9,10 @@
 //! - [`access`]: the authorization model.
 //! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
-//! - [`sleep`], [`kubernetes_version`]: rules for sleep and for upgrades.
+//! - [`sleep`], [`kubernetes_version`], [`version_skew`]: rules for sleep and for upgrades.
 //! - [`deletion`]: rules for automatic deletion, deletion protection and restores.
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
+//! - [`keyring`]: the status and the steps of a rotation of the CA or the encryption key.
 //! - [`quorum`]: whether the installation can do without a region.
 //! - [`nodes`]: node pools, and what servers and agents exchange about them.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
@@ -23,6 +24,7 @@ pub mod deletion;
 mod duration;
 pub mod intent;
 pub mod json;
+pub mod keyring;
 pub mod kinds;
 pub mod kubernetes_version;
 pub mod limits;
@@ -39,5 +41,6 @@ pub mod server_list;
 pub mod sleep;
 pub mod stored;
 pub mod tenant_config;
+pub mod version_skew;
 
 pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};

@@ -128,6 +128,8 @@ pub struct Candidate {
     pub region_allowed: bool,
     /// Position of its region among the preferred regions, or `usize::MAX`.
     pub preference: usize,
+    /// True if its agent has reported any Kubernetes version. An agent in a pod has none.
+    pub runs_tenants: bool,
     /// True if it has the requested Kubernetes version.
     pub has_version: bool,
     /// Number of tenant clusters that it hosts.
@@ -155,6 +157,7 @@ impl Candidate {
             allowed: project.spec.allows_cluster(&meta.name),
             region_allowed: rules.allows_region(&region),
             preference: preference.unwrap_or(usize::MAX),
+            runs_tenants: !cluster.status.kubernetes_versions.is_empty(),
             has_version: facts.version.is_none_or(has_version),
             tenants: facts.tenants,
             capacity: facts.capacity,
@@ -180,6 +183,11 @@ impl Candidate {
             (self.revoked, "its agent was revoked", "enrol the agent again"),
             (!self.online, "its agent is not connected", "start the agent"),
             (
+                !self.runs_tenants,
+                "its agent has reported no Kubernetes programs",
+                "add an agent on a machine that has them",
+            ),
+            (
                 !self.has_version,
                 "it does not have the requested Kubernetes version",
                 "install that version there",
@@ -195,7 +203,7 @@ impl Candidate {
     }
 
     const fn is_eligible(&self) -> bool {
-        self.is_open() && self.online && !self.revoked && self.has_version
+        self.is_open() && self.online && !self.revoked && self.runs_tenants && self.has_version
     }
 }
 
@@ -297,6 +305,7 @@ mod tests {
             allowed: true,
             region_allowed: true,
             preference: usize::MAX,
+            runs_tenants: true,
             has_version: true,
             tenants,
             capacity: 100,
@@ -368,6 +377,14 @@ mod tests {
         assert_eq!(choose(&PlacementRequest::default(), &all).unwrap().cluster, "us");
         let reason = choose(&PlacementRequest::default(), &all[..1]).unwrap_err();
         assert!(reason.contains("eu: it does not have the requested"), "{reason}");
+    }
+
+    #[test]
+    fn agent_without_kubernetes_programs_gets_no_tenant() {
+        let mut pod = candidate("eu", 0);
+        pod.runs_tenants = false;
+        let reason = choose(&PlacementRequest::default(), &[pod]).unwrap_err();
+        assert!(reason.contains("no Kubernetes programs"), "{reason}");
     }
 
     #[test]

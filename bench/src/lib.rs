@@ -8,7 +8,7 @@
 //! - [`noisy_neighbour`]: write latency of a quiet tenant while other tenants flood the store.
 //! - [`noisy_user`]: latency of a quiet user while another user floods the gateway.
 //! - [`soak`]: kube-apiserver on `hanse store` under sustained load, while members are killed.
-//! - [`tunnel`]: round-trip latency of the tunnel.
+//! - [`tunnel`]: cost of many idle agents and their return after a restart, or the latency of the tunnel.
 //! - [`measure`]: load generators, statistics and reports that the benchmarks share.
 
 pub mod api;

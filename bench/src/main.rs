@@ -22,7 +22,7 @@ enum Benchmark {
     NoisyUser(noisy_user::Options),
     /// kube-apiserver on `hanse store` under sustained load, while members are killed
     Soak(soak::Options),
-    /// Round-trip latency of the tunnel
+    /// Cost of many idle agents and their return after a restart, or the latency of the tunnel
     Tunnel(tunnel::Options),
 }
 

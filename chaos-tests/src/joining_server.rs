@@ -74,21 +74,10 @@ impl JoiningServer {
     ///
     /// Returns an error if the command fails.
     pub fn join(&self, installation: &Installation, token: &Path) -> Result<String> {
-        let pki = installation.home().join("pki");
-        let endpoint = format!("127.{}.1.1", self.block);
-        let (ca_key, seal_key) = (pki.join("ca-key.pem"), pki.join("seal.key"));
-        let args = [
-            "server",
-            "join",
-            &endpoint,
-            "--name",
-            self.name,
-            "--address",
-            &self.host,
-        ];
+        let url = format!("https://127.{}.1.1:8443", self.block);
+        let args = ["server", "join", &url, "--name", self.name, "--address", &self.host];
         let files = ["--token-file", path_arg(token), "--dir", path_arg(&self.dir)];
-        let keys = ["--ca-key", path_arg(&ca_key), "--seal-key", path_arg(&seal_key)];
-        installation.hanse(&[&args[..], &files, &keys].concat())
+        installation.hanse(&[&args[..], &files].concat())
     }
 
     /// Starts the server.

@@ -4,15 +4,18 @@
 //! - [`installation`]: an installation with its own address block and home directory.
 //! - [`lab`]: an installation in network namespaces, with faults of processes, networks, clocks and disks.
 //! - [`processes`]: its processes by role and region, and detection of leftovers.
+//! - [`guide`]: reads the commands of a guide.
 //! - [`usage`]: their CPU time and memory.
 //! - [`load`]: clients that write continuously and record each acknowledgement with its time.
 //! - [`writers`]: the write workloads, and reading back their results.
 //! - [`small_disk`]: a small file system that one command can fill.
+//! - [`kube_cluster`]: a real Kubernetes cluster with one node.
 //! - [`store_cluster`]: standalone clusters of `hanse store` or etcd members.
 //! - [`latency_proxy`]: adds latency to the link between two members.
 //! - [`api_server`]: kube-apiserver on a store cluster.
 //! - [`soak`]: soak test of kube-apiserver under load while store members are killed.
 //! - [`joining_server`]: servers that join and leave an installation.
+//! - [`loopback_machines`]: servers and agents that are installed with `init` and `join`.
 //! - [`partition`]: partitions the link between two servers.
 //! - [`hanse_servers`]: an installation of `hanse server` processes without agents.
 //! - [`linearizability`]: linearizability checker for store histories.
@@ -25,15 +28,18 @@ pub mod api_server;
 mod batching_channel;
 pub mod checkers;
 mod command;
+pub mod guide;
 pub mod hanse_servers;
 pub mod history;
 pub mod informer;
 pub mod installation;
 pub mod joining_server;
+pub mod kube_cluster;
 pub mod lab;
 pub mod latency_proxy;
 pub mod linearizability;
 pub mod load;
+pub mod loopback_machines;
 pub mod partition;
 pub mod processes;
 pub mod report;

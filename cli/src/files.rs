@@ -1,11 +1,11 @@
 //! File helpers: atomic writes, and reads and removals that report errors with their path.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorClass, Result};
 use hanse_runtime::fs::{FileMode, sync_parent_dir, write_atomic_via};
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// File mode that gives only the owner read and write access.
 pub(crate) const PRIVATE: u32 = 0o600;
@@ -50,6 +50,28 @@ pub(crate) fn create_dir(path: &Path, private: bool) -> Result<()> {
             .map_err(|e| Error::io("set permissions on", path, &e))?;
     }
     Ok(())
+}
+
+/// Locks the directory `path` against other commands until the result is dropped. A missing directory is created for
+/// its owner only. An existing one keeps its mode, because it may be a volume that belongs to another user.
+pub(crate) fn lock_dir(path: &Path) -> Result<File> {
+    if !path.is_dir() {
+        create_dir(path, true)?;
+    }
+    let dir = File::open(path).map_err(|e| Error::io("open", path, &e))?;
+    match rustix::fs::flock(&dir, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(dir),
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            let message = format!("another command is using {}", path.display());
+            Err(Error::new(ErrorClass::Conflict, message).with_hint("wait until it has finished"))
+        }
+        Err(error) => Err(Error::io("lock", path, &error.into())),
+    }
+}
+
+/// Returns `path` as an absolute path, without following symbolic links.
+pub(crate) fn absolute(path: &Path) -> Result<PathBuf> {
+    std::path::absolute(path).map_err(|e| Error::io("resolve", path, &e))
 }
 
 /// Removes the file at `path` if it exists.

@@ -94,6 +94,13 @@ impl Logins {
         self.content.logins.push(login);
     }
 
+    /// Replaces the CA certificates of the login for `server`.
+    pub(crate) fn set_ca(&mut self, server: &str, ca: &str) {
+        for login in self.content.logins.iter_mut().filter(|l| l.server == server) {
+            login.ca = Some(ca.to_owned());
+        }
+    }
+
     /// Removes the login for `server`.
     pub(crate) fn remove(&mut self, server: &str) {
         self.content.logins.retain(|l| l.server != server);

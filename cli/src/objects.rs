@@ -191,6 +191,24 @@ pub(crate) fn print_objects(
     app.output.print(&table.render(app.output.out))
 }
 
+/// Creates the cluster-scoped `object` unless it exists.
+pub(crate) async fn ensure(management: &ManagementClient, kind: &KindName, name: &str, object: &Value) -> Result<()> {
+    if management.get::<Value>(kind, None, name).await?.is_some() {
+        return Ok(());
+    }
+    let created = management.create::<Value>(kind, None, object).await;
+    match created {
+        // The object may have been created concurrently, for example by an earlier attempt of this request. A
+        // conflict can have other causes, so check.
+        Err(error) if error.kind() == ErrorClass::Conflict => {
+            let found: Option<Value> = management.get(kind, None, name).await?;
+            found.map(|_| ()).ok_or(error)
+        }
+        Err(error) => Err(error),
+        Ok(_) => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

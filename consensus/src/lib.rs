@@ -8,7 +8,7 @@
 //!
 //! - `node` starts and stops the groups, and bootstraps the cluster. `rpc` connects them to their peers.
 //! - [`membership`] validates and executes membership changes. `status` reports the state of the members.
-//! - `metrics` exports the metrics of a group.
+//! - `metrics` exports the metrics of a group. [`probe`] queries servers for diagnostics.
 //! - `maintenance` expires leases, prunes compacted versions and raises the feature level.
 //! - `replica` combines a group with the components below.
 //! - `propose` is the write path, and `read` makes reads linearizable.
@@ -35,6 +35,7 @@ mod maintenance;
 pub mod membership;
 mod metrics;
 mod node;
+pub mod probe;
 mod propose;
 mod read;
 pub mod recovery;

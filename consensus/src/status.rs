@@ -8,7 +8,7 @@ use crate::recovery::startup_check::StartupGate;
 use crate::replica::Replica;
 use crate::types::{GroupId, Member, NodeId};
 use hanse_meta::GroupProgress;
-use hanse_state::mvcc::feature_level::MAX_LEVEL;
+use hanse_state::mvcc::feature_level::supported_level;
 use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -80,7 +80,7 @@ impl LocalStatus {
             groups: self.replicas.values().map(|replica| group_status(replica)).collect(),
             extra: self.extra.get().map(|extra| extra().into()).unwrap_or_default(),
             removed: self.removed().into_iter().collect(),
-            feature_level: MAX_LEVEL,
+            feature_level: supported_level(),
             free_bytes: self.disk_monitor.reported_free(),
             ..pb::StatusReply::default()
         }

@@ -1,6 +1,7 @@
 //! The gateway's dependencies. The `server` crate provides them; tests use fakes.
 
 use crate::client_address::TrustedProxies;
+use crate::keyring::KeyringService;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -11,6 +12,7 @@ use hanse_auth::freshness::DEFAULT_MAX_STALENESS;
 use hanse_auth::throttle::LoginLimits;
 use hanse_oidc::config::Oidc;
 use hanse_resources::cluster_status::ClusterStatus;
+use hanse_resources::context::PublicNames;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
@@ -160,6 +162,10 @@ pub struct GatewayDeps {
     pub ca_sha256: String,
     /// The installation's CA certificates in PEM, for kubeconfigs.
     pub ca_pem: String,
+    /// The host names for which the listener serves a public certificate.
+    pub public_names: PublicNames,
+    /// Rotation of keys. Without it, `/keyring` is not served.
+    pub keyring: Option<Arc<dyn KeyringService>>,
     /// Peers that may state a client's address.
     pub trusted_proxies: TrustedProxies,
     /// Identity providers for login, if any.

@@ -11,7 +11,7 @@ use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
 use crate::web_ui::WebUi;
 use hanse_api::ownership::Propagation;
-use hanse_api::status::Status;
+use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::server::Caches;
 use hanse_audit::proxied::ProxyRecorder;
@@ -21,7 +21,7 @@ use hanse_auth::authn::Authenticator;
 use hanse_auth::authn::activity::ActivityTracker;
 use hanse_auth::authn::id_token::IdTokenVerifier;
 use hanse_auth::authn::service_account::ServiceAccountVerifier;
-use hanse_auth::authz::Authorizer;
+use hanse_auth::authz::{Authorizer, is_admin};
 use hanse_auth::freshness::Freshness;
 use hanse_auth::metrics::LoginMetrics;
 use hanse_auth::passwords::Passwords;
@@ -36,7 +36,7 @@ use hanse_resources::kinds::REGISTRY;
 use hanse_resources::template_engine::TemplateEngine;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
-use hanse_state::objects::{ObjectKey, Op};
+use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
@@ -108,6 +108,19 @@ impl Gateway {
         listener::serve(Arc::clone(&self.state), listener, tls).await
     }
 
+    /// Returns true if a stored access key would authenticate an administrator now.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store fails.
+    pub async fn is_admin_key(&self, key: &StoredObject) -> Result<bool, Box<Status>> {
+        match self.state.context.authenticator.validate_key(key).await {
+            Ok(valid) => Ok(is_admin(&valid.principal)),
+            Err(error) if error.reason == Reason::Unauthorized => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Admits the deletion of a stored object by the system itself, and returns the operations for the caller to
     /// commit.
     ///
@@ -173,6 +186,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         templates: TemplateEngine::new(&deps.metrics),
         cluster_status: Arc::clone(&deps.cluster_status),
         ca_sha256: deps.ca_sha256.as_str().into(),
+        public_names: Arc::clone(&deps.public_names),
         ca_pem: deps.ca_pem.as_str().into(),
     }
 }

@@ -8,6 +8,7 @@
 //! - `middleware`: the steps before every handler; `flow_control`: fairness between users.
 //! - `limits`: quotas, streams and rates per identity and project, and the reserve for administrators.
 //! - `handlers`: probes, version, metrics, the management API, backups and restores.
+//! - `keyring`: the interface through which administrators rotate keys.
 //! - `partition`: marks stale responses and rejects writes while the server has no quorum.
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
@@ -29,6 +30,7 @@ mod fuzzing;
 mod gateway;
 mod gzip;
 mod handlers;
+mod keyring;
 mod limits;
 mod listener;
 mod metrics;
@@ -58,5 +60,7 @@ pub use hanse_oidc::error::ProviderConfigError;
 pub use hanse_oidc::relying_party::settings::OidcIssuer;
 pub use hanse_resources::cleanup::served_kinds;
 pub use hanse_resources::cluster_status::{ClusterStatus, MembershipError};
+pub use hanse_resources::context::PublicNames;
 pub use hanse_resources::reference::api_reference;
+pub use keyring::{KeyringError, KeyringService};
 pub use listener::tls_config;

@@ -1,5 +1,5 @@
 //! TLS listener. Serves HTTP/1.1 (with upgrades) and HTTP/2 on one port, selected by ALPN, with limits and graceful
-//! shutdown.
+//! shutdown. Connections of the tunnel arrive on the same port, and are passed to the hub.
 
 use crate::client_address::proxy_protocol;
 use crate::error::GatewayError;
@@ -15,6 +15,7 @@ use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
+use hanse_tunnel::TCP_ALPN;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
@@ -26,7 +27,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
 use tower::ServiceExt as _;
 
 /// Maximum number of headers in an HTTP/1.1 request. A user with many groups sends more than a hundred.
@@ -76,7 +78,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     tls: Arc<ServerConfig>,
 ) -> Result<(), GatewayError> {
-    let (acceptor, router) = (TlsAcceptor::from(tls), router(&state));
+    let router = router(&state);
     let permits = Arc::new(Semaphore::new(state.deps.limits.connections));
     let connections = Connections::default();
     let mut failures = 0;
@@ -104,7 +106,7 @@ pub(crate) async fn serve(
             return Ok(());
         };
         let slot = connections.add();
-        let (task_state, acceptor, router) = (Arc::clone(&state), acceptor.clone(), router.clone());
+        let (task_state, tls, router) = (Arc::clone(&state), Arc::clone(&tls), router.clone());
         state
             .deps
             .supervisor
@@ -115,7 +117,7 @@ pub(crate) async fn serve(
                 let serving = serve_connection(
                     Arc::clone(&task_state),
                     router,
-                    acceptor,
+                    tls,
                     stream,
                     (peer.ip(), lane_connection.clone(), Arc::clone(&slot.connection)),
                 );
@@ -137,16 +139,14 @@ pub(crate) async fn serve(
 async fn serve_connection(
     state: Arc<GatewayState>,
     router: Router,
-    acceptor: TlsAcceptor,
-    mut stream: TcpStream,
+    tls: Arc<ServerConfig>,
+    stream: TcpStream,
     (peer, lane_connection, connection): (IpAddr, ConnectionAccount, Arc<Connection>),
 ) -> Result<(), String> {
-    stream.set_nodelay(true).map_err(|e| e.to_string())?;
-    let handshake = timeout(state.deps.clock.as_ref(), state.deps.limits.handshake, async {
-        let peer = read_proxy_header(&state, &mut stream, peer).await?;
-        acceptor.accept(stream).await.map(|stream| (stream, peer))
-    });
-    let (stream, peer) = handshake.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    let accepted = Box::pin(accept_tls(&state, tls, stream, peer)).await;
+    let Some((stream, peer)) = accepted.map_err(|e| e.to_string())? else {
+        return Ok(());
+    };
     let (account, trusted) = (lane_connection.clone(), state.deps.trusted_proxies.clone());
     let service = service_fn(move |mut request: http::Request<Incoming>| {
         let client = trusted.request_client(peer, request.headers());
@@ -190,6 +190,36 @@ async fn serve_connection(
             () = &mut force_close => Ok(()),
         }
     }
+}
+
+/// Performs the TLS handshake, and returns the stream and the client's address.
+///
+/// Returns `None` for a connection of the tunnel, but only once the hub has accepted or closed it. Until then it counts
+/// against the gateway's limit, like any other anonymous connection.
+async fn accept_tls(
+    state: &GatewayState,
+    tls: Arc<ServerConfig>,
+    mut stream: TcpStream,
+    peer: IpAddr,
+) -> std::io::Result<Option<(TlsStream<TcpStream>, IpAddr)>> {
+    stream.set_nodelay(true)?;
+    let (clock, limit) = (state.deps.clock.as_ref(), state.deps.limits.handshake);
+    let deadline = clock.mono() + limit;
+    let hello = timeout(clock, limit, async {
+        let peer = read_proxy_header(state, &mut stream, peer).await?;
+        let acceptor = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
+        acceptor.await.map(|handshake| (handshake, peer))
+    });
+    let (handshake, peer) = hello.await.map_err(std::io::Error::other)??;
+    let is_tunnel = handshake
+        .client_hello()
+        .alpn()
+        .is_some_and(|mut offered| offered.any(|name| name == TCP_ALPN));
+    if is_tunnel {
+        return state.deps.hub.accept_tcp(handshake, peer).await.map(|()| None);
+    }
+    let stream = timeout(clock, deadline.saturating_sub(clock.mono()), handshake.into_stream(tls)).await;
+    Ok(Some((stream.map_err(std::io::Error::other)??, peer)))
 }
 
 /// Reads the PROXY protocol header, if there is one, and returns the address that the connection counts as coming from.

@@ -28,8 +28,12 @@ pub(crate) enum Route {
     Heartbeat,
     /// Metrics, for members of the admin group.
     Metrics,
+    /// Diagnostics, for administrators.
+    Diagnostics,
     /// A backup, for administrators.
     Backup,
+    /// Key rotation, for administrators.
+    Keyring,
     /// Restore of one tenant, for administrators.
     Restore,
     /// The management API; `rest` is the path below it.
@@ -106,7 +110,7 @@ impl Route {
             Self::Login(login) => Destination::Login { verb: login.verb() },
             Self::Session if *method == http::Method::DELETE => Destination::Login { verb: "logout" },
             Self::Session => Destination::Login { verb: "login" },
-            Self::SessionLink | Self::Heartbeat => Destination::Server,
+            Self::SessionLink | Self::Heartbeat | Self::Keyring | Self::Diagnostics => Destination::Server,
             Self::Health | Self::Version | Self::Ui | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
                 Destination::Server
             }
@@ -122,7 +126,9 @@ impl Route {
             Self::Login(_) | Self::Session | Self::SessionLink => "login",
             Self::Heartbeat => "heartbeat",
             Self::Metrics => "metrics",
+            Self::Diagnostics => "diagnostics",
             Self::Backup => "backup",
+            Self::Keyring => "keyring",
             Self::Restore => "restore",
             Self::Management { .. } => "management",
             Self::Tenant { .. } => "tenant",

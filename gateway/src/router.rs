@@ -3,7 +3,7 @@
 //! Every endpoint states who may call it, which selects its [`crate::middleware`]. Paths that are not listed require
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
-use crate::handlers::{backup, heartbeat, management, ops, restore, session, ui};
+use crate::handlers::{backup, diagnostics, heartbeat, keyring, management, ops, restore, session, ui};
 use crate::middleware::{self, ApiError};
 use crate::proxy;
 use crate::route::{Resolver, Route};
@@ -94,8 +94,10 @@ fn endpoints() -> Vec<Endpoint> {
         authenticated("/auth/session/link", Fixed(Route::SessionLink), any(session::link)),
         authenticated("/heartbeat", Fixed(Route::Heartbeat), any(heartbeat::serve)),
         authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
+        authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
         authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
         authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
+        authenticated("/keyring", Fixed(Route::Keyring), any(keyring::serve)),
         // Mount points. A wildcard does not match an empty remainder.
         management("/kubernetes/management"),
         management("/kubernetes/management/"),

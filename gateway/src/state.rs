@@ -165,9 +165,9 @@ impl GatewayState {
         }
     }
 
-    /// Returns true if the server is shutting down.
+    /// Returns true if the server is shutting down, or is about to.
     pub(crate) fn is_draining(&self) -> bool {
-        self.shutdown.is_cancelled()
+        self.shutdown.is_announced()
     }
 
     /// Completes when long-running requests must end.

@@ -2,7 +2,8 @@
 //! heard.
 //!
 //! A session outlives a dead peer by up to the idle timeout of QUIC. The detector therefore samples the datagram count
-//! of each agent's store connection, on which the agent sends a keep-alive every 400 ms.
+//! of each agent's store connection, on which the agent sends a keep-alive every 400 ms. The hub includes what the
+//! other servers hear, so an agent needs a connection to only one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -101,7 +102,7 @@ pub(crate) async fn track_sessions(
     let (mut changes, mut detector) = (hub.changes(), Detector::default());
     loop {
         changes.mark_unchanged();
-        let sessions = hub.sessions().into_iter().map(|session| session.cluster).collect();
+        let sessions = hub.reachable();
         let now = clock.wall();
         let verdict = detector.sample(sessions, &hub.activity(), now);
         if verdict.follows_gap {

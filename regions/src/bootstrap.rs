@@ -12,6 +12,7 @@ use hanse_api::resources::{
     AccessKeySpec, ClusterSpec, ClusterStatus, EnrolmentTokenSpec, KeyBinding, ProjectSpec, ProjectStatus, RegionSpec,
     RegionStatus, ServerSpec, ServerStatus, UserSpec,
 };
+use hanse_api::version_skew::ANNOTATION_VERSION;
 use hanse_controller::{ObjectRef, StepError, encode};
 use hanse_runtime::clock::Clock;
 use hanse_runtime::pki::sha256_hex;
@@ -121,7 +122,11 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
     let spec = seed.server_spec.clone();
     // The configuration wins, because addresses may change between restarts.
     bootstrapper
-        .ensure::<ServerSpec, ServerStatus>(SERVERS, &seed.server, |server, _| server.spec = spec.clone())
+        .ensure::<ServerSpec, ServerStatus>(SERVERS, &seed.server, |server, _| {
+            server.spec = spec.clone();
+            let annotations = &mut server.metadata.annotations;
+            annotations.insert(ANNOTATION_VERSION.to_owned(), hanse_runtime::version().to_owned());
+        })
         .await?;
     bootstrapper
         .ensure::<ProjectSpec, ProjectStatus>(PROJECTS, DEFAULT_PROJECT, |project, new| {

@@ -26,6 +26,7 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
+use crate::controllers::agent_upgrades::AgentUpgrades;
 use crate::controllers::sleep::Sleep;
 use crate::controllers::{
     AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, Rollouts, Templates,
@@ -323,6 +324,7 @@ impl Coordinators {
                     metrics: self.deps.failover_metrics.clone(),
                 }),
                 spawner.spawn(Rollouts),
+                spawner.spawn(AgentUpgrades),
                 spawner.spawn(KeyRotation),
                 spawner.spawn_quota(),
                 spawner.spawn_with_own_cache(collector, graph),

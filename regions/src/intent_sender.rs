@@ -145,6 +145,7 @@ impl IntentSender {
             tenants,
             roles: sealed.intent.object.spec.roles.clone(),
             cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
+            agent_version: sealed.intent.object.spec.agent_version.clone(),
         };
         let bytes = serde_json::to_vec(&intent).map_err(|source| StepError::Json {
             what: format!("the intent of cluster {cluster}"),

@@ -16,7 +16,7 @@
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
 //!   their content and rate.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
-//! - [`tenant_hosts`]: authorization of agents' access to key spaces.
+//! - [`tenant_hosts`]: authorization of agents' access to key spaces. [`host_epochs`] renews it after a recovery.
 //! - [`tenant_pki`]: keys and certificates of tenant control planes.
 //! - [`agent_enrolment`], [`server_join`], [`bootstrap`]: agent certificates, registration of new servers, and the
 //!   initial objects.
@@ -31,6 +31,7 @@ pub mod cache;
 pub mod conditions;
 pub mod controllers;
 pub mod coordinator;
+pub mod host_epochs;
 pub mod intent_sender;
 pub mod key_audit;
 pub mod object_events;

@@ -38,6 +38,12 @@ pub type Observation = Object<ObservationSpec, ()>;
 pub struct ObservationSpec {
     /// Version of the agent.
     pub version: String,
+    /// True if the agent upgrades itself on request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_upgrade: bool,
+    /// Reason why the requested upgrade has failed, if it has.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub upgrade_error: String,
     /// Kubernetes versions that the agent can run, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,
@@ -65,6 +71,8 @@ impl ObservationSpec {
         let default = Version::parse(&report.default_kubernetes_version).filter(|default| versions.contains(default));
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
+            can_upgrade: report.can_upgrade,
+            upgrade_error: truncate(&report.upgrade_error, MAX_MESSAGE_BYTES),
             kubernetes_versions: versions.iter().map(Version::to_string).collect(),
             default_kubernetes_version: default.map(|default| default.to_string()).unwrap_or_default(),
             intent_epoch: report.intent_epoch,

@@ -91,6 +91,7 @@ pub(crate) fn admit(mut report: AgentReport, assignment: &Assignment) -> Result<
     let limit = MAX_OBSERVATION_BYTES.min((spec.tenants.len() + 1) * MAX_BYTES_PER_TENANT);
     for max in [MAX_MESSAGE_BYTES, SHORT_STRING_BYTES] {
         spec.version = printable_prefix(&spec.version, max);
+        spec.upgrade_error = printable_prefix(&spec.upgrade_error, max);
         for tenant in &mut spec.tenants {
             *tenant = shortened(tenant, max).map_err(|_| InvalidReport::TooLarge)?;
         }

@@ -14,10 +14,12 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{JOIN_TOKENS, REVOKED_KEYS, SERVERS};
+use hanse_api::kinds::{ACCESS_KEYS, JOIN_TOKENS, REVOKED_KEYS, SERVERS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_subdomain;
-use hanse_api::resources::{JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, ServerStatus};
+use hanse_api::resources::{
+    AccessKey, JoinToken, JoinTokenUse, RevokedKey, RevokedKeySpec, Server, ServerSpec, ServerStatus,
+};
 use hanse_controller::{ObjectRef, StepError, encode};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
@@ -48,6 +50,12 @@ pub enum JoinError {
         /// Expiry time of the token.
         expires: Timestamp,
     },
+    /// The access key that created the token is no longer a valid key of an administrator.
+    #[error(
+        "the login or access key that created the token was revoked, has expired or is no longer an administrator's; \
+         create a new token with `hanse server token create`"
+    )]
+    ParentRevoked,
     /// The token was already used with another key.
     #[error(
         "the token for a server of region {region:?} was used by another key; create a new one, and investigate \
@@ -102,7 +110,7 @@ impl JoinError {
             Self::Management(error) => error.retryable(),
             Self::Contended => true,
             Self::InvalidToken | Self::Expired { .. } | Self::Used { .. } | Self::NameMismatch { .. } => false,
-            Self::Removed { .. } | Self::KeyRevoked | Self::NameTaken { .. } => false,
+            Self::Removed { .. } | Self::KeyRevoked | Self::ParentRevoked | Self::NameTaken { .. } => false,
             Self::InvalidCsr(_) | Self::Json(_) => false,
         }
     }
@@ -136,7 +144,7 @@ pub struct MemberIds {
 }
 
 /// Binds the token to the requesting server and creates its `Server` object. Returns the spec with the assigned ID and
-/// region.
+/// region. The caller must have validated the token's [`parent_key`].
 ///
 /// # Errors
 ///
@@ -201,6 +209,33 @@ pub async fn reserve(
         }
     }
     Err(JoinError::Contended)
+}
+
+/// Returns the stored access key that created the token `id`, or `None` if the token does not record one.
+///
+/// # Errors
+///
+/// Returns an error if the token or its secret is wrong, if the key was deleted or replaced, or if a read fails.
+pub async fn parent_key(objects: &Objects, id: &str, secret: &str) -> Result<Option<StoredObject>, JoinError> {
+    check_subdomain(id).map_err(|_| JoinError::InvalidToken)?;
+    let stored = objects.get(&ObjectRef::cluster_scoped(id).key(JOIN_TOKENS)).await;
+    let stored = stored.map_err(JoinError::Management)?.ok_or(JoinError::InvalidToken)?;
+    let token: JoinToken = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
+    if sha256_hex(secret.as_bytes()) != token.spec.secret_sha256 {
+        return Err(JoinError::InvalidToken);
+    }
+    let Some(parent) = &token.spec.parent else {
+        return Ok(None);
+    };
+    let stored = objects
+        .get(&ObjectRef::cluster_scoped(&parent.name).key(ACCESS_KEYS))
+        .await;
+    let stored = stored.map_err(JoinError::Management)?.ok_or(JoinError::ParentRevoked)?;
+    let key: AccessKey = serde_json::from_slice(&stored.value).map_err(JoinError::Json)?;
+    if key.metadata.uid != parent.uid {
+        return Err(JoinError::ParentRevoked);
+    }
+    Ok(Some(stored))
 }
 
 async fn is_revoked(objects: &Objects, key_sha256: &str) -> Result<bool, JoinError> {
@@ -485,6 +520,7 @@ mod tests {
                 secret_sha256: sha256_hex(b"secret"),
                 expires: START.plus(HOUR),
                 used: None,
+                parent: None,
             },
             ..JoinToken::default()
         };

@@ -1,4 +1,4 @@
-//! Test-only switches for the chaos tests: planted bugs, clock skew, a slow disk, and a journal for the checkers.
+//! Test-only switches for the chaos tests: planted bugs, clock skew, a slow disk, other releases, and a journal.
 //!
 //! The switches exist only in builds with `debug_assertions`. In a release build, every function here returns a
 //! constant and reads neither the environment nor a file.
@@ -22,6 +22,10 @@ pub const CLOCK_SKEW_VARIABLE: &str = "HANSE_CLOCK_SKEW_FILE";
 pub const DISK_DELAY_VARIABLE: &str = "HANSE_DISK_DELAY_FILE";
 /// Environment variable with the path of the file that [`journal`] appends to. Processes may share it.
 pub const JOURNAL_VARIABLE: &str = "HANSE_JOURNAL_FILE";
+/// Environment variable with the version that a server or an agent reports instead of its own.
+pub const VERSION_VARIABLE: &str = "HANSE_SIMULATED_VERSION";
+/// Environment variable with the highest feature level that a server supports, if that is lower than its own.
+pub const FEATURE_LEVEL_VARIABLE: &str = "HANSE_SIMULATED_FEATURE_LEVEL";
 
 /// Whether this build has the switches.
 const ENABLED: bool = cfg!(debug_assertions);
@@ -73,6 +77,18 @@ impl Bug {
 pub fn planted(bug: Bug) -> bool {
     static LIST: LazyLock<String> = LazyLock::new(|| std::env::var(PLANTED_BUG_VARIABLE).unwrap_or_default());
     ENABLED && bug.is_listed_in(&LIST)
+}
+
+/// Returns the value of [`VERSION_VARIABLE`], which is read once.
+pub(crate) fn simulated_version() -> Option<&'static str> {
+    static VERSION: LazyLock<Option<String>> = LazyLock::new(|| std::env::var(VERSION_VARIABLE).ok());
+    if ENABLED { VERSION.as_deref() } else { None }
+}
+
+/// Returns the value of [`FEATURE_LEVEL_VARIABLE`], which is read once.
+pub fn simulated_feature_level() -> Option<u32> {
+    static LEVEL: LazyLock<Option<u32>> = LazyLock::new(|| std::env::var(FEATURE_LEVEL_VARIABLE).ok()?.parse().ok());
+    if ENABLED { *LEVEL } else { None }
 }
 
 /// Appends a line to the file that [`JOURNAL_VARIABLE`] names, if it is set. The journal gives the checkers facts that

@@ -39,3 +39,8 @@ pub mod work_queue;
 
 /// A type-erased error, as returned by tasks.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
+
+/// Returns the version of Hanse that this process reports to its peers.
+pub fn version() -> &'static str {
+    fault_injection::simulated_version().unwrap_or(env!("CARGO_PKG_VERSION"))
+}

@@ -3,32 +3,26 @@
 //! The format is one version byte (1), a 12-byte nonce, and the ciphertext with its 16-byte tag. The associated data
 //! binds a sealed value to its owner, so that it cannot be moved to another object. Random nonces are safe for 2^32
 //! values per key.
+//!
+//! A value does not name its key. After keys have been added, each is tried until one authenticates the value.
 
 use crate::rng::Rng;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
+use parking_lot::RwLock;
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
 const VERSION: u8 = 1;
 /// Length of a key in bytes.
 pub const KEY_LEN: usize = 32;
-/// Length of [`Sealer::id`].
+/// Length of a [`key_id`].
 pub const ID_LEN: usize = 16;
 
 /// Error from sealing or opening a value. It never reveals the content.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// The key file is missing, unreadable or not 32 bytes long.
-    #[error("seal key {path}: {reason}")]
-    Key {
-        /// Path of the file.
-        path: String,
-        /// Description of the problem.
-        reason: String,
-    },
     /// The value was sealed with another key or for another purpose, or is corrupt.
     #[error("a sealed value cannot be opened: wrong key, wrong purpose, or corrupt data")]
     Open,
@@ -41,16 +35,28 @@ impl SealError {
     /// Returns true if a retry may succeed.
     pub const fn retryable(&self) -> bool {
         match self {
-            Self::Key { .. } | Self::Open | Self::Seal => false,
+            Self::Open | Self::Seal => false,
         }
     }
 }
 
-/// Seals and opens values with one key. Cheap to clone.
+/// Returns an ID that distinguishes a key from others without revealing it: a truncated HMAC of a fixed text.
+pub fn key_id(key: &[u8; KEY_LEN]) -> [u8; ID_LEN] {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), b"hanse seal key id");
+    let mut id = [0; ID_LEN];
+    id.copy_from_slice(&tag.as_ref()[..ID_LEN]);
+    id
+}
+
+fn cipher(key: &[u8; KEY_LEN]) -> Result<LessSafeKey, SealError> {
+    let key = UnboundKey::new(&AES_256_GCM, key).map_err(|_| SealError::Seal)?;
+    Ok(LessSafeKey::new(key))
+}
+
+/// Seals values with its first key, and opens them with any of its keys. Clones share the keys.
 #[derive(Clone)]
 pub struct Sealer {
-    key: Arc<LessSafeKey>,
-    id: [u8; ID_LEN],
+    keys: Arc<RwLock<Vec<LessSafeKey>>>,
 }
 
 impl fmt::Debug for Sealer {
@@ -66,37 +72,24 @@ impl Sealer {
     ///
     /// Returns an error if the cipher rejects the key.
     pub fn from_key(bytes: &[u8; KEY_LEN]) -> Result<Self, SealError> {
-        let key = UnboundKey::new(&AES_256_GCM, bytes).map_err(|_| SealError::Seal)?;
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, bytes), b"hanse seal key id");
-        let mut id = [0; ID_LEN];
-        id.copy_from_slice(&tag.as_ref()[..ID_LEN]);
         Ok(Self {
-            key: Arc::new(LessSafeKey::new(key)),
-            id,
+            keys: Arc::new(RwLock::new(vec![cipher(bytes)?])),
         })
     }
 
-    /// Returns an ID that distinguishes this key from others without revealing it: a truncated HMAC of a fixed text.
-    pub const fn id(&self) -> [u8; ID_LEN] {
-        self.id
-    }
-
-    /// Creates a sealer from a file that contains the 32 raw key bytes.
+    /// Replaces the keys in all clones. `active` seals from now on, and `others` only open.
     ///
     /// # Errors
     ///
-    /// Returns an error if the file cannot be read or has the wrong length.
-    pub fn from_key_file(path: &Path) -> Result<Self, SealError> {
-        let error = |error: String| SealError::Key {
-            path: path.display().to_string(),
-            reason: error,
-        };
-        let bytes = Zeroizing::new(std::fs::read(path).map_err(|e| error(e.to_string()))?);
-        let key: &[u8; KEY_LEN] = bytes
-            .as_slice()
-            .try_into()
-            .map_err(|_| error(format!("must be {KEY_LEN} bytes long, but has {}", bytes.len())))?;
-        Self::from_key(key)
+    /// Returns an error if the cipher rejects a key.
+    pub fn set_keys<'a>(
+        &self,
+        active: &'a [u8; KEY_LEN],
+        others: impl IntoIterator<Item = &'a [u8; KEY_LEN]>,
+    ) -> Result<(), SealError> {
+        let keys = std::iter::once(active).chain(others).map(cipher);
+        *self.keys.write() = keys.collect::<Result<_, _>>()?;
+        Ok(())
     }
 
     /// Generates a random key. Store it in a file with mode 0600.
@@ -115,7 +108,10 @@ impl Sealer {
         let mut nonce = [0; NONCE_LEN];
         rng.fill(&mut nonce);
         let mut body = plain.to_vec();
-        self.key
+        self.keys
+            .read()
+            .first()
+            .ok_or(SealError::Seal)?
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(aad), &mut body)
             .map_err(|_| SealError::Seal)?;
         let mut sealed = Vec::with_capacity(1 + NONCE_LEN + body.len());
@@ -125,7 +121,7 @@ impl Sealer {
         Ok(sealed)
     }
 
-    /// Opens a value that [`Sealer::seal`] produced with the same key and associated data.
+    /// Opens a value that [`Sealer::seal`] produced with one of the keys and the same associated data.
     ///
     /// # Errors
     ///
@@ -136,15 +132,14 @@ impl Sealer {
             return Err(SealError::Open);
         }
         let (nonce, body) = rest.split_at_checked(NONCE_LEN).ok_or(SealError::Open)?;
-        let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| SealError::Open)?;
-        let mut body = Zeroizing::new(body.to_vec());
-        let length = self
-            .key
-            .open_in_place(nonce, Aad::from(aad), &mut body)
-            .map_err(|_| SealError::Open)?
-            .len();
-        body.truncate(length);
-        Ok(body)
+        let open_with = |key: &LessSafeKey| {
+            let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
+            let mut body = Zeroizing::new(body.to_vec());
+            let length = key.open_in_place(nonce, Aad::from(aad), &mut body).ok()?.len();
+            body.truncate(length);
+            Some(body)
+        };
+        self.keys.read().iter().find_map(open_with).ok_or(SealError::Open)
     }
 }
 
@@ -162,7 +157,6 @@ mod tests {
         assert!(sealer.open(&sealed, b"tenant-2").is_err());
         let other = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         assert!(other.open(&sealed, b"tenant-1").is_err());
-        assert_ne!(other.id(), sealer.id());
         for i in 0..sealed.len() {
             let mut damaged = sealed.clone();
             damaged[i] ^= 1;
@@ -172,11 +166,15 @@ mod tests {
     }
 
     #[test]
-    fn key_files_must_have_the_right_length() {
-        let path = std::env::temp_dir().join(format!("hanse-seal-{}", std::process::id()));
-        std::fs::write(&path, [0; 31]).unwrap();
-        let error = Sealer::from_key_file(&path).unwrap_err().to_string();
-        std::fs::remove_file(&path).unwrap();
-        assert!(error.contains("must be 32 bytes long, but has 31"), "{error}");
+    fn clones_seal_with_the_active_key_and_open_with_all() {
+        let (rng, old, new) = (SeededRng::new(3), [1; KEY_LEN], [2; KEY_LEN]);
+        let sealer = Sealer::from_key(&old).unwrap();
+        let before = sealer.seal(&rng, b"before", b"").unwrap();
+        sealer.clone().set_keys(&new, [&old]).unwrap();
+        assert_eq!(sealer.open(&before, b"").unwrap().as_slice(), b"before");
+        let after = sealer.seal(&rng, b"after", b"").unwrap();
+        assert!(Sealer::from_key(&old).unwrap().open(&after, b"").is_err());
+        assert!(Sealer::from_key(&new).unwrap().open(&after, b"").is_ok());
+        assert_ne!(key_id(&old), key_id(&new));
     }
 }

@@ -61,6 +61,7 @@ impl fmt::Display for Phase {
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
     tokens: Arc<[CancellationToken; 6]>,
+    announced: CancellationToken,
 }
 
 impl Shutdown {
@@ -79,6 +80,16 @@ impl Shutdown {
         for token in &self.tokens[..=phase.index()] {
             token.cancel();
         }
+    }
+
+    /// Announces that the shutdown begins soon. The readiness check fails, but nothing stops yet.
+    pub fn announce(&self) {
+        self.announced.cancel();
+    }
+
+    /// Returns true if the shutdown was announced or has begun.
+    pub fn is_announced(&self) -> bool {
+        self.announced.is_cancelled() || self.is_cancelled()
     }
 
     /// Completes when the shutdown begins.

@@ -10,6 +10,7 @@ use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::etcd_listener;
 use crate::files;
+use crate::keyring::Keyring;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
@@ -177,13 +178,11 @@ pub fn issue_credentials(
         project: project.to_owned(),
         tenant: tenant.to_owned(),
     };
-    let ca_pem = files::read_public("the CA certificate", &config.tls.ca)?;
-    let ca_key = files::read_secret("the CA key", &config.tls.ca_key)?;
+    let keyring = Keyring::load(&config.tls)?;
+    let (ca, ca_pem) = (keyring.ca()?, keyring.ca_pem());
     let cause = |error| ServerError::component("issuing the certificate", error);
     let server_key = files::read_secret("the server's key", &config.tls.key)?;
-    let pair = Ca::load(&ca_pem, &ca_key)
-        .and_then(|ca| issue_endorsed(&ca, &server_key, &identity, now))
-        .map_err(cause)?;
+    let pair = issue_endorsed(&ca, &server_key, &identity, now).map_err(cause)?;
     let url = format!("https://{}", advertised_address(config, store.listen));
     Ok(EtcdCredentials { url, ca_pem, pair })
 }

@@ -2,6 +2,7 @@
 //! reads it. A restore replaces one tenant's key space at a time.
 
 use crate::VERSION;
+use crate::keyring::SharedKeyring;
 use crate::restore_staging::RestoreStaging;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -10,7 +11,6 @@ use hanse_consensus::{ConsensusError, GROUPS, Node};
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_runtime::seal::Sealer;
 use hanse_state::backup::{self, BackupError, Header, Scope};
 use hanse_state::engine::SharedEngine;
 use hanse_state::{Access, KeySpace, Store as _, StoreError};
@@ -31,7 +31,7 @@ pub struct LiveBackups {
     node: Node,
     engine: SharedEngine,
     clock: SharedClock,
-    seal_key_id: Bytes,
+    keyring: SharedKeyring,
     permits: Arc<Semaphore>,
     staging: RestoreStaging,
 }
@@ -42,7 +42,7 @@ impl LiveBackups {
         node: &Node,
         engine: SharedEngine,
         clock: &SharedClock,
-        sealer: &Sealer,
+        keyring: &SharedKeyring,
         staging: RestoreStaging,
     ) -> Self {
         Self {
@@ -50,7 +50,7 @@ impl LiveBackups {
             node: node.clone(),
             engine,
             clock: Arc::clone(clock),
-            seal_key_id: Bytes::copy_from_slice(&sealer.id()),
+            keyring: keyring.clone(),
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
         }
     }
@@ -75,7 +75,7 @@ impl Backups for LiveBackups {
         let header = Header {
             program: VERSION.to_owned(),
             taken_at_millis: self.clock.wall().as_millis(),
-            seal_key_id: self.seal_key_id.clone(),
+            seal_key_id: Bytes::copy_from_slice(&self.keyring.current().newest_key_id()),
             ..Header::default()
         };
         let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);

@@ -1,18 +1,19 @@
 //! The metric that tells when the certificates of the CA, this server and its agents expire.
 
+use crate::secrets::Secrets;
 use hanse_api::Timestamp;
 use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::renewal::RenewingCertificate;
 use hanse_tunnel::Hub;
 use std::sync::Arc;
 
-/// Registers the expiry gauge. `server` is this server's name and certificate.
+/// Registers the expiry gauge. `server` is this server's name.
 pub(crate) fn export_expiry(
     registry: &Registry,
     ca_expires: Timestamp,
-    (server, certificate): (String, RenewingCertificate),
+    (server, secrets): (String, &Secrets),
     hub: Arc<Hub>,
 ) {
+    let (certificate, public) = (secrets.certificate.clone(), secrets.public.clone());
     metrics::register_callback(registry, "certificates", move || {
         let gauge = metrics::gauge_vec(
             "hanse_certificate_expiry_timestamp_seconds",
@@ -23,6 +24,9 @@ pub(crate) fn export_expiry(
             |role: &str, name: &str, at: Timestamp| gauge.with_label_values(&[role, name]).set(at.as_millis() / 1000);
         set("ca", "installation", ca_expires);
         set("server", &server, certificate.current().expires);
+        if let Some(public) = &public {
+            set("public", &server, public.current().expires);
+        }
         for (cluster, expires) in hub.certificate_expiries() {
             set("agent", &cluster, expires);
         }

@@ -94,6 +94,25 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// Key that encrypts (seals) secrets at rest: 32 random bytes, the same on every server.
     pub seal_key: PathBuf,
+    /// File that the server writes when the CA or the seal key is rotated, and then reads instead of `ca`, `ca_key`
+    /// and `seal_key`. The default is `key` with the extension `.keyring`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyring: Option<PathBuf>,
+    /// Certificate chain in PEM that the gateway serves for the DNS names in it. It is reloaded when it changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_cert: Option<PathBuf>,
+    /// Private key of `public_cert`, in PEM format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_key: Option<PathBuf>,
+}
+
+impl TlsConfig {
+    /// Returns the path of the keyring file, which exists only after a rotation.
+    pub fn keyring_path(&self) -> PathBuf {
+        self.keyring
+            .clone()
+            .unwrap_or_else(|| self.key.with_extension("keyring"))
+    }
 }
 
 /// Lifetimes of the certificates of servers and agents.
@@ -145,6 +164,10 @@ pub struct GatewaySection {
     /// credential works here for that long at most.
     #[serde(default = "default_max_staleness_seconds")]
     pub max_staleness_seconds: u64,
+    /// Seconds for which this server keeps serving after SIGTERM while `/readyz` fails. It must exceed the time that
+    /// the load balancer needs to notice.
+    #[serde(default)]
+    pub shutdown_delay_seconds: u64,
 }
 
 pub(crate) const fn default_max_staleness_seconds() -> u64 {
@@ -191,7 +214,7 @@ pub struct RaftSection {
     /// stall. 0 selects the default of 512. Higher values slow other tenants down; see `docs/bench/noisy-neighbour.md`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub throttled_tenants_min_kib_per_second: u32,
-    /// Whether this server may bootstrap a cluster. `hanse server join` sets it to `existing`.
+    /// Whether this server may bootstrap a cluster. `hanse server init` and `join` set it to `existing`.
     #[serde(default)]
     pub initial_cluster_state: InitialClusterState,
     /// Lets this server rejoin automatically under a new ID if it has lost log entries. Otherwise it stops, and an
@@ -266,7 +289,7 @@ pub struct MemberConfig {
     pub key_sha256: Option<String>,
 }
 
-/// Access key of the initial administrator. Only the hash of its secret is stored here.
+/// The initial administrator's access key, and the local connected cluster. Only hashes of secrets are stored here.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BootstrapSection {
@@ -276,6 +299,23 @@ pub struct BootstrapSection {
     /// SHA-256 of the key's secret, in lower-case hex.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub admin_key_sha256: Option<String>,
+    /// Connected cluster to register in this server's region.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<BootstrapCluster>,
+}
+
+/// A connected cluster that the server creates if it is missing, with an enrolment token for its agent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BootstrapCluster {
+    /// Name of the cluster.
+    pub name: String,
+    /// Public ID of the token.
+    pub token_id: String,
+    /// SHA-256 of the token's secret, in lower-case hex.
+    pub token_sha256: String,
+    /// Expiry time of the token.
+    pub token_expires: hanse_api::Timestamp,
 }
 
 impl ServerConfig {
@@ -301,6 +341,8 @@ impl Validate for ServerConfig {
                 errors.add(key, format!("{name:?}: {reason}"));
             }
         }
+        let is_pair = self.tls.public_cert.is_some() == self.tls.public_key.is_some();
+        errors.require(is_pair, "tls.public_key", "must be set together with tls.public_cert");
         errors.require(self.id > 0, "id", "must be 1 or more");
         errors.require(self.raft.heartbeat_ms >= 10, "raft.heartbeat_ms", "must be 10 or more");
         let valid_election_timeout = self.raft.election_ms >= self.raft.heartbeat_ms.saturating_mul(3);
@@ -317,6 +359,8 @@ impl Validate for ServerConfig {
             "gateway.session_ttl_seconds",
             "must be from 60 to 31536000 (a year)",
         );
+        let valid_delay = self.gateway.shutdown_delay_seconds <= 300;
+        errors.require(valid_delay, "gateway.shutdown_delay_seconds", "must be at most 300");
         let valid_staleness = (5..=86_400).contains(&self.gateway.max_staleness_seconds);
         errors.require(
             valid_staleness,
@@ -412,6 +456,19 @@ impl ServerConfig {
     }
 
     fn validate_bootstrap(&self, errors: &mut ConfigErrors) {
+        if let Some(cluster) = &self.bootstrap.cluster {
+            for (key, value) in [("name", &cluster.name), ("token_id", &cluster.token_id)] {
+                if let Err(reason) = hanse_api::name::check_label(value) {
+                    errors.add(format!("bootstrap.cluster.{key}"), reason);
+                }
+            }
+            let key = "bootstrap.cluster.token_sha256";
+            errors.require(
+                is_sha256(&cluster.token_sha256),
+                key,
+                "must be 64 lower-case hex digits",
+            );
+        }
         let (id, hash) = (&self.bootstrap.admin_key_id, &self.bootstrap.admin_key_sha256);
         let both_or_neither = id.is_some() == hash.is_some();
         errors.require(

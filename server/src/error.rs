@@ -60,7 +60,7 @@ pub enum ServerError {
         #[source]
         source: hanse_state::backup::BackupError,
     },
-    /// A restore was rejected.
+    /// A restore or a recovery was rejected.
     #[error("{0}")]
     Restore(String),
     /// A critical task failed while the server was running.

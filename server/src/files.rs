@@ -4,7 +4,7 @@ use crate::error::ServerError;
 use hanse_consensus::Disk;
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Reads a text file that is not secret. `description` names it in errors.
@@ -26,7 +26,7 @@ pub fn read_secret(description: &'static str, path: &Path) -> Result<String, Ser
     read_public(description, path)
 }
 
-/// Verifies that a file is accessible only to its owner.
+/// Verifies that a file is accessible only to its owner. A file of root may also be readable by another group.
 ///
 /// # Errors
 ///
@@ -35,7 +35,13 @@ pub fn check_secret(description: &'static str, path: &Path) -> Result<(), Server
     let meta =
         std::fs::metadata(path).map_err(|error| file_error(description, path, format!("cannot be read: {error}")))?;
     let mode = meta.permissions().mode() & 0o777;
-    if mode & 0o077 == 0 {
+    // Kubernetes mounts a Secret as root, and gives the pod's group read access.
+    let forbidden = if meta.uid() == 0 && meta.gid() != 0 {
+        0o037
+    } else {
+        0o077
+    };
+    if mode & forbidden == 0 {
         return Ok(());
     }
     Err(file_error(
@@ -84,6 +90,18 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, ServerError> {
     Ok(DataDirLock { _file: file })
 }
 
+/// Name of the file that is in the data directory while `hanse server recover` changes it.
+pub(crate) const RECOVERY_MARKER: &str = "recovering";
+
+/// Fails if a recovery has left the data directory partly changed.
+pub(crate) fn check_recovery_complete(path: &Path) -> Result<(), ServerError> {
+    if !path.join(RECOVERY_MARKER).exists() {
+        return Ok(());
+    }
+    let reason = "`hanse server recover` was interrupted: run it again".to_owned();
+    Err(file_error("the data directory", path, reason))
+}
+
 /// Free space below which a server refuses to start, because it could not even write its first snapshot.
 pub const MIN_FREE_SPACE: u64 = 256 << 20;
 
@@ -130,7 +148,7 @@ pub fn check_free_space(path: &Path) -> Result<(), ServerError> {
     ))
 }
 
-fn file_error(description: &'static str, path: &Path, reason: String) -> ServerError {
+pub(crate) fn file_error(description: &'static str, path: &Path, reason: String) -> ServerError {
     ServerError::File {
         description,
         path: path.to_owned(),

@@ -2,26 +2,29 @@
 //!
 //! [`request_join`] is the new server's side, and [`build_config`] turns the response into its configuration.
 //! `JoinHandler` is the existing members' side: it binds the token to the new server's key, adds the server as a
-//! learner that is promoted once it has caught up, and signs its certificate. Neither side sends a private key.
+//! learner that is promoted once it has caught up, and signs its certificate. The response carries the CA key and the
+//! encryption keys, so it must never be logged. The new server's own key is not sent.
 
 use crate::VERSION;
 use crate::config::{InitialClusterState, MemberConfig, ServerConfig, TlsConfig};
 use crate::error::ServerError;
+use crate::keyring::{Keyring, SharedKeyring};
 use crate::shared_settings;
 use bytes::Bytes;
+use hanse_api::Timestamp;
 use hanse_api::kinds::SERVERS;
 use hanse_api::name::check_label;
 use hanse_api::resources::{Server, ServerSpec};
 use hanse_consensus::{ConsensusError, Member, MembershipChange, MembershipRejection, Node};
-use hanse_regions::server_join::{JoinReservation, MemberIds, certificate, reserve, withdraw};
+use hanse_gateway::Gateway;
+use hanse_regions::server_join::{JoinError, JoinReservation, MemberIds, certificate, parent_key, reserve, withdraw};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::Ca;
 use hanse_runtime::rng::SharedRng;
-use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::error_chain;
 use hanse_state::objects::{Objects, Page};
 use hanse_tunnel::enrol::{EnrolmentToken, JoiningServer};
-use hanse_tunnel::{Credentials, EnrolledServer, Settings, TunnelError};
+use hanse_tunnel::{EnrolledServer, Settings, TunnelError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -38,8 +41,6 @@ const ADD_MEMBER_TIMEOUT: Duration = Duration::from_secs(25);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of IDs to try when other servers join concurrently.
 const MAX_ATTEMPTS: usize = 4;
-/// Plaintext and context of the probe with which a new server verifies its seal key.
-const SEAL_PROBE: (&[u8], &[u8]) = (b"the same seal key", b"hanse join");
 
 /// Description that a new server sends with its join request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,8 +69,6 @@ pub struct ServerAssignment {
     pub members: Vec<MemberConfig>,
     /// The settings that all servers share, in the structure of the configuration file.
     pub settings: Value,
-    /// The sealed [`SEAL_PROBE`]. Only the installation's seal key can open it.
-    pub sealed: Vec<u8>,
 }
 
 impl ServerAssignment {
@@ -79,24 +78,31 @@ impl ServerAssignment {
     }
 }
 
+/// What a new server receives besides its certificate.
+#[derive(Serialize, Deserialize)]
+struct JoinResponse {
+    assignment: ServerAssignment,
+    keyring: Keyring,
+}
+
 /// Result of a successful join.
 #[derive(Clone, Debug)]
 pub struct JoinOutcome {
     /// The new server's certificate, in PEM format.
     pub cert_pem: String,
-    /// The installation's CA certificate, in PEM format.
-    pub ca_pem: String,
+    /// The installation's CA and encryption keys.
+    pub keyring: Keyring,
     /// The assigned identity and shared settings.
     pub assignment: ServerAssignment,
 }
 
-/// Sends a join request to the tunnel endpoint at `address`. It may be retried with the same key and token.
+/// Sends a join request to the gateway at `url`. It may be retried with the same key and token.
 ///
 /// # Errors
 ///
 /// Returns an error if the token is invalid, the server is unreachable, or the request is rejected.
 pub async fn request_join(
-    address: &str,
+    url: &str,
     token: &str,
     key_pem: &str,
     mut description: ServerDescription,
@@ -112,13 +118,17 @@ pub async fn request_join(
     };
     let settings = Settings::default();
     let limit = (REQUEST_TIMEOUT, clock);
-    let admitted = hanse_tunnel::join(address, &token, key_pem, &newcomer, &settings, limit).await;
+    let admitted = hanse_tunnel::join(url, &token, key_pem, &newcomer, &settings, limit).await;
     let admitted = admitted.map_err(map_error)?;
-    let assignment = serde_json::from_slice(&admitted.join_info);
+    // The decoder's message is left out, because it may quote a key.
+    let JoinResponse { assignment, keyring } = serde_json::from_slice(&admitted.join_info).map_err(|_| {
+        let reason = "cannot decode the response: use the same version of hanse as the other servers";
+        ServerError::component("joining", reason)
+    })?;
     Ok(JoinOutcome {
-        assignment: assignment.map_err(|error| ServerError::component("decoding the join response", error))?,
+        assignment,
+        keyring,
         cert_pem: admitted.cert_pem,
-        ca_pem: admitted.ca_pem,
     })
 }
 
@@ -129,44 +139,18 @@ pub fn is_transient(error: &ServerError) -> bool {
     cause.is_some_and(TunnelError::retryable)
 }
 
-/// Verifies that the CA key and the seal key that the administrator supplied belong to the joined installation.
-///
-/// # Errors
-///
-/// Returns an error that names the key that is unreadable or does not match.
-pub fn check_keys(joined: &JoinOutcome, ca_key_pem: &str, seal_key: &Path) -> Result<(), ServerError> {
-    let ca = Credentials::from_pem(&joined.ca_pem, ca_key_pem, &joined.ca_pem);
-    let ca = ca.map_err(|error| ServerError::component("reading the CA key", error))?;
-    if !ca.key_matches() {
-        return Err(ServerError::component(
-            "joining",
-            "the CA key belongs to another installation: copy tls.ca_key from a running server",
-        ));
-    }
-    let sealer =
-        Sealer::from_key_file(seal_key).map_err(|error| ServerError::component("reading the seal key", error))?;
-    match sealer.open(&joined.assignment.sealed, SEAL_PROBE.1) {
-        Ok(plain) if plain.as_slice() == SEAL_PROBE.0 => Ok(()),
-        Ok(_) | Err(_) => Err(ServerError::component(
-            "joining",
-            "the seal key belongs to another installation: copy tls.seal_key from a running server",
-        )),
-    }
-}
-
-/// Builds the configuration of a joined server. It inherits the shared settings, and listens on `listen`, with the
+/// Builds the configuration of a new server. It inherits the shared settings, and listens on `listen`, with the
 /// ports of its advertised addresses.
 ///
 /// # Errors
 ///
 /// Returns an error if the response does not list this server, an address is invalid, or a setting is unknown.
 pub fn build_config(
-    joined: &JoinOutcome,
+    assignment: &ServerAssignment,
     tls: TlsConfig,
     data_dir: &Path,
     listen: IpAddr,
 ) -> Result<ServerConfig, ServerError> {
-    let assignment = &joined.assignment;
     let missing = || ServerError::component("joining", "the response does not list this server as a member");
     let own = assignment
         .members
@@ -229,6 +213,18 @@ fn host_of(url: &str) -> Result<&str, String> {
 }
 
 impl ServerDescription {
+    /// Issues the server's certificate, which is valid for its own host and for that of `external_url`.
+    pub(crate) fn certificate(
+        &self,
+        ca: &Ca,
+        csr_pem: &str,
+        external_url: &str,
+        now: Timestamp,
+    ) -> Result<String, String> {
+        let hosts = [host_of(&self.gateway)?, host_of(external_url)?].map(str::to_owned);
+        certificate(ca, csr_pem, &self.name, &hosts, now).map_err(|error| error_chain(&error))
+    }
+
     fn parse(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() > MAX_DESCRIPTION_BYTES {
             return Err("the server description is too long".to_owned());
@@ -248,7 +244,7 @@ impl ServerDescription {
 pub(crate) struct JoinHandler {
     pub(crate) node: Node,
     pub(crate) objects: Objects,
-    pub(crate) sealer: Sealer,
+    pub(crate) keyring: SharedKeyring,
     pub(crate) clock: SharedClock,
     pub(crate) rng: SharedRng,
     /// HTTPS base URL that clients use.
@@ -269,35 +265,50 @@ impl JoinHandler {
     /// Adds the server that presents `token`. The error message is shown to its administrator.
     pub(crate) async fn admit(
         &self,
-        ca: &Ca,
+        (ca, gateway): (&Ca, &Gateway),
         token: &EnrolmentToken,
         csr_pem: &str,
         description: &[u8],
     ) -> Result<EnrolledServer, String> {
         let description = ServerDescription::parse(description)?;
-        let work = timeout(
-            self.clock.as_ref(),
-            ADD_MEMBER_TIMEOUT,
-            self.add_member(token, csr_pem, &description),
-        )
-        .await;
+        let work = async {
+            self.check_creator(gateway, token).await?;
+            self.add_member(token, csr_pem, &description).await
+        };
+        let work = timeout(self.clock.as_ref(), ADD_MEMBER_TIMEOUT, work).await;
         let spec = work.map_err(|_| "the membership change timed out; retry the same command".to_owned())??;
-        let hosts = [host_of(&description.gateway)?, host_of(&self.external_url)?].map(str::to_owned);
-        let cert_pem = certificate(ca, csr_pem, &description.name, &hosts, self.clock.wall());
-        let cert_pem = cert_pem.map_err(|error| error_chain(&error))?;
-        let assignment = self.build_assignment(&description, &spec).await?;
+        let cert_pem = description.certificate(ca, csr_pem, &self.external_url, self.clock.wall())?;
+        // Only a registered member receives the keys, so that every holder is listed and audited.
+        let response = JoinResponse {
+            assignment: self.build_assignment(&description, &spec).await?,
+            keyring: self.keyring.current(),
+        };
         tracing::info!(
             name = description.name,
             id = spec.id,
             region = spec.region,
-            "a server is joining"
+            token_id = token.id(),
+            key_sha256 = spec.key_sha256,
+            "a server is joining, and receives the installation's keys"
         );
         Ok(EnrolledServer {
             cert_pem,
             ca_pem: ca.cert_pem().to_owned(),
             name: description.name,
-            join_info: Bytes::from(serde_json::to_vec(&assignment).map_err(|error| error.to_string())?),
+            join_info: Bytes::from(serde_json::to_vec(&response).map_err(|error| error.to_string())?),
         })
+    }
+
+    /// Fails unless the login or access key that created `token` still authenticates an administrator.
+    async fn check_creator(&self, gateway: &Gateway, token: &EnrolmentToken) -> Result<(), String> {
+        let key = parent_key(&self.objects, token.id(), token.secret()).await;
+        let Some(key) = key.map_err(|error| error_chain(&error))? else {
+            return Ok(());
+        };
+        if gateway.is_admin_key(&key).await.map_err(|status| status.message)? {
+            return Ok(());
+        }
+        Err(JoinError::ParentRevoked.to_string())
     }
 
     /// Registers the new server and adds it to the Raft membership.
@@ -409,13 +420,11 @@ impl JoinHandler {
         {
             return Err("the server is no longer a member and may have been removed; create a new token".to_owned());
         }
-        let sealed = self.sealer.seal(self.rng.as_ref(), SEAL_PROBE.0, SEAL_PROBE.1);
         Ok(ServerAssignment {
             id: spec.id,
             region: spec.region.clone(),
             members,
             settings: self.shared.clone(),
-            sealed: sealed.map_err(|error| error_chain(&error))?,
         })
     }
 }
@@ -493,26 +502,15 @@ mod tests {
             tunnel: description.tunnel.clone(),
             key_sha256: None,
         };
-        let mut joined = JoinOutcome {
-            cert_pem: String::new(),
-            ca_pem: String::new(),
-            assignment: ServerAssignment {
-                id: 4,
-                region: "us".into(),
-                members: vec![member(1, "eu-1"), member(4, "us-1")],
-                settings: shared_settings::extract(&first).unwrap(),
-                sealed: Vec::new(),
-            },
+        let mut assignment = ServerAssignment {
+            id: 4,
+            region: "us".into(),
+            members: vec![member(1, "eu-1"), member(4, "us-1")],
+            settings: shared_settings::extract(&first).unwrap(),
         };
-        let tls = TlsConfig {
-            ca: PathBuf::from("ca.pem"),
-            ca_key: PathBuf::from("ca-key.pem"),
-            cert: PathBuf::from("cert.pem"),
-            key: PathBuf::from("key.pem"),
-            seal_key: PathBuf::from("seal.key"),
-        };
+        let tls = first.tls.clone();
         let listen = "127.0.2.1".parse().unwrap();
-        let built = build_config(&joined, tls.clone(), Path::new("data"), listen).unwrap();
+        let built = build_config(&assignment, tls.clone(), Path::new("data"), listen).unwrap();
         let text = toml::to_string(&built).unwrap();
         let read: ServerConfig = parse_text(&text, Path::new("server.toml")).unwrap();
         assert_eq!((read.id, read.raft.election_ms), (4, 200));
@@ -520,9 +518,9 @@ mod tests {
         assert_eq!(read.tunnel.listen.to_string(), "127.0.2.1:8445");
         assert!(!read.gateway.password_logins && read.store.is_none());
         assert_eq!((&read.audit, &read.oidc), (&first.audit, &first.oidc));
-        assert_eq!(shared_settings::extract(&read).unwrap(), joined.assignment.settings);
-        assert_eq!(joined.assignment.files(), ["/s".into(), "/t".into()].into());
-        joined.assignment.members.pop();
-        assert!(build_config(&joined, tls, Path::new("data"), listen).is_err());
+        assert_eq!(shared_settings::extract(&read).unwrap(), assignment.settings);
+        assert_eq!(assignment.files(), ["/s".into(), "/t".into()].into());
+        assignment.members.pop();
+        assert!(build_config(&assignment, tls, Path::new("data"), listen).is_err());
     }
 }

@@ -6,17 +6,22 @@
 //!   `agent_budget` limits what one agent's calls may hold.
 //! - `node_calls` serves the calls in which agents report and follow the nodes of their tenant clusters.
 //! - `node_relay` enrols real nodes, and relays between them and the agents that host their tenant clusters.
+//! - `peer_relay` connects this server to the others, to reach the agents and nodes that only they hold.
 //! - `compaction` removes old revisions of both groups.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
 //! - `member_keys` decides which keys the Raft port accepts. `certificates` exports when certificates expire.
+//! - `secrets` loads certificates and keys. [`keyring`] holds those that all servers share, and `key_rotation` changes
+//!   them. [`public_certificate`] reloads the certificate that browsers see.
 //! - `shared_settings` defines the settings that all servers must share, and reports differences.
 //! - [`readiness`] decides when a started server may receive traffic. [`status`] reports the live status of all
 //!   servers.
 //! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`restore_staging`] stages uploads
 //!   for an online restore.
+//! - [`founding`] lets the first server bootstrap the cluster exactly once. `systemd` reports that a server is ready.
 //! - [`join`] implements both sides of adding a server. `membership` keeps the Server objects in line with the Raft
 //!   membership.
 //! - `recovery` lets a member that lost data rejoin under a new ID.
+//! - [`majority_loss`] makes one survivor the only member. [`diagnostics`] collects the facts for `hanse doctor`.
 //! - `leader_placement` moves Raft leaders to their preferred regions, and out of drained ones.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
 //! - `api_server` connects the garbage collector and the node providers to the gateway.
@@ -33,26 +38,36 @@ pub mod backup;
 mod certificates;
 mod compaction;
 pub mod config;
+pub mod diagnostics;
 mod drill;
 pub mod error;
 mod etcd_listener;
 pub mod files;
+pub mod founding;
 pub mod join;
+mod key_rotation;
+pub mod keyring;
 mod leader_placement;
+pub mod majority_loss;
 mod member_keys;
 mod membership;
 mod node_calls;
 mod node_relay;
+mod peer_relay;
+pub mod public_certificate;
 pub mod readiness;
 mod recovery;
 pub mod restore;
 pub mod restore_staging;
+mod secrets;
 mod shared_settings;
 mod signals;
 pub mod standalone;
 mod startup;
 pub mod status;
+mod systemd;
 pub mod tunnel_handlers;
+mod tunnel_metrics;
 
 pub use config::ServerConfig;
 pub use error::ServerError;

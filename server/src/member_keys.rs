@@ -8,7 +8,7 @@ use crate::config::{InitialClusterState, MemberConfig, ServerConfig};
 use crate::error::ServerError;
 use hanse_api::kinds::{REVOKED_KEYS, SERVERS};
 use hanse_api::resources::RevokedKey;
-use hanse_consensus::{MemberKeys, Node, PeerKeys};
+use hanse_consensus::{Member, MemberKeys, Node, NodeId, PeerKeys};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::fs::{FileMode, write_atomic};
 use hanse_state::objects::{ObjectError, Objects, StoredObject};
@@ -33,6 +33,9 @@ struct KeyRecord {
     registered: BTreeMap<String, String>,
     /// Name of each removed server, by key hash.
     revoked: BTreeMap<String, String>,
+    /// Name and Raft address of each member, for commands that cannot open the store.
+    #[serde(default)]
+    addresses: BTreeMap<NodeId, (String, String)>,
 }
 
 /// Returns the keys to accept, given the `configured` members and the state of the store.
@@ -106,6 +109,15 @@ impl MemberKeySync {
         self.peer_keys.clone()
     }
 
+    /// Returns the members that were last saved, if any.
+    pub(crate) fn known_members(&self) -> Option<BTreeMap<NodeId, Member>> {
+        let saved = self.record.addresses.clone().into_iter();
+        let members: BTreeMap<_, _> = saved
+            .map(|(id, (name, address))| (id, Member { name, address }))
+            .collect();
+        (!members.is_empty()).then_some(members)
+    }
+
     /// Follows the local store until the future is dropped.
     pub(crate) async fn run(mut self, node: Node, clock: SharedClock) {
         let objects = Objects::new(node.management());
@@ -160,6 +172,11 @@ async fn read_record(node: &Node, objects: &Objects) -> Result<KeyRecord, Object
     Ok(KeyRecord {
         revision: servers.revision,
         members: node.member_names(),
+        addresses: node
+            .members()
+            .into_iter()
+            .map(|(id, m)| (id, (m.name, m.address)))
+            .collect(),
         registered: server_keys(&servers),
         revoked: revoked.items.iter().filter_map(entry).collect(),
     })
@@ -190,6 +207,7 @@ mod tests {
         let members = ["founder", "late", "leaving", "rekeyed", "replaced", "joined", "joining"];
         let record = KeyRecord {
             revision: 7,
+            addresses: BTreeMap::new(),
             members: members.map(str::to_owned).into(),
             registered: map(&[
                 ("founder", "f"),
@@ -226,7 +244,7 @@ mod tests {
             revision,
             members: ["me".to_owned()].into(),
             registered: map(&[("me", own_key)]),
-            revoked: BTreeMap::new(),
+            ..KeyRecord::default()
         };
         let sync = MemberKeySync {
             path: PathBuf::new(),

@@ -2,7 +2,10 @@
 //!
 //! Agents redial a restarted server with backoff. If a load balancer selected it before they arrive, it could not reach
 //! their tenant clusters. `/readyz` therefore waits, for a bounded time, until the agents that are connected to other
-//! servers are also connected to this one.
+//! servers can be reached from this one.
+//!
+//! A relay is enough, except for an agent that is connected to several servers. Such an agent is about to connect to
+//! this one too, and a rolling restart should not stop its other servers before it has.
 
 use crate::status::{connected_agents, reported_agents};
 use hanse_consensus::{MemberStatus, Node, NodeId};
@@ -53,7 +56,7 @@ async fn wait(node: &Node, hub: &dyn AgentHub, clock: &SharedClock) {
     let started = clock.mono();
     loop {
         let live = node.cluster_status().await;
-        let missing = missing_agents(&live, node.id(), &connected_agents(hub));
+        let missing = missing_agents(&live, node.id(), &connected_agents(hub), &hub.reachable());
         if missing.is_empty() {
             return;
         }
@@ -62,7 +65,7 @@ async fn wait(node: &Node, hub: &dyn AgentHub, clock: &SharedClock) {
             tracing::warn!(
                 missing = missing.len(),
                 agents = ?sample,
-                "becoming ready without some agents that are connected to other servers"
+                "becoming ready without a direct connection to some agents that are connected to other servers"
             );
             return;
         }
@@ -70,11 +73,20 @@ async fn wait(node: &Node, hub: &dyn AgentHub, clock: &SharedClock) {
     }
 }
 
-/// Returns the agents that are connected to other servers, but not to this one (`own`).
-fn missing_agents(live: &[MemberStatus], own: NodeId, local: &BTreeSet<String>) -> BTreeSet<String> {
+/// Returns the agents of other servers for which this one (`own`) waits.
+fn missing_agents(
+    live: &[MemberStatus],
+    own: NodeId,
+    local: &BTreeSet<String>,
+    reachable: &BTreeSet<String>,
+) -> BTreeSet<String> {
     let others = live.iter().filter(|member| member.id != own);
-    let elsewhere: BTreeSet<String> = others.flat_map(reported_agents).collect();
-    elsewhere.difference(local).cloned().collect()
+    let mut seen = BTreeSet::new();
+    let is_missing = |agent: &String| {
+        let has_several_servers = !seen.insert(agent.clone());
+        !local.contains(agent) && (has_several_servers || !reachable.contains(agent))
+    };
+    others.flat_map(reported_agents).filter(is_missing).collect()
 }
 
 #[cfg(test)]
@@ -88,6 +100,14 @@ mod tests {
             extra: serde_json::to_vec(&serde_json::json!({ "agents": agents })).unwrap(),
             ..MemberStatus::default()
         }
+    }
+
+    #[test]
+    fn relay_is_enough_for_an_agent_with_one_server() {
+        let live = [member(1, &[]), member(2, &["eu", "us"]), member(3, &["us"])];
+        let reachable = ["eu".to_owned(), "us".to_owned()].into();
+        let missing = missing_agents(&live, 1, &BTreeSet::new(), &reachable);
+        assert_eq!(Vec::from_iter(missing), ["us"]);
     }
 
     #[test]
@@ -110,7 +130,11 @@ mod tests {
             (&[member(1, &[]), offline], &[], &[]),
         ];
         for (live, local, expected) in cases {
-            assert_eq!(missing_agents(live, 1, &set(local)), set(expected), "{live:?}");
+            assert_eq!(
+                missing_agents(live, 1, &set(local), &set(local)),
+                set(expected),
+                "{live:?}"
+            );
         }
     }
 }

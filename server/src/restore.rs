@@ -6,8 +6,8 @@
 use crate::config::ServerConfig;
 use crate::error::ServerError;
 use crate::files::{self, LOCK_FILE};
+use crate::keyring::Keyring;
 use hanse_consensus::recovery::restore::initial_records;
-use hanse_runtime::seal::Sealer;
 use hanse_state::backup::{self, BackupError, Passphrase, Summary};
 use hanse_state::engine::{RocksEngine, RocksOptions, SharedEngine};
 use std::fs::File;
@@ -80,19 +80,18 @@ pub fn restore(config: &Path, path: &Path, passphrase: Option<&Passphrase>) -> R
     result
 }
 
-/// Verifies that the configured seal key is the one that sealed the backup's secrets.
+/// Verifies that the server has the keys that sealed the backup's secrets.
 fn check_seal_key(config: &ServerConfig, summary: &Summary) -> Result<(), ServerError> {
-    let path = &config.tls.seal_key;
-    files::check_secret("the seal key", path)?;
-    let sealer = Sealer::from_key_file(path).map_err(|error| ServerError::component("loading the seal key", error))?;
+    let keyring = Keyring::load(&config.tls)?;
     let expected = &summary.header.seal_key_id;
-    if expected.is_empty() || expected.as_ref() == sealer.id() {
+    if expected.is_empty() || keyring.has_key(expected) {
         return Ok(());
     }
     let text = format!(
         "the secrets in the backup were sealed with another key than {}: copy the seal key of the lost \
-         installation there",
-        path.display()
+         installation there or, if keys were added, save its latest `hanse keyring export` as {}",
+        config.tls.seal_key.display(),
+        config.tls.keyring_path().display()
     );
     Err(ServerError::Restore(text))
 }

@@ -1,7 +1,9 @@
 //! Termination signal handling.
 
 use crate::error::ServerError;
+use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::shutdown::Shutdown;
+use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Waits for SIGTERM, SIGINT or the start of the server's own shutdown.
@@ -15,4 +17,22 @@ pub(crate) async fn wait_for_shutdown(shutdown: &Shutdown) -> Result<(), ServerE
         () = shutdown.cancelled() => {}
     }
     Ok(())
+}
+
+/// Waits like [`wait_for_shutdown`], then fails the readiness check and keeps serving for `delay`, so that load
+/// balancers stop sending connections before the listeners close. A second signal or a failure ends the delay.
+pub(crate) async fn wait_for_delayed_shutdown(
+    shutdown: &Shutdown,
+    clock: &dyn Clock,
+    delay: Duration,
+) -> Result<(), ServerError> {
+    wait_for_shutdown(shutdown).await?;
+    if delay.is_zero() || shutdown.is_cancelled() {
+        return Ok(());
+    }
+    tracing::info!(?delay, "no longer ready; serving until load balancers have noticed");
+    shutdown.announce();
+    timeout(clock, delay, wait_for_shutdown(shutdown))
+        .await
+        .unwrap_or(Ok(()))
 }

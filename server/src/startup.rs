@@ -1,6 +1,5 @@
 //! Starts a server's components in order, runs them until a signal or a failure, and shuts them down in order.
 
-use crate::VERSION;
 use crate::admin_etcd;
 use crate::agent_budget::AgentBudgets;
 use crate::agent_sync::RegistrySync;
@@ -8,25 +7,29 @@ use crate::api_server::LocalApiServer;
 use crate::backup::LiveBackups;
 use crate::certificates;
 use crate::compaction;
-use crate::config::{InitialClusterState, ServerConfig};
+use crate::config::ServerConfig;
+use crate::diagnostics::health;
 use crate::drill::Drills;
 use crate::error::ServerError;
 use crate::files;
+use crate::founding;
 use crate::join::JoinHandler;
+use crate::key_rotation::KeyRotation;
 use crate::leader_placement;
-use crate::member_keys::MemberKeySync;
 use crate::membership;
 use crate::node_relay;
+use crate::peer_relay;
 use crate::readiness::await_agents;
 use crate::recovery::{self, RejoinRecord, server_config};
 use crate::restore_staging::RestoreStaging;
+use crate::secrets::{Secrets, agent_authority, fingerprint, read_secrets, tls_pem, tunnel_credentials};
 use crate::shared_settings;
 use crate::signals;
 use crate::status::{self, LiveStatus};
+use crate::systemd;
 use crate::tunnel_handlers::TunnelHandlers;
-use hanse_api::intent::KeyPair;
 use hanse_api::resources::ServerSpec;
-use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, TlsPem, flow_control};
+use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
 use hanse_etcd::ListenerTls;
 use hanse_gateway::{
     AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate, WebFiles,
@@ -35,13 +38,12 @@ use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{Nodes, NodesDeps, TunnelClusterApi};
 use hanse_providers::Tofu;
 use hanse_regions::audit::server_author;
-use hanse_regions::bootstrap::{AdminSeed, Seed, bootstrap};
+use hanse_regions::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::metrics::{self, Registry};
-use hanse_runtime::pki::{Ca, cert_expiry, cert_key_sha256, load_certs, load_key, sha256_hex};
-use hanse_runtime::renewal::RenewingCertificate;
+use hanse_runtime::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Shutdown;
@@ -49,9 +51,8 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
 use hanse_runtime::telemetry;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::objects::Objects;
-use hanse_tunnel::AgentAuthority;
 use hanse_tunnel::assertion::Signer;
-use hanse_tunnel::hub::{Hub, HubConfig, TunnelDeps};
+use hanse_tunnel::hub::{Hub, HubConfig, PeerRelay, TunnelDeps};
 use hanse_tunnel::identity::Credentials;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -80,19 +81,7 @@ struct ProcessContext {
     web_files: WebFiles,
 }
 
-struct Secrets {
-    ca_pem: String,
-    cert_pem: String,
-    key_pem: String,
-    ca: Arc<Ca>,
-    /// This server's certificate on all of its ports. `cert_pem` is only the first one.
-    certificate: RenewingCertificate,
-    /// The keys that this server accepts from other servers.
-    member_keys: MemberKeySync,
-    sealer: Sealer,
-}
-
-/// Runs the server configured at `path` until SIGTERM, SIGINT or a failure. A second signal stops it immediately.
+/// Runs the server configured at `path` until SIGTERM, SIGINT or a failure. A second signal ends the shutdown delay.
 /// The gateway serves `web_files` as the web UI.
 ///
 /// # Errors
@@ -113,7 +102,9 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     };
     let _lock = files::lock_data_dir(&file_config.data_dir)?;
     files::check_free_space(&file_config.data_dir)?;
+    files::check_recovery_complete(&file_config.data_dir)?;
     let mut config = server_config::effective_config(file_config.clone())?;
+    founding::check_can_start(&config)?;
     let secrets = read_secrets(&config, &context.clock)?;
     let (gateway_listener, node, engine) = match bind_and_start(&config, &context, &secrets).await {
         Err(error) if recovery::is_data_loss(&error) => {
@@ -156,22 +147,21 @@ async fn recover_from_data_loss(
     loss: ServerError,
 ) -> Result<Option<RejoinRecord>, ServerError> {
     let own = config.own_member().map(|member| member.raft.clone());
+    // The configuration does not name the servers that joined later.
+    let mut members = config.initial_members();
+    members.extend(secrets.member_keys.known_members().unwrap_or_default());
+    let mut local = server_config::local_member(config);
+    local.others = members.values().filter(|member| member.name != config.name).count();
     let request = Rejoin {
         old: config.id,
         name: config.name.clone(),
         address: own.unwrap_or_default(),
-        members: config.initial_members(),
+        members,
         tls: tls_pem(secrets),
         settings: settings(config, secrets),
     };
     let stop = context.supervisor.shutdown_token();
-    recovery::recover(
-        &server_config::local_member(config),
-        &request,
-        (&context.clock, &stop),
-        loss,
-    )
-    .await
+    recovery::recover(&local, &request, (&context.clock, &stop), loss).await
 }
 
 async fn bind(address: SocketAddr, description: &'static str, key: &'static str) -> Result<TcpListener, ServerError> {
@@ -180,31 +170,6 @@ async fn bind(address: SocketAddr, description: &'static str, key: &'static str)
         description,
         key,
         source,
-    })
-}
-
-fn read_secrets(config: &ServerConfig, clock: &SharedClock) -> Result<Secrets, ServerError> {
-    let tls = &config.tls;
-    let ca_pem = files::read_public("the CA certificate", &tls.ca)?;
-    let ca_key = files::read_secret("the CA key", &tls.ca_key)?;
-    files::check_secret("the seal key", &tls.seal_key)?;
-    let own = KeyPair {
-        cert: files::read_public("the server's certificate", &tls.cert)?,
-        key: files::read_secret("the server's key", &tls.key)?,
-    };
-    let lifetime = Duration::from_secs(config.certificates.lifetime_seconds);
-    let ca = Ca::load(&ca_pem, &ca_key).map_err(|error| ServerError::component("loading the CA", error))?;
-    let ca = Arc::new(ca.with_max_leaf_lifetime(lifetime));
-    Ok(Secrets {
-        certificate: RenewingCertificate::new(&own, Arc::clone(&ca), lifetime, Arc::clone(clock))
-            .map_err(|error| ServerError::component("loading the server's certificate", error))?,
-        cert_pem: own.cert,
-        key_pem: own.key,
-        ca,
-        member_keys: MemberKeySync::open(config)?,
-        sealer: Sealer::from_key_file(&tls.seal_key)
-            .map_err(|error| ServerError::component("loading the seal key", error))?,
-        ca_pem,
     })
 }
 
@@ -227,7 +192,7 @@ async fn start_node(
         tls: tls_pem(secrets),
         members: config.initial_members(),
         settings: settings(config, secrets),
-        version: VERSION.to_owned(),
+        version: hanse_runtime::version().to_owned(),
     };
     let deps = NodeDeps {
         writer,
@@ -262,45 +227,39 @@ fn tunnel_error(error: hanse_tunnel::TunnelError) -> ServerError {
     ServerError::component("the tunnel", error)
 }
 
-fn tunnel_credentials(secrets: &Secrets) -> Result<Credentials, hanse_tunnel::TunnelError> {
-    Ok(Credentials {
-        renewing: Some(secrets.certificate.clone()),
-        ..Credentials::from_pem(&secrets.cert_pem, &secrets.key_pem, &secrets.ca_pem)?
-    })
-}
-
-fn agent_authority(config: &ServerConfig, secrets: &Secrets) -> AgentAuthority {
-    AgentAuthority {
-        ca: Arc::clone(&secrets.ca),
-        lifetime: Duration::from_secs(config.certificates.lifetime_seconds),
-        grace: Duration::from_secs(config.certificates.agent_grace_seconds),
-    }
-}
-
 /// Reports this server's agents and shared settings to its peers, and exports the expiry of certificates.
+/// Returns the service that rotates keys, which depends on these reports.
 fn report_status(
     config: &ServerConfig,
     context: &ProcessContext,
     secrets: &Secrets,
     (node, hub): (&Node, &Arc<Hub>),
-) -> Result<(), ServerError> {
+) -> Result<Arc<KeyRotation>, ServerError> {
+    let rotation = Arc::new(KeyRotation::new(
+        &config.tls,
+        secrets,
+        node,
+        &context.clock,
+        &context.rng,
+    ));
+    spawn_until_shutdown(context, "key rotation", Arc::clone(&rotation).run());
     let digests = shared_settings::digests(&shared_settings::extract(config)?);
-    status::report_extra(node, Arc::clone(hub) as _, digests);
+    let (health, sampler) = health::sampler(config, context.metrics.clone(), Arc::clone(&context.clock));
+    spawn_until_shutdown(context, "health sampler", sampler);
+    status::report_extra(
+        node,
+        Arc::clone(hub) as _,
+        digests,
+        (health, Arc::clone(&context.clock)),
+        rotation.reporter(Arc::clone(hub)),
+    );
     let check = status::watch_settings(node.clone(), context.metrics.clone(), Arc::clone(&context.clock));
     spawn_until_shutdown(context, "settings check", check);
     let ca_expires = load_certs(&secrets.ca_pem).and_then(|mut certs| cert_expiry(&certs.swap_remove(0)));
     let ca_expires = ca_expires.map_err(|error| ServerError::component("loading the CA", error))?;
-    let own = (config.name.clone(), secrets.certificate.clone());
+    let own = (config.name.clone(), secrets);
     certificates::export_expiry(&context.metrics, ca_expires, own, Arc::clone(hub));
-    Ok(())
-}
-
-fn tls_pem(secrets: &Secrets) -> TlsPem {
-    TlsPem {
-        ca: secrets.ca_pem.clone(),
-        cert: secrets.cert_pem.clone(),
-        key: secrets.key_pem.clone(),
-    }
+    Ok(rotation)
 }
 
 fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
@@ -320,12 +279,6 @@ fn settings(config: &ServerConfig, secrets: &Secrets) -> Settings {
     }
 }
 
-/// Returns the SHA-256 of the CA certificate, in hex.
-fn fingerprint(ca_pem: &str) -> Result<String, ServerError> {
-    let certs = load_certs(ca_pem).map_err(|error| ServerError::component("loading the CA", error))?;
-    Ok(certs.first().map(|der| sha256_hex(der)).unwrap_or_default())
-}
-
 async fn serve(
     config: &ServerConfig,
     context: &ProcessContext,
@@ -337,7 +290,6 @@ async fn serve(
     let author = server_author(&config.name, &context.clock, &context.rng);
     let objects = Objects::new(node.management()).with_author(author);
     let signer = Arc::new(Signer::new(&credentials).map_err(tunnel_error)?);
-    let join_handler = new_join_handler(config, context, (node, &objects), &secrets.sealer)?;
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
     let regions = Arc::new(OnceLock::new());
     let handlers = Arc::new(TunnelHandlers {
@@ -348,12 +300,11 @@ async fn serve(
         clock: Arc::clone(&context.clock),
         regions,
         gateway: OnceLock::new(),
-        join_handler,
+        join_handler: new_join_handler(config, context, (node, &objects), &secrets)?,
         budgets: AgentBudgets::default(),
     });
     let hub = start_hub(config, context, credentials, Arc::clone(&handlers))?;
     spawn_registry_sync(context, (node, &objects), &hub);
-    report_status(config, context, &secrets, (node, &hub))?;
     let gateway = Gateway::new(GatewayDeps {
         server: config.name.clone(),
         region: config.region.clone(),
@@ -365,12 +316,14 @@ async fn serve(
         rng: Arc::clone(&context.rng),
         sealer: secrets.sealer.clone(),
         cluster_status: live_status(context, (node, &objects), &hub),
-        backups: backups(config, context, &secrets.sealer, (node, engine))?,
+        backups: backups(config, context, &secrets, (node, engine))?,
         metrics: context.metrics.clone(),
         supervisor: context.supervisor.clone(),
         cpu_isolation: context.cpu_isolation.clone(),
         ca_sha256: fingerprint(&secrets.ca_pem)?,
         ca_pem: secrets.ca_pem.clone(),
+        keyring: Some(report_status(config, context, &secrets, (node, &hub))?),
+        public_names: secrets.public_names(),
         trusted_proxies: config.gateway.trusted_proxies.clone(),
         oidc: Some(identity_providers(config, context, &secrets.sealer)?),
         audit_policy: config.audit.policy(),
@@ -394,7 +347,12 @@ async fn serve(
     spawn_drills(config, context, (node, &objects), (hub, signer), &regions);
     install(context, &handlers, regions, gateway);
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
-    signals::wait_for_shutdown(&context.supervisor.shutdown_token()).await
+    wait_for_shutdown(config, context).await
+}
+
+async fn wait_for_shutdown(config: &ServerConfig, context: &ProcessContext) -> Result<(), ServerError> {
+    let delay = Duration::from_secs(config.gateway.shutdown_delay_seconds);
+    signals::wait_for_delayed_shutdown(&context.supervisor.shutdown_token(), &*context.clock, delay).await
 }
 
 /// Starts what the controllers of node pools need, and exports their metrics.
@@ -455,6 +413,7 @@ fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions
     regions.failover_metrics().register(&context.metrics, regions.cache());
     hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
     hanse_regions::controllers::sleep::export_metrics(&context.metrics, regions.cache());
+    hanse_regions::controllers::agent_upgrades::export_metrics(&context.metrics, regions.cache());
     hanse_regions::upgrades::export_metrics(&context.metrics, regions.cache());
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
@@ -521,12 +480,12 @@ fn new_join_handler(
     config: &ServerConfig,
     context: &ProcessContext,
     (node, objects): (&Node, &Objects),
-    sealer: &Sealer,
+    secrets: &Secrets,
 ) -> Result<JoinHandler, ServerError> {
     Ok(JoinHandler {
         node: node.clone(),
         objects: objects.clone(),
-        sealer: sealer.clone(),
+        keyring: secrets.keyring.clone(),
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
         external_url: config.gateway.external_url.clone(),
@@ -538,11 +497,11 @@ fn new_join_handler(
 fn backups(
     config: &ServerConfig,
     context: &ProcessContext,
-    sealer: &Sealer,
+    secrets: &Secrets,
     (node, engine): (&Node, SharedEngine),
 ) -> Result<Arc<LiveBackups>, ServerError> {
     let inbox = RestoreStaging::in_data_dir(&config.data_dir, Arc::clone(&context.rng))?;
-    let backups = LiveBackups::new(node, engine, &context.clock, sealer, inbox);
+    let backups = LiveBackups::new(node, engine, &context.clock, &secrets.keyring, inbox);
     Ok(Arc::new(backups))
 }
 
@@ -627,8 +586,8 @@ fn start_hub(
 ) -> Result<Arc<Hub>, ServerError> {
     let hub_config = HubConfig {
         listen: config.tunnel.listen,
-        credentials,
-        version: VERSION.to_owned(),
+        credentials: credentials.clone(),
+        version: hanse_runtime::version().to_owned(),
         settings: hanse_tunnel::Settings::default(),
         cpu_isolation: context.cpu_isolation.clone(),
     };
@@ -637,9 +596,15 @@ fn start_hub(
         rng: Arc::clone(&context.rng),
         supervisor: context.supervisor.clone(),
     };
-    let hub = Hub::start(hub_config, deps, Arc::clone(&handlers) as _);
+    let hub = Hub::start(hub_config, deps.clone(), Arc::clone(&handlers) as _);
     let hub = hub.map_err(tunnel_error)?;
+    crate::tunnel_metrics::export(&context.metrics, hub.clone());
     node_relay::start(&hub, &handlers, &context.metrics, &context.supervisor);
+    let relay = PeerRelay {
+        hub: hub.clone(),
+        credentials,
+    };
+    peer_relay::start(&handlers.join_handler.node, relay, deps, &context.metrics);
     Ok(Arc::new(hub))
 }
 
@@ -654,7 +619,11 @@ fn listen(
     let key = load_key(&secrets.key_pem).map_err(map_error)?;
     let mut tls =
         hanse_gateway::tls_config(chain, key).map_err(|error| ServerError::component("the gateway", error))?;
-    Arc::make_mut(&mut tls).cert_resolver = Arc::new(secrets.certificate.clone());
+    Arc::make_mut(&mut tls).cert_resolver = secrets.gateway_certificates();
+    if let Some(public) = secrets.public.clone() {
+        let reload = public.watch(context.metrics.clone(), Arc::clone(&context.clock));
+        spawn_until_shutdown(context, "public certificate", reload);
+    }
     let gateway = gateway.clone();
     context.supervisor.spawn(TaskKind::Listener, "gateway", async move {
         Ok(gateway.serve(listener, tls).await?)
@@ -701,7 +670,7 @@ fn spawn_bootstrap(
     spawn_membership_tasks(context, node, objects);
     compaction::spawn(config.history, node, &context.clock, &context.supervisor);
     let (seed, node, objects) = (seed(config, cert_pem), node.clone(), objects.clone());
-    let joins = config.raft.initial_cluster_state == InitialClusterState::Existing;
+    let (joins, data_dir) = (!founding::may_bootstrap(config), config.data_dir.clone());
     let (clock, rng) = (Arc::clone(&context.clock), Arc::clone(&context.rng));
     let stop = context.supervisor.shutdown_token();
     context
@@ -712,12 +681,14 @@ fn spawn_bootstrap(
                     node.join(CLUSTER_START_TIMEOUT).await?;
                 } else {
                     node.initialize(CLUSTER_START_TIMEOUT).await?;
+                    founding::consume_permit(&data_dir)?;
                 }
                 while let Err(error) = bootstrap(&objects, clock.as_ref(), rng.as_ref(), &seed).await {
                     tracing::info!(error = error_chain(&error), "cannot create the initial objects yet");
                     clock.sleep(BOOTSTRAP_RETRY).await;
                 }
                 tracing::info!("ready");
+                systemd::notify_ready();
                 Ok(())
             };
             tokio::select! {
@@ -751,6 +722,14 @@ fn seed(config: &ServerConfig, cert_pem: &str) -> Seed {
             key_id: id.clone(),
             secret_sha256: hash.clone(),
         }),
-        clusters: Vec::new(),
+        clusters: Vec::from_iter(config.bootstrap.cluster.clone().map(|cluster| ClusterSeed {
+            name: cluster.name,
+            region: config.region.clone(),
+            token: Some(TokenSeed {
+                id: cluster.token_id,
+                secret_sha256: cluster.token_sha256,
+                expires: cluster.token_expires,
+            }),
+        })),
     }
 }

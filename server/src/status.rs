@@ -1,5 +1,7 @@
 //! Live status of all servers. It combines their Server objects with the status that they report over the Raft port.
 
+use crate::diagnostics::{self, facts::Health};
+use crate::key_rotation::KeyReport;
 use crate::membership;
 use crate::shared_settings::{SettingDigests, differing};
 use async_trait::async_trait;
@@ -18,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of agents in a status response, to bound its size.
@@ -115,6 +117,11 @@ impl ClusterStatus for LiveStatus {
         self.hub.blocks_all_agents()
     }
 
+    async fn diagnostics(&self) -> Option<serde_json::Value> {
+        let facts = diagnostics::collect(&self.node, &self.objects, &self.clock).await;
+        Some(serde_json::json!(facts))
+    }
+
     async fn remove(&self, objects: &Objects, name: &str, id: u64) -> Result<(), MembershipError> {
         membership::remove(&self.node, objects, self.rng.as_ref(), name, id).await
     }
@@ -134,10 +141,24 @@ struct StatusExtra {
     /// Round-trip time to each peer, in microseconds.
     #[serde(default)]
     round_trips: BTreeMap<NodeId, u64>,
+    /// Time of the server's clock. Only [`diagnostics`] reads this and the health.
+    #[serde(skip_deserializing)]
+    clock_millis: i64,
+    #[serde(skip_deserializing)]
+    health: Health,
+    /// Read by [`crate::key_rotation`].
+    #[serde(skip_deserializing)]
+    keyring: KeyReport,
 }
 
-/// Includes this server's agents, round-trip times and the digests of its shared settings in its status responses.
-pub(crate) fn report_extra(node: &Node, hub: Arc<dyn AgentHub>, settings: SettingDigests) {
+/// Includes this server's agents, round-trip times, health and the digests of its settings in its status responses.
+pub(crate) fn report_extra(
+    node: &Node,
+    hub: Arc<dyn AgentHub>,
+    settings: SettingDigests,
+    (health, clock): (watch::Receiver<Health>, SharedClock),
+    keyring: impl Fn() -> KeyReport + Send + Sync + 'static,
+) {
     let round_trips = node.round_trips();
     node.set_status_extra(move || {
         let agents = connected_agents(hub.as_ref())
@@ -148,6 +169,9 @@ pub(crate) fn report_extra(node: &Node, hub: Arc<dyn AgentHub>, settings: Settin
         let extra = StatusExtra {
             agents,
             settings: settings.clone(),
+            clock_millis: clock.wall().as_millis(),
+            health: health.borrow().clone(),
+            keyring: keyring(),
             round_trips: round_trips.current().into_iter().map(in_micros).collect(),
         };
         serde_json::to_vec(&extra).unwrap_or_default()

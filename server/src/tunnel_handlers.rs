@@ -258,9 +258,10 @@ impl ServerEvents for TunnelHandlers {
 
     async fn admit(&self, token: &str, csr_pem: &str, newcomer: Bytes) -> Result<EnrolledServer, String> {
         let token = EnrolmentToken::parse(token).map_err(|error| error.to_string())?;
+        let gateway = self.gateway.get().ok_or("the server is starting; try again")?;
         let admitted = self
             .join_handler
-            .admit(&self.authority.ca, &token, csr_pem, &newcomer)
+            .admit((&*self.authority.ca, gateway), &token, csr_pem, &newcomer)
             .await;
         admitted.inspect_err(|reason| tracing::warn!(token_id = token.id(), reason, "rejected a server's join request"))
     }

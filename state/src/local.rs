@@ -6,7 +6,7 @@
 use crate::engine::{EngineError, LogWriter};
 use crate::error::StoreError;
 use crate::keys::{GroupId, KeySpace};
-use crate::mvcc::feature_level::{self, MAX_LEVEL};
+use crate::mvcc::feature_level::{self, supported_level};
 use crate::mvcc::limits::limits_command;
 use crate::mvcc::{self, Machine, Staged};
 use crate::pb::CommandResult;
@@ -286,7 +286,7 @@ impl MaintenanceTask {
         if self.machine.next_deadline().is_some() {
             self.propose(Op::ExtendLeases(command::ExtendLeases {})).await?;
         }
-        if self.machine.level() < MAX_LEVEL {
+        if self.machine.level() < supported_level() {
             self.propose(feature_level::raise()).await?;
         }
         Ok(())

@@ -9,6 +9,7 @@
 //! Signing and verifying one per request accounted for a third of the cost of proxying to a tenant. Agents at protocol
 //! level 1 (`wire::LEVEL`) still get one assertion per request.
 
+use crate::ca_bundle::CaBundle;
 use crate::error::TunnelError;
 use crate::identity::{ChainVerifier, Credentials, Identity};
 use crate::wire::Target;
@@ -18,7 +19,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_runtime::cache::GenerationalCache;
 use hanse_runtime::renewal::RenewingCertificate;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::collections::BTreeMap;
@@ -282,7 +283,7 @@ fn decode(bytes: &[u8]) -> Result<Claims, TunnelError> {
 
 /// Verifies assertions for one agent.
 pub struct Verifier {
-    chains: ChainVerifier,
+    chains: RwLock<ChainVerifier>,
     /// Verification time and server name, keyed by certificate. A server signs thousands of assertions with the same
     /// certificate.
     servers: Mutex<GenerationalCache<(Timestamp, String)>>,
@@ -304,10 +305,20 @@ impl Verifier {
     /// Returns an error if `ca` is not a valid CA certificate.
     pub fn new(ca: &CertificateDer<'_>) -> Result<Self, TunnelError> {
         Ok(Self {
-            chains: ChainVerifier::new(ca)?,
+            chains: RwLock::new(ChainVerifier::new(&ca.into())?),
             servers: Mutex::new(GenerationalCache::new(CERT_CACHE_CAPACITY)),
             assertions: Mutex::new(GenerationalCache::new(ASSERTION_CACHE_CAPACITY)),
         })
+    }
+
+    /// Replaces the trusted CAs. Results in the caches remain valid until they expire.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `cas` contains an invalid CA certificate.
+    pub fn trust(&self, cas: &CaBundle) -> Result<(), TunnelError> {
+        *self.chains.write() = ChainVerifier::new(cas)?;
+        Ok(())
     }
 
     /// Verifies `assertion` against the request's `expected` values, at time `now`.
@@ -375,6 +386,7 @@ impl Verifier {
         let certs: Vec<CertificateDer<'_>> = chain.iter().map(|cert| CertificateDer::from(cert.as_slice())).collect();
         let since_epoch = Duration::from_millis(u64::try_from(now.as_millis()).unwrap_or(0));
         self.chains
+            .read()
             .check(
                 &certs[0],
                 &certs[1..],

@@ -105,7 +105,8 @@ impl EnrolmentToken {
     }
 }
 
-/// Enrols an agent at the server at `address` (`host:port`), with the key `key_pem` (PKCS#8 PEM, ECDSA P-256).
+/// Enrols an agent at the server at `address`, with the key `key_pem` (PKCS#8 PEM, ECDSA P-256). The address is the
+/// `https://` URL of a gateway, which needs only TCP, or the UDP `host:port` of a tunnel endpoint.
 ///
 /// If the response is lost, the call can be retried with the same key and token.
 ///
@@ -215,6 +216,7 @@ async fn exchange(
     settings: &Settings,
     (limit, clock): (Duration, &SharedClock),
 ) -> Result<EnrolResponse, TunnelError> {
+    let connect_limit = settings.handshake_timeout;
     // The idle timeout must not expire while waiting for the response.
     let settings = &Settings {
         handshake_timeout: settings.handshake_timeout.max(limit),
@@ -222,13 +224,14 @@ async fn exchange(
     };
     let conn = timeout(
         &**clock,
-        settings.handshake_timeout,
+        connect_limit,
         quic::connect_to_enrol(address, token.ca_pin(), settings),
     )
     .await
     .map_err(|_elapsed| TunnelError::Connect {
         server: address.to_owned(),
-        reason: "no response; check the address and that UDP is not blocked".into(),
+        reason: "no response; check the address and firewalls; if UDP is blocked, use the gateway's https:// URL"
+            .into(),
     })??;
     let response = timeout(&**clock, limit, send_request(&conn, &request)).await;
     conn.close(Code::None, "enrolment finished");
@@ -268,7 +271,7 @@ fn verify_response(
         reason: identity_error.into(),
     };
     let credentials = Credentials::from_pem(&response.cert_pem, key_pem, &response.ca_pem)?;
-    if pki::sha256_hex(&credentials.ca) != token.ca_pin() {
+    if pki::sha256_hex(&credentials.ca.signer) != token.ca_pin() {
         return Err(identity_error(
             "the server responded with a CA that does not match the token",
         ));

@@ -126,7 +126,7 @@ pub enum TunnelError {
         source: io::Error,
     },
     /// A connection to a server could not be established.
-    #[error("cannot connect to server {server} (udp): {reason}")]
+    #[error("cannot connect to {server}: {reason}")]
     Connect {
         /// Name or address of the server.
         server: String,
@@ -177,6 +177,13 @@ pub enum Delivery {
 }
 
 impl TunnelError {
+    /// Returns true if either end of a TLS handshake did not know the CA of the other. The transports report this only
+    /// as text.
+    pub fn is_unknown_ca(&self) -> bool {
+        let text = self.to_string();
+        text.contains("UnknownIssuer") || text.contains("UnknownCA")
+    }
+
     /// Returns true if the same request may succeed later. This does not mean that it is safe to repeat: see
     /// [`TunnelError::certainly_not_delivered`].
     pub const fn retryable(&self) -> bool {
@@ -291,6 +298,13 @@ impl TunnelError {
     pub(crate) fn deadline(what: &str) -> impl FnOnce(Elapsed) -> Self {
         let what = what.to_owned();
         move |_elapsed| Self::Deadline { what }
+    }
+
+    pub(crate) fn connect(server: &str, reason: impl ToString) -> Self {
+        Self::Connect {
+            server: server.to_owned(),
+            reason: reason.to_string(),
+        }
     }
 
     pub(crate) fn lost(peer: &str, reason: impl ToString) -> Self {

@@ -64,10 +64,14 @@ pub enum Kind {
     Dial = 17,
     /// Response to that request.
     Dialed = 18,
+    /// Destination of a stream that one server relays through another.
+    Route = 30,
+    /// Generation of the CA bundle that an agent or node has stored.
+    CaGeneration = 40,
 }
 
 impl Kind {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 20] = [
         Self::RequestHead,
         Self::ResponseHead,
         Self::StoreHead,
@@ -86,6 +90,8 @@ impl Kind {
         Self::Certificate,
         Self::Dial,
         Self::Dialed,
+        Self::Route,
+        Self::CaGeneration,
     ];
 
     fn from_number(number: u8) -> Option<Self> {
@@ -102,9 +108,15 @@ impl Kind {
             Self::Trailers => TRAILERS_MAX,
             Self::Intent | Self::Report | Self::Members => STATE_MAX,
             Self::EnrolRequest | Self::Certificate => ENROL_MAX,
-            Self::Hello | Self::Welcome | Self::Drain | Self::Ack | Self::Ping | Self::Dial | Self::Dialed => {
-                SESSION_MESSAGE_MAX
-            }
+            Self::CaGeneration => SESSION_MESSAGE_MAX,
+            Self::Hello
+            | Self::Welcome
+            | Self::Drain
+            | Self::Ack
+            | Self::Ping
+            | Self::Dial
+            | Self::Dialed
+            | Self::Route => SESSION_MESSAGE_MAX,
         }
     }
 
@@ -127,8 +139,10 @@ impl Kind {
             Self::Ping => "ping",
             Self::Members => "list of servers",
             Self::Certificate => "certificate",
+            Self::CaGeneration => "CA generation",
             Self::Dial => "dial request",
             Self::Dialed => "dial response",
+            Self::Route => "route",
         }
     }
 }
@@ -148,6 +162,8 @@ pub enum Grammar {
     Dial,
     /// What a node sends on its control stream.
     NodeHello,
+    /// A route and an exchange, from another server.
+    Peer,
 }
 
 impl Grammar {
@@ -167,10 +183,12 @@ impl Grammar {
                     | Kind::Ping
                     | Kind::Members
                     | Kind::Certificate
+                    | Kind::CaGeneration
             ),
             Self::Report => matches!(kind, Kind::Report | Kind::Ack | Kind::Dial),
             Self::Dial => matches!(kind, Kind::Dial | Kind::Dialed),
-            Self::NodeHello => matches!(kind, Kind::Hello),
+            Self::Peer => matches!(kind, Kind::Route) || Self::Exchange.allows(kind),
+            Self::NodeHello => matches!(kind, Kind::Hello | Kind::CaGeneration),
             Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),
         }
     }

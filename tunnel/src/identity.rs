@@ -3,6 +3,7 @@
 //! An identity is the single `hanse://` URI in a certificate issued by the installation's CA. Web PKI, DNS names and IP
 //! addresses are not used, so taking over a name or an address gains an attacker nothing.
 
+use crate::ca_bundle::{self, CaBundle};
 use crate::error::TunnelError;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_runtime::pki;
@@ -197,27 +198,26 @@ pub struct Credentials {
     pub chain: Vec<CertificateDer<'static>>,
     /// This process's private key.
     pub key: PrivateKeyDer<'static>,
-    /// The installation's CA certificate.
-    pub ca: CertificateDer<'static>,
+    /// The installation's CA certificates.
+    pub ca: CaBundle,
     /// If set, a server presents the successors of `chain` instead of it.
     pub renewing: Option<RenewingCertificate>,
 }
 
 impl Credentials {
-    /// Loads credentials from PEM.
+    /// Loads credentials from PEM. A [bundle](ca_bundle) in `cert_pem` takes precedence over `ca_pem`.
     ///
     /// # Errors
     ///
     /// Returns an error if a certificate or the key cannot be parsed.
     pub fn from_pem(cert_pem: &str, key_pem: &str, ca_pem: &str) -> Result<Self, TunnelError> {
         let credentials_error = TunnelError::credentials("reading the tunnel's key and certificates");
-        let chain = pki::load_certs(cert_pem).map_err(|error| credentials_error(error.to_string()))?;
+        let (chain, ca) = ca_bundle::parse(cert_pem, ca_pem).map_err(|error| credentials_error(error.to_string()))?;
         let key = pki::load_key(key_pem).map_err(|error| credentials_error(error.to_string()))?;
-        let mut cas = pki::load_certs(ca_pem).map_err(|error| credentials_error(error.to_string()))?;
         Ok(Self {
             chain,
             key,
-            ca: cas.swap_remove(0),
+            ca,
             renewing: None,
         })
     }
@@ -260,10 +260,10 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Verifies certificate chains against one CA.
+/// Verifies certificate chains against the trusted CAs.
 #[derive(Clone)]
 pub(crate) struct ChainVerifier {
-    anchor: TrustAnchor<'static>,
+    anchors: Vec<TrustAnchor<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -274,12 +274,16 @@ impl fmt::Debug for ChainVerifier {
 }
 
 impl ChainVerifier {
-    pub(crate) fn new(ca: &CertificateDer<'_>) -> Result<Self, TunnelError> {
-        let anchor = webpki::anchor_from_trusted_cert(ca)
-            .map_err(|error| TunnelError::credentials("reading the installation's CA certificate")(error.to_string()))?
-            .to_owned();
+    pub(crate) fn new(cas: &CaBundle) -> Result<Self, TunnelError> {
+        let anchors = std::iter::once(&cas.signer)
+            .chain(&cas.others)
+            .map(|ca| webpki::anchor_from_trusted_cert(ca).map(|anchor| anchor.to_owned()))
+            .collect::<Result<_, _>>()
+            .map_err(|error| {
+                TunnelError::credentials("reading the installation's CA certificate")(error.to_string())
+            })?;
         Ok(Self {
-            anchor,
+            anchors,
             algorithms: provider().signature_verification_algorithms,
         })
     }
@@ -293,7 +297,7 @@ impl ChainVerifier {
         usage: KeyUsage,
     ) -> Result<(), webpki::Error> {
         let parsed = EndEntityCert::try_from(cert)?;
-        let anchors = std::slice::from_ref(&self.anchor);
+        let anchors = &self.anchors;
         parsed
             .verify_for_usage(self.algorithms.all, anchors, intermediates, now, usage, None, None)
             .map(|_path| ())
@@ -410,7 +414,7 @@ impl ServerTrust {
                     .iter()
                     .find(|ca| pki::sha256_hex(ca) == *pin)
                     .ok_or_else(unknown)?;
-                let chains = ChainVerifier::new(ca).map_err(|_bad| unknown())?;
+                let chains = ChainVerifier::new(&ca.into()).map_err(|_bad| unknown())?;
                 chains
                     .check(cert, intermediates, now, KeyUsage::server_auth())
                     .map_err(tls_error)
@@ -499,7 +503,7 @@ impl ServerCertResolver {
         Ok(Self {
             fixed: Arc::new(CertifiedKey::new(credentials.chain.clone(), key)),
             renewing: credentials.renewing.clone(),
-            ca: credentials.ca.clone(),
+            ca: credentials.ca.signer.clone(),
         })
     }
 }

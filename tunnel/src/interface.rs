@@ -10,10 +10,10 @@ use hanse_runtime::pki::Ca;
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -137,6 +137,28 @@ impl fmt::Debug for Upstream {
     }
 }
 
+/// The way in which a connection reaches its peer. It can change while the connection is open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// QUIC over UDP, on the tunnel's port.
+    Quic,
+    /// The same packets in TLS over TCP, on the gateway's port.
+    Tcp,
+}
+
+impl Transport {
+    /// Returns the name used in logs and metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Quic => "quic",
+            Self::Tcp => "tcp",
+        }
+    }
+}
+
+/// A TCP connection whose TLS ClientHello has been read.
+pub type TcpHandshake = tokio_rustls::StartHandshake<tokio::net::TcpStream>;
+
 /// Description of a connected agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionInfo {
@@ -155,7 +177,7 @@ pub struct SessionInfo {
 /// The server's end of the tunnel, as used by the gateway and the coordinators.
 #[async_trait]
 pub trait AgentHub: Send + Sync {
-    /// Forwards a request to the agent of `cluster`.
+    /// Forwards a request to the agent of `cluster`, through another server if it is not connected to this one.
     ///
     /// There is no built-in timeout. Drop the future or the response body to cancel the request.
     ///
@@ -169,6 +191,17 @@ pub trait AgentHub: Send + Sync {
     ///
     /// Returns an error if the agent is not connected, rejects the request, or the stream fails.
     async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError>;
+    /// Takes over a connection from `client` that offers [`crate::TCP_ALPN`].
+    ///
+    /// The future completes once the hub has accepted the client, or the connection has ended. Until then, the caller
+    /// must count the connection against its own limit, and can close it by dropping the future.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the TLS handshake fails, or if the hub has no network.
+    async fn accept_tcp(&self, _handshake: TcpHandshake, _client: IpAddr) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Returns true if the agent of `cluster` accepts one assertion for many requests
     /// ([`crate::assertion::Signer::sign_shared`]).
     fn shares_assertions(&self, cluster: &str) -> bool;
@@ -177,10 +210,14 @@ pub trait AgentHub: Send + Sync {
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool;
     /// Returns the agents that are connected to this server.
     fn sessions(&self) -> Vec<SessionInfo>;
-    /// Returns a number for each cluster whose agent has a store connection. The number changes whenever a datagram
-    /// arrives, which a live agent causes at least once per keep-alive interval.
+    /// Returns the clusters whose agents are connected to this server, or to one through which it can relay.
+    fn reachable(&self) -> BTreeSet<String> {
+        self.sessions().into_iter().map(|session| session.cluster).collect()
+    }
+    /// Returns a number for each cluster whose agent has a store connection with any of those servers. The number
+    /// changes when datagrams have arrived, which a live agent causes at least once per keep-alive interval.
     fn activity(&self) -> BTreeMap<String, u64>;
-    /// Returns a receiver that is notified whenever an agent connects or disconnects.
+    /// Returns a receiver that is notified whenever an agent connects to this server or disconnects from it.
     fn changes(&self) -> tokio::sync::watch::Receiver<u64>;
 }
 

@@ -1,4 +1,4 @@
-//! QUIC (RFC 9000) transport. This is the only module that uses the QUIC library.
+//! QUIC (RFC 9000) over UDP or TCP. This is the only module that uses the QUIC library.
 //!
 //! Streams are exposed as [`SendHalf`] and [`RecvHalf`]. The configuration has these reasons:
 //! - Stream limits start low, because the library allocates state for every allowed stream up front.
@@ -9,13 +9,21 @@
 //! Known cost: if this end resets a stream while a task waits in `stopped`, quinn 0.11.12 retains about 100 bytes until
 //! the connection ends.
 
+mod client;
+mod socket;
+
+#[cfg(test)]
+pub(crate) use client::connect_without_certificate;
+pub(crate) use client::{Connector, Side, VerifiedPath, connect_to_enrol, over_stream};
+
 use crate::backlog::{BacklogLimits, Backlogs, TrackedRecv};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::identity::{
-    AgentVerifier, ChainVerifier, Credentials, Identity, Protocol, ServerCertResolver, ServerTrust, ServerVerifier,
-    authorize_connection, provider,
+    AgentVerifier, ChainVerifier, Credentials, Identity, Protocol, ServerCertResolver, authorize_connection, provider,
 };
+use crate::interface::Transport;
+use crate::packet_stream::TCP_ALPN;
 use crate::settings::{Congestion, Liveness, Settings};
 use crate::stream::{RecvHalf, SendHalf, StreamError};
 use aws_lc_rs::hmac;
@@ -23,12 +31,13 @@ use futures::future::BoxFuture;
 use hanse_runtime::clock::Clock;
 use hanse_runtime::pki::cert_key_sha256;
 use hanse_runtime::rng::SharedRng;
-use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
+use quinn::crypto::rustls::{HandshakeData, QuicServerConfig};
 use quinn::{ConnectionError, VarInt};
 use rustls_pki_types::CertificateDer;
+use socket::{ServerSocket, decode_remote};
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -49,8 +58,6 @@ const NODE_LIVENESS: Liveness = Liveness {
     keep_alive: Duration::from_secs(4),
     idle: Duration::from_secs(15),
 };
-/// Number of streams that a node lets a server open initially.
-const NODE_INITIAL_STREAMS: u32 = 32;
 /// Limits on the data of streams that are not being read. Twelve such streams would fill [`CONNECTION_WINDOW`].
 const BACKLOG_LIMITS: BacklogLimits = BacklogLimits {
     streams: 10,
@@ -67,8 +74,6 @@ const SEND_WINDOW: u64 = 16 << 20;
 const SOCKET_BUFFER: usize = 7 << 20;
 /// Length of connection IDs, in bytes. It is long enough to make them unguessable.
 const CONNECTION_ID_LEN: usize = 8;
-/// Server name in the TLS handshake. It is not verified: identities are (see `identity`).
-const SERVER_NAME: &str = "server.hanse.internal";
 /// Time for which a closing endpoint waits for its peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -76,6 +81,19 @@ fn credentials_error<E: fmt::Display>(what: &'static str) -> impl Fn(E) -> Tunne
     move |error| TunnelError::Credentials {
         what,
         reason: error.to_string(),
+    }
+}
+
+/// Returns the liveness with which a client opens a connection of `protocol`.
+pub(crate) fn liveness(settings: &Settings, protocol: Protocol) -> Liveness {
+    match protocol {
+        Protocol::Control => settings.control,
+        Protocol::Store => settings.store,
+        Protocol::Node => NODE_LIVENESS,
+        Protocol::Enrol => Liveness {
+            keep_alive: settings.handshake_timeout,
+            idle: settings.handshake_timeout,
+        },
     }
 }
 
@@ -100,11 +118,8 @@ fn transport(settings: &Settings, liveness: Liveness, streams: u32, keep_alive: 
 }
 
 /// Binds a UDP socket with large buffers.
-fn socket(address: SocketAddr) -> Result<UdpSocket, TunnelError> {
-    let bound = UdpSocket::bind(address).map_err(|source| TunnelError::Bind {
-        address: address.to_string(),
-        source,
-    })?;
+fn udp_socket(address: SocketAddr) -> io::Result<UdpSocket> {
+    let bound = UdpSocket::bind(address)?;
     let sized = rustix::net::sockopt::set_socket_recv_buffer_size(&bound, SOCKET_BUFFER)
         .and_then(|()| rustix::net::sockopt::set_socket_send_buffer_size(&bound, SOCKET_BUFFER));
     let actual = rustix::net::sockopt::socket_recv_buffer_size(&bound).unwrap_or(0);
@@ -137,9 +152,30 @@ impl quinn::ConnectionIdGenerator for ConnectionIds {
     }
 }
 
+fn server_tls(credentials: &Credentials, accepts_expired: bool) -> Result<rustls::ServerConfig, TunnelError> {
+    let what = "preparing the tunnel's server side";
+    let verifier = AgentVerifier {
+        chains: ChainVerifier::new(&credentials.ca)?,
+        accepts_expired,
+    };
+    let mut tls = rustls::ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(credentials_error(what))?
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(Arc::new(ServerCertResolver::new(credentials)?));
+    tls.alpn_protocols = Protocol::ALL.iter().map(|protocol| protocol.alpn().to_vec()).collect();
+    // No session resumption: a full handshake is cheaper than making sure that no ticket outlives its certificate.
+    tls.send_tls13_tickets = 0;
+    tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    Ok(tls)
+}
+
 /// A server's QUIC endpoint.
 pub(crate) struct Listener {
     endpoint: quinn::Endpoint,
+    pub(crate) socket: Arc<ServerSocket>,
+    /// TLS configuration of the TCP connections that carry QUIC.
+    pub(crate) tcp_tls: Arc<rustls::ServerConfig>,
 }
 
 impl Listener {
@@ -151,21 +187,10 @@ impl Listener {
         accepts_expired: bool,
         rng: SharedRng,
     ) -> Result<Self, TunnelError> {
-        let what = "preparing the tunnel's server side";
-        let verifier = AgentVerifier {
-            chains: ChainVerifier::new(&credentials.ca)?,
-            accepts_expired,
-        };
-        let mut tls = rustls::ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(credentials_error(what))?
-            .with_client_cert_verifier(Arc::new(verifier))
-            .with_cert_resolver(Arc::new(ServerCertResolver::new(credentials)?));
-        tls.alpn_protocols = Protocol::ALL.iter().map(|protocol| protocol.alpn().to_vec()).collect();
-        // No session resumption: a full handshake is cheaper than making sure that no ticket outlives its certificate.
-        tls.send_tls13_tickets = 0;
-        tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
-        let tls = QuicServerConfig::try_from(tls).map_err(credentials_error(what))?;
+        let tls = server_tls(credentials, accepts_expired)?;
+        let mut tcp_tls = tls.clone();
+        tcp_tls.alpn_protocols = vec![TCP_ALPN.to_vec()];
+        let tls = QuicServerConfig::try_from(tls).map_err(credentials_error("preparing the QUIC listener"))?;
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));
         let mut transport = transport(settings, settings.control, INITIAL_STREAMS, false);
         transport.receive_window(VarInt::from_u32(UNAUTHENTICATED_WINDOW));
@@ -176,12 +201,25 @@ impl Listener {
         let reset_key = hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref());
         let mut endpoint = quinn::EndpointConfig::new(Arc::new(reset_key));
         endpoint.cid_generator(move || Box::new(ConnectionIds(Arc::clone(&rng))));
-        let endpoint = quinn::Endpoint::new(endpoint, Some(config), socket(address)?, Arc::new(quinn::TokioRuntime))
-            .map_err(|source| TunnelError::Bind {
-                address: address.to_string(),
-                source,
-            })?;
-        Ok(Self { endpoint })
+        let bind_error = |source| TunnelError::Bind {
+            address: address.to_string(),
+            source,
+        };
+        let socket = Arc::new(udp_socket(address).and_then(ServerSocket::new).map_err(bind_error)?);
+        let runtime = Arc::new(quinn::TokioRuntime);
+        let endpoint = quinn::Endpoint::new_with_abstract_socket(endpoint, Some(config), socket.clone(), runtime);
+        Ok(Self {
+            endpoint: endpoint.map_err(bind_error)?,
+            socket,
+            tcp_tls: Arc::new(tcp_tls),
+        })
+    }
+
+    /// Marks the TCP connection below `conn` as used, if there is one.
+    pub(crate) fn mark_used(&self, conn: &Conn) {
+        if let Some(peer) = self.socket.peer(conn.inner.remote_address()) {
+            peer.used.notify_one();
+        }
     }
 
     pub(crate) fn local_addr(&self) -> Result<SocketAddr, TunnelError> {
@@ -201,6 +239,7 @@ impl Listener {
     /// Closes all connections, and waits briefly for the peers to be notified.
     pub(crate) async fn close(&self, code: Code, reason: &str, clock: &dyn Clock) {
         close_endpoint(&self.endpoint, code, reason, clock).await;
+        self.socket.closed.cancel();
     }
 }
 
@@ -225,7 +264,9 @@ impl IncomingConn {
             self.0.refuse();
             return None;
         }
-        if in_progress >= settings.retry_above && !self.0.remote_address_validated() && self.0.may_retry() {
+        let is_validated =
+            self.0.remote_address_validated() || decode_remote(self.0.remote_address()).0 == Transport::Tcp;
+        if in_progress >= settings.retry_above && !is_validated && self.0.may_retry() {
             if let Err(error) = self.0.retry() {
                 error.into_incoming().refuse();
             }
@@ -236,7 +277,7 @@ impl IncomingConn {
 
     /// Completes the handshake. Closes the connection if the peer may not use the protocol that it requested.
     pub(crate) async fn handshake(self) -> Result<(Conn, Protocol, Option<String>), TunnelError> {
-        let remote = self.0.remote_address();
+        let remote = decode_remote(self.0.remote_address()).1;
         let connection = self
             .0
             .await
@@ -279,174 +320,6 @@ fn peer_cert(connection: &quinn::Connection) -> Option<CertificateDer<'static>> 
         .downcast::<Vec<CertificateDer<'static>>>()
         .ok()?;
     certs.into_iter().next()
-}
-
-/// Client endpoint that dials servers from one UDP port.
-pub(crate) struct Connector {
-    endpoint: quinn::Endpoint,
-    control: quinn::ClientConfig,
-    store: quinn::ClientConfig,
-    node: quinn::ClientConfig,
-    streams: u32,
-}
-
-impl Connector {
-    /// Creates a connector with an agent's or a node's credentials. `local` is the source address, or `None` for any.
-    pub(crate) fn new(
-        credentials: &Credentials,
-        settings: &Settings,
-        local: Option<IpAddr>,
-    ) -> Result<Self, TunnelError> {
-        Self::on_endpoint(client_endpoint(local)?, credentials, settings)
-    }
-
-    /// Returns a connector with other credentials on the same port, so that closing it ends older connections too.
-    pub(crate) fn with_credentials(&self, credentials: &Credentials, settings: &Settings) -> Result<Self, TunnelError> {
-        Self::on_endpoint(self.endpoint.clone(), credentials, settings)
-    }
-
-    fn on_endpoint(
-        endpoint: quinn::Endpoint,
-        credentials: &Credentials,
-        settings: &Settings,
-    ) -> Result<Self, TunnelError> {
-        let verifier = || {
-            Ok::<_, TunnelError>(ServerVerifier::new(ServerTrust::Authority(ChainVerifier::new(
-                &credentials.ca,
-            )?)))
-        };
-        let config = |protocol: Protocol, liveness, streams| {
-            let tls = client_tls(verifier()?)?
-                .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
-                .map_err(credentials_error("preparing the tunnel's client side"))?;
-            client_config(tls, protocol, transport(settings, liveness, streams, true))
-        };
-        Ok(Self {
-            control: config(Protocol::Control, settings.control, settings.request_streams)?,
-            store: config(Protocol::Store, settings.store, INITIAL_STREAMS)?,
-            node: config(Protocol::Node, NODE_LIVENESS, NODE_INITIAL_STREAMS)?,
-            endpoint,
-            streams: settings.request_streams,
-        })
-    }
-
-    /// Connects to the server at `address`, and verifies that its name is `name`.
-    pub(crate) async fn connect(&self, name: &str, address: &str, protocol: Protocol) -> Result<Conn, TunnelError> {
-        let (config, streams) = match protocol {
-            Protocol::Control => (&self.control, self.streams),
-            Protocol::Node => (&self.node, NODE_INITIAL_STREAMS),
-            Protocol::Store | Protocol::Enrol => (&self.store, INITIAL_STREAMS),
-        };
-        let connection = dial(&self.endpoint, config, address).await?;
-        let identity = peer_cert(&connection).as_ref().map(Identity::from_cert).transpose()?;
-        match identity {
-            Some(Identity::Server(found)) if found == name => {
-                Ok(Conn::new(connection, Identity::Server(found).to_string(), streams))
-            }
-            other => {
-                connection.close(
-                    VarInt::from_u32(Code::PolicyDenied.number()),
-                    b"not the server that was dialed",
-                );
-                let found = other.map_or("an unidentified peer".to_owned(), |identity| identity.to_string());
-                Err(TunnelError::Identity {
-                    reason: format!("the peer at {address} is {found}, not server {name}"),
-                })
-            }
-        }
-    }
-
-    /// Closes all connections, and waits briefly for the peers to be notified.
-    pub(crate) async fn close(&self, clock: &dyn Clock) {
-        close_endpoint(&self.endpoint, Code::None, "the agent is shutting down", clock).await;
-    }
-}
-
-/// Connects for enrolment: without a client certificate, and trusting the CA whose hash is `ca_pin`.
-pub(crate) async fn connect_to_enrol(address: &str, ca_pin: &str, settings: &Settings) -> Result<Conn, TunnelError> {
-    connect_without_certificate(address, ServerTrust::Pin(ca_pin.to_owned()), Protocol::Enrol, settings).await
-}
-
-/// Connects with any protocol but without a client certificate. Servers accept only enrolment this way.
-pub(crate) async fn connect_without_certificate(
-    address: &str,
-    trust: ServerTrust,
-    protocol: Protocol,
-    settings: &Settings,
-) -> Result<Conn, TunnelError> {
-    let tls = client_tls(ServerVerifier::new(trust))?.with_no_client_auth();
-    let liveness = Liveness {
-        keep_alive: settings.handshake_timeout,
-        idle: settings.handshake_timeout,
-    };
-    let config = client_config(tls, protocol, transport(settings, liveness, 0, false))?;
-    let endpoint = client_endpoint(None)?;
-    let connection = dial(&endpoint, &config, address).await?;
-    Ok(Conn::new(connection, format!("server at {address}"), 0))
-}
-
-fn client_tls(
-    verifier: ServerVerifier,
-) -> Result<rustls::ConfigBuilder<rustls::ClientConfig, rustls::client::WantsClientCert>, TunnelError> {
-    let builder = rustls::ClientConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(credentials_error("preparing the tunnel's client side"))?;
-    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
-}
-
-fn client_config(
-    mut tls: rustls::ClientConfig,
-    protocol: Protocol,
-    transport: quinn::TransportConfig,
-) -> Result<quinn::ClientConfig, TunnelError> {
-    tls.alpn_protocols = vec![protocol.alpn().to_vec()];
-    tls.resumption = rustls::client::Resumption::disabled();
-    let tls = QuicClientConfig::try_from(tls).map_err(credentials_error("preparing the tunnel's client side"))?;
-    let mut config = quinn::ClientConfig::new(Arc::new(tls));
-    config.transport_config(Arc::new(transport));
-    Ok(config)
-}
-
-fn client_endpoint(local: Option<IpAddr>) -> Result<quinn::Endpoint, TunnelError> {
-    // The unspecified IPv6 address also covers IPv4. Fall back to IPv4 where IPv6 is disabled.
-    let endpoint = |ip: IpAddr| {
-        let address = SocketAddr::new(ip, 0);
-        quinn::Endpoint::new(
-            quinn::EndpointConfig::default(),
-            None,
-            socket(address)?,
-            Arc::new(quinn::TokioRuntime),
-        )
-        .map_err(|source| TunnelError::Bind {
-            address: address.to_string(),
-            source,
-        })
-    };
-    match local {
-        Some(ip) => endpoint(ip),
-        None => endpoint(Ipv6Addr::UNSPECIFIED.into()).or_else(|_no_ipv6| endpoint(Ipv4Addr::UNSPECIFIED.into())),
-    }
-}
-
-async fn dial(
-    endpoint: &quinn::Endpoint,
-    config: &quinn::ClientConfig,
-    address: &str,
-) -> Result<quinn::Connection, TunnelError> {
-    let connect_error = |connect_error: String| TunnelError::Connect {
-        server: address.to_owned(),
-        reason: connect_error,
-    };
-    let mut found = tokio::net::lookup_host(address)
-        .await
-        .map_err(|error| connect_error(error.to_string()))?;
-    let target = found
-        .next()
-        .ok_or_else(|| connect_error("the name has no address".into()))?;
-    let dialing = endpoint
-        .connect_with(config.clone(), target, SERVER_NAME)
-        .map_err(|error| connect_error(error.to_string()))?;
-    dialing.await.map_err(|error| connect_error(describe(&error)))
 }
 
 /// Returns a human-readable reason for the end of a connection.
@@ -498,6 +371,8 @@ impl From<ConnectionError> for CloseReason {
 #[derive(Clone)]
 pub(crate) struct Conn {
     inner: quinn::Connection,
+    /// The endpoint of this connection, unless a [`Listener`] has accepted it.
+    route: Option<Arc<client::Route>>,
     peer: Arc<str>,
     allowed: Arc<AtomicU32>,
     in_use: Arc<AtomicU32>,
@@ -517,6 +392,7 @@ impl Conn {
     fn new(inner: quinn::Connection, peer: String, allowed: u32) -> Self {
         Self {
             inner,
+            route: None,
             peer: peer.into(),
             allowed: Arc::new(AtomicU32::new(allowed)),
             in_use: Arc::default(),
@@ -540,16 +416,28 @@ impl Conn {
     }
 
     pub(crate) fn remote(&self) -> SocketAddr {
-        self.inner.remote_address()
+        decode_remote(self.inner.remote_address()).1
+    }
+
+    /// Returns the transport that the connection uses now.
+    pub(crate) fn transport(&self) -> Transport {
+        match &self.route {
+            Some(route) => route.transport(),
+            None => decode_remote(self.inner.remote_address()).0,
+        }
     }
 
     pub(crate) fn rtt(&self) -> Duration {
         self.inner.rtt()
     }
 
-    /// Returns the number of datagrams received. An increase proves that the peer is alive.
+    /// Returns the number of datagrams received and of new paths verified. An increase proves that the peer is alive.
     pub(crate) fn received(&self) -> u64 {
-        self.inner.stats().udp_rx.datagrams
+        let migrations = self
+            .route
+            .as_ref()
+            .map(|route| route.migrations.load(Ordering::Relaxed));
+        self.inner.stats().udp_rx.datagrams + migrations.unwrap_or(0)
     }
 
     /// Opens a stream. Waits while the stream limit is reached.

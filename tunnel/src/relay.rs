@@ -13,6 +13,7 @@ use crate::interface::{TunnelIo, Upstream};
 use crate::quic::Conn;
 use crate::stream::{RecvHalf, SendHalf};
 use crate::wire::{self, DialHead};
+use bytes::BytesMut;
 use hanse_runtime::clock::{Clock, timeout};
 use prost::Message;
 use std::time::Duration;
@@ -37,7 +38,13 @@ struct Dialed {
 }
 
 /// Requests a connection from the peer of `conn`, and waits for up to `limit`.
-pub(crate) async fn dial(
+pub(crate) async fn dial(conn: &Conn, head: &DialHead, limit: (Duration, &dyn Clock)) -> Result<TunnelIo, DialError> {
+    dial_after(BytesMut::new(), conn, head, limit).await
+}
+
+/// Like [`dial`], but sends the encoded `frames` before the request.
+pub(crate) async fn dial_after(
+    frames: BytesMut,
     conn: &Conn,
     head: &DialHead,
     (limit, clock): (Duration, &dyn Clock),
@@ -46,6 +53,7 @@ pub(crate) async fn dial(
         let (send, recv) = conn.open(0).await?;
         let mut writer = FrameWriter::new(send, conn.peer());
         let mut reader = FrameReader::new(recv, Grammar::Dial, conn.peer(), Code::Cancelled);
+        *writer.buffer() = frames;
         wire::put(Kind::Dial, head, writer.buffer())?;
         writer.flush().await?;
         let (_, bytes) = reader.message(&[Kind::Dialed]).await?;

@@ -1,5 +1,6 @@
 //! Transport settings. The product uses the defaults. Tests and unusual networks override them.
 
+use crate::proxy::Proxy;
 use serde::Deserialize;
 use std::time::Duration;
 
@@ -55,6 +56,12 @@ pub struct Settings {
     /// Timeout for one connection attempt. QUIC doubles the delay before each retransmission (RFC 9002, section 6.2),
     /// so a long attempt would be slow to notice that a server is back.
     pub dial_timeout: Duration,
+    /// Time for which a connection attempt uses only UDP, before it tries TCP as well.
+    pub tcp_delay: Duration,
+    /// Minimum and maximum interval at which a connection over TCP checks whether UDP works.
+    pub udp_probe: (Duration, Duration),
+    /// HTTP proxy for TCP connections. The default comes from the environment.
+    pub proxy: Proxy,
     /// Minimum and maximum backoff between connection attempts.
     pub backoff: (Duration, Duration),
     /// Connection lifetime after which the backoff is reset.
@@ -100,6 +107,9 @@ impl Default for Settings {
             liveness_timeout: Duration::from_secs(3),
             handshake_timeout: Duration::from_secs(10),
             dial_timeout: Duration::from_secs(5),
+            tcp_delay: Duration::from_millis(300),
+            udp_probe: (Duration::from_secs(2), Duration::from_secs(60)),
+            proxy: Proxy::from_env(),
             backoff: (Duration::from_millis(200), Duration::from_secs(3)),
             stable_after: Duration::from_secs(30),
             drain_grace: Duration::from_secs(2),

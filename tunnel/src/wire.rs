@@ -207,6 +207,16 @@ pub(crate) struct Welcome {
     /// Version of the server's binary.
     #[prost(string, tag = "1")]
     pub(crate) version: String,
+    /// True if the server wants to receive [`CaGeneration`].
+    #[prost(bool, tag = "10")]
+    pub(crate) wants_ca_generation: bool,
+}
+
+/// Generation of the CA bundle that an agent or node has stored. It follows the welcome, and every change.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CaGeneration {
+    #[prost(uint64, tag = "1")]
+    pub(crate) generation: u64,
 }
 
 /// Notice that the server is shutting down.

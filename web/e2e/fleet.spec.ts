@@ -1,6 +1,6 @@
-import { spawn } from 'node:child_process';
+import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { appendFileSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { Locator } from '@playwright/test';
@@ -19,14 +19,14 @@ async function codeIn(dialog: Locator, label: string): Promise<string> {
 }
 
 /** Starts an agent as the dialog describes, with its files in a temporary directory. Returns what stops it. */
-function startAgent(cluster: string, config: string, token: string): () => Promise<void> {
+function startAgent(cluster: string, joinCommand: string, token: string): () => Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'agent-'));
-  const ca = /-----BEGIN CERT[^"]+/.exec(readFileSync(process.env.HANSE_CONFIG ?? '', 'utf8'))?.[0];
-  const local = config.replaceAll(/\/etc\/hanse|\/var\/lib/g, directory).replace(/^kube_tools.*$/m, '');
-  writeFileSync(join(directory, 'ca.pem'), ca ?? '');
+  const hanse = process.env.HANSE_BIN ?? 'hanse';
+  const [, ...args] = joinCommand.replace(/\s*--kube-tools.*/s, '').split(/[\s\\]+/);
   writeFileSync(join(directory, `${cluster}.token`), `${token}\n`, { mode: 0o600 });
-  writeFileSync(join(directory, 'agent.toml'), `${local}\n[isolation]\nseparate_users = false\n`);
-  const agent = spawn(process.env.HANSE_BIN ?? 'hanse', ['agent', '--config', 'agent.toml'], {
+  execFileSync(hanse, [...args, '--dir', directory], { cwd: directory });
+  appendFileSync(join(directory, 'agent.toml'), '\n[isolation]\nseparate_users = false\n');
+  const agent = spawn(hanse, ['agent', '--config', 'agent.toml'], {
     cwd: directory,
     stdio: ['ignore', 'ignore', 'inherit'],
     env: { ...process.env, HANSE_LOG: 'error' },
@@ -111,7 +111,7 @@ test('an administrator connects a cluster, and later revokes its agent and delet
 
     await dialog.getByRole('button', { name: 'Create token' }).click();
     await expect(dialog.getByRole('status')).toHaveText('Waiting for the agent to connect.');
-    stopAgent = startAgent(name, await codeIn(dialog, 'agent.toml'), await codeIn(dialog, 'enrolment token'));
+    stopAgent = startAgent(name, await codeIn(dialog, 'join command'), await codeIn(dialog, 'enrolment token'));
     await expect(dialog.getByRole('status')).toHaveText('The agent is connected.');
     await dialog.getByRole('button', { name: 'Done' }).click();
     await expect(page.getByRole('region', { name: 'Events' })).toContainText('AgentConnected');

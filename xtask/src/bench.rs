@@ -42,7 +42,7 @@ pub(crate) enum Benchmark {
     NoisyUser,
     /// kube-apiserver on `hanse store` under sustained load, while members are killed
     Soak,
-    /// Round-trip latency of the tunnel
+    /// Cost of many idle agents and their return after a restart, or the latency of the tunnel
     Tunnel,
     /// Microbenchmarks of the state machine and the Raft log
     Micro,

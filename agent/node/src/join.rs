@@ -9,6 +9,7 @@ use crate::state::{CA, CERT, DataDir, KEY, SERVERS, STATE, State};
 use hanse_api::nodes::join::NodeBootstrap;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::generate_key_pair;
+use hanse_tunnel::address::gateway_address;
 use hanse_tunnel::{EnrolledNode, EnrolmentToken, Settings, TunnelDeps, TunnelError, enrol_node};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::fro
 pub struct JoinOptions {
     /// The data directory.
     pub data_dir: PathBuf,
-    /// Tunnel addresses of the servers, as `host:port`.
+    /// Addresses of the servers: the `https://` URL of a gateway or a load balancer, or the `host:port` of a tunnel.
     pub servers: Vec<String>,
     /// The kubelet: a path, or a name on `PATH`.
     pub kubelet: PathBuf,
@@ -35,7 +36,7 @@ pub struct JoinOptions {
 }
 
 /// Enrols the machine with `token`, writes the kubelet's files, and returns the name of the node. If the machine has
-/// already joined with this token, it only replaces the kubelet's path and its own arguments.
+/// already joined with this token, it only replaces the URL, the kubelet's path and its own arguments.
 ///
 /// # Errors
 ///
@@ -64,6 +65,11 @@ pub async fn join(options: &JoinOptions, token: &str, deps: &TunnelDeps) -> Resu
     };
     let state = State {
         kubelet,
+        url: options
+            .servers
+            .iter()
+            .find(|server| gateway_address(server).is_ok())
+            .cloned(),
         extra_args: options.kubelet_args.clone(),
         ..state
     };

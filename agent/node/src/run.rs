@@ -1,18 +1,18 @@
 //! `hanse node run`: stays connected to all servers, and relays TCP connections in both directions.
 
 use crate::error::NodeError;
-use crate::state::{CA, CERT, DataDir, KEY, RUN_LOCK, SERVERS};
+use crate::state::{CA, CERT, DataDir, KEY, RUN_LOCK, SERVERS, State};
 use crate::supervise;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
-use hanse_api::server_list::{MAX_SERVERS, ServerList};
+use hanse_api::server_list::ServerList;
 use hanse_runtime::clock::{Clock, SharedClock, timeout};
 use hanse_runtime::supervisor::{TaskKind, error_chain};
 use hanse_tunnel::relay::CONNECT_TIMEOUT;
 use hanse_tunnel::{
-    AgentEvents, Body, Credentials, DialError, DialHead, Dialer, DialerConfig, RequestHead, ServerAddress, Servers,
-    Settings, TunnelDeps, TunnelError, TunnelIo, UpgradeOutcome, Uplink, Upstream, refuse, splice,
+    AgentEvents, Body, Credentials, DialError, DialHead, Dialer, DialerConfig, RequestHead, Servers, Settings,
+    TunnelDeps, TunnelError, TunnelIo, UpgradeOutcome, Uplink, Upstream, refuse, splice,
 };
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
     let _lock = dir.lock(RUN_LOCK)?;
     let list: ServerList = serde_json::from_str(&dir.read(SERVERS)?)?;
     let config = DialerConfig {
-        servers: servers(&list),
+        servers: servers(&list, &state),
         credentials: credentials(&dir, &dir.read(CERT)?)?,
         version: options.version.clone(),
         store: false,
@@ -84,7 +84,7 @@ pub async fn run(options: &RunOptions, deps: &TunnelDeps) -> Result<(), NodeErro
         true = async { revoked.wait_for(|revoked| *revoked).await.is_ok() } => {
             Err(NodeError::Revoked(dir.root().to_owned()))
         }
-        () = follow_servers(&dir, &dialer, lists) => Ok(()),
+        () = follow_servers(&dir, &state, &dialer, lists) => Ok(()),
         () = follow_renewals(&dir, &dialer) => Ok(()),
         never = forward(listener, &dialer, deps) => match never {},
         never = supervise::kubelet(&state, deps) => match never {},
@@ -97,17 +97,12 @@ fn credentials(dir: &DataDir, cert: &str) -> Result<Credentials, NodeError> {
 }
 
 /// Returns the servers to dial. None is preferred, so connections take the nearest one.
-fn servers(list: &ServerList) -> Servers {
-    let usable = list.servers.iter().filter(|server| !server.tunnel.is_empty());
-    let all = usable.take(MAX_SERVERS).map(|server| ServerAddress {
-        name: server.name.clone(),
-        address: server.tunnel.clone(),
-    });
+fn servers(list: &ServerList, state: &State) -> Servers {
     Servers {
-        all: all.collect(),
+        url: state.url.clone(),
         revoked_keys: list.revoked_keys.iter().cloned().collect(),
         keys: list.keys.clone(),
-        ..Servers::default()
+        ..Servers::from_endpoints(&list.servers)
     }
 }
 
@@ -123,11 +118,11 @@ async fn listen(address: SocketAddr, clock: &dyn Clock) -> Result<TcpListener, N
 }
 
 /// Uses and stores each new list of servers, so that the node reconnects even if all of its first servers are gone.
-async fn follow_servers(dir: &DataDir, dialer: &Dialer, mut lists: watch::Receiver<ServerList>) {
+async fn follow_servers(dir: &DataDir, state: &State, dialer: &Dialer, mut lists: watch::Receiver<ServerList>) {
     while lists.changed().await.is_ok() {
         let list = lists.borrow_and_update().clone();
         let apply = || -> Result<(), NodeError> {
-            dialer.set_servers(servers(&list))?;
+            dialer.set_servers(servers(&list, state))?;
             dir.write(SERVERS, serde_json::to_vec(&list)?)
         };
         if let Err(error) = apply() {
@@ -146,9 +141,11 @@ async fn follow_renewals(dir: &DataDir, dialer: &Dialer) {
             continue;
         }
         let install = || -> Result<(), NodeError> {
+            let renewed = credentials(dir, &cert)?;
             // This fails for another name or key, so only a usable certificate is stored.
-            dialer.renew(&credentials(dir, &cert)?)?;
-            dir.write(CERT, &cert)
+            dialer.check_credentials(&renewed)?;
+            dir.write(CERT, &cert)?;
+            Ok(dialer.renew(&renewed)?)
         };
         match install() {
             Ok(()) => tracing::info!("renewed the node's certificate"),

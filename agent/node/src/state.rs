@@ -42,6 +42,9 @@ pub(crate) struct State {
     pub(crate) extra_args: Vec<String>,
     /// True if systemd runs the kubelet. Otherwise `hanse node run` does.
     pub(crate) systemd: bool,
+    /// The first URL that the machine joined with. It may be the only address that the machine can reach.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) url: Option<String>,
 }
 
 impl State {

@@ -129,7 +129,10 @@ impl Fixture {
             supervisor: Supervisor::default(),
         };
         let pki = TestPki::new(deps.clock.wall()).unwrap();
-        let ca = pki.authority().key_pair();
+        // The installation is in the first step of a CA rotation.
+        let mut ca = pki.authority().key_pair();
+        let next = Ca::generate("next", 1, deps.clock.wall()).unwrap();
+        ca.cert = hanse_tunnel::ca_bundle::with_generation(1, &[&ca.cert, next.cert_pem()].concat());
         let config = HubConfig {
             listen: "127.0.0.1:0".parse().unwrap(),
             credentials: pki.server("s1").unwrap(),
@@ -266,6 +269,8 @@ async fn node_relays_renews_and_restarts_its_kubelet_until_it_is_revoked() {
         hub.set_members(json!({ "revision": 2, "servers": servers }).to_string().into());
         eventually("server list", || dir.read(SERVERS).unwrap().contains("moved")).await;
         eventually("renewal", || dir.read(CERT).unwrap() != first_cert).await;
+        eventually("confirmation", || hub.nodes_with_ca_generation(1) == ["uid-1"]).await;
+        assert!(dir.read(CERT).unwrap().ends_with(fixture.server.ca.cert_pem()));
         let runs = || std::fs::read_to_string(fixture.temp.path().join("kubelet.runs")).unwrap_or_default();
         eventually("restart", || runs().lines().count() >= 2).await;
         assert!(runs().contains("--hostname-override=gpu-1 --node-labels=team=ml ") && runs().contains("--v=2\n"));

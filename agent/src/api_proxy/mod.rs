@@ -48,7 +48,7 @@ const RETRY_AFTER_SECONDS: u32 = 1;
 /// The agent's end of the proxy.
 pub struct ApiProxy {
     cluster: String,
-    verifier: Verifier,
+    verifier: Arc<Verifier>,
     targets: Arc<Targets>,
     /// The connected cluster's own API server, if it has one.
     cluster_api: Option<Arc<DeferredTarget>>,
@@ -68,11 +68,16 @@ impl ApiProxy {
     pub fn new(cluster: &str, verifier: Verifier, targets: Arc<Targets>, clock: SharedClock) -> Self {
         Self {
             cluster: cluster.to_owned(),
-            verifier,
+            verifier: Arc::new(verifier),
             targets,
             cluster_api: None,
             clock,
         }
+    }
+
+    /// Returns the verifier of identity assertions.
+    pub(crate) fn verifier(&self) -> Arc<Verifier> {
+        Arc::clone(&self.verifier)
     }
 
     /// Sets the target for requests to the connected cluster itself.

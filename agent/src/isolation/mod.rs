@@ -75,7 +75,7 @@ impl Isolation {
                 missing: missing.join(", "),
             });
         }
-        for missing in missing {
+        for missing in missing.into_iter().filter(|_| !config.is_in_cluster()) {
             tracing::warn!(missing, "tenants are not fully isolated; see the agents guide");
         }
         let status = TenantIsolation {

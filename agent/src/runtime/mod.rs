@@ -2,7 +2,9 @@
 //!
 //! - [`TenantRuntime`]: the interface that the executor uses. `tests/it/conformance` checks its contract.
 //! - [`process`]: control planes as processes on the agent's host.
+//! - `disabled`: no control planes, for an agent in a pod.
 
+pub(crate) mod disabled;
 pub mod process;
 
 use crate::error::AgentError;
@@ -35,8 +37,8 @@ pub struct KubernetesVersions {
 /// - A configuration that does not become ready never receives requests. The previous one keeps running.
 #[async_trait]
 pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
-    /// Returns the Kubernetes versions that tenants can run.
-    fn versions(&self) -> &KubernetesVersions;
+    /// Returns the Kubernetes versions that tenants can run, or `None` if the runtime takes no tenants.
+    fn versions(&self) -> Option<&KubernetesVersions>;
 
     /// Returns the IDs of the tenants that have anything on the host, including those of earlier agents.
     ///

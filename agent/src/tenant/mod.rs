@@ -20,6 +20,7 @@ use crate::api_proxy::Targets;
 use crate::egress;
 use crate::isolation::Isolation;
 use crate::ports::PortAllocator;
+use crate::self_upgrade::SelfUpgrade;
 use hanse_api::intent::{ApplyResult, TenantReport};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
@@ -58,6 +59,8 @@ pub struct Host {
     pub role_definitions: watch::Sender<roles::RoleDefinitions>,
     /// Roles in the connected cluster itself that ClusterAccess objects refer to.
     pub cluster_roles: watch::Sender<BTreeSet<String>>,
+    /// The upgrade of the agent itself.
+    pub self_upgrade: SelfUpgrade,
     /// Random number generator.
     pub rng: SharedRng,
     /// Supervisor of the agent's tasks.

@@ -106,6 +106,7 @@ impl Fixture {
             isolation: self.isolation.clone(),
             log_format: Format::Text,
             tenant_certificate_lifetime_seconds: 86_400,
+            url: None,
             servers: Vec::new(),
         }
     }

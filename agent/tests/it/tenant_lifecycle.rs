@@ -102,10 +102,11 @@ impl Fixture {
             isolation: hanse_agent::IsolationConfig::default(),
             log_format: Format::Text,
             tenant_certificate_lifetime_seconds: 86_400,
+            url: None,
             servers: vec![ServerEntry {
                 name: "eu-1".into(),
                 region: "eu".into(),
-                address: "127.0.0.1:1".parse().unwrap(),
+                address: "127.0.0.1:1".into(),
             }],
         };
         configure(&mut config);

@@ -5,10 +5,14 @@ use crate::kinds::ANNOTATION_REGION;
 use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
 use crate::name;
 use crate::status::Cause;
+use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+
+/// Cluster condition: the agent runs the version of the servers.
+pub const AGENT_UP_TO_DATE: &str = "AgentUpToDate";
 
 /// A connected cluster. Its region is in the annotation [`crate::kinds::ANNOTATION_REGION`].
 pub type Cluster = Object<ClusterSpec, ClusterStatus>;
@@ -50,6 +54,9 @@ pub struct ClusterStatus {
     /// Version of the agent's binary, as last reported.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
+    /// Upgrade that the platform has requested from the agent, until it is complete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub agent_upgrade: Option<AgentUpgrade>,
     /// Kubernetes versions that tenant clusters can run here, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,
@@ -60,6 +67,23 @@ pub struct ClusterStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+impl ClusterStatus {
+    /// Returns the condition that compares the agent's version with that of the servers.
+    pub fn agent_up_to_date(&self) -> Option<&Condition> {
+        self.conditions.iter().find(|c| c.kind == AGENT_UP_TO_DATE)
+    }
+}
+
+/// An upgrade of an agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AgentUpgrade {
+    /// Version to upgrade to.
+    pub version: String,
+    /// Time at which the upgrade was requested.
+    pub start_time: Timestamp,
 }
 
 /// Validates a connected cluster and returns all errors.

@@ -48,6 +48,9 @@ pub struct IntentSpec {
     /// Roles in the connected cluster itself.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub cluster_roles: BTreeSet<String>,
+    /// Version that the agent is asked to upgrade itself to, if any.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub agent_version: String,
 }
 
 /// A one-time token that an agent exchanges for its certificate. The object's name is the token's public ID.
@@ -156,6 +159,9 @@ pub struct JoinTokenSpec {
     /// Set once the token is used. Only the same key may use it again, for the same server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<JoinTokenUse>,
+    /// The access key that created the token, unless that was a recent login. Revoking the key revokes the token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<super::KeyReference>,
 }
 
 /// The server that used a join token.

@@ -48,6 +48,9 @@ impl Links {
 
     fn conditions(&self, source: &str, destination: &str, now: Duration) -> Conditions {
         let mut conditions = Conditions::default();
+        if source == destination {
+            return conditions;
+        }
         let touches = |region: &str| region == source || region == destination;
         for (fault, since) in &self.faults {
             let is_cut = match fault {

@@ -55,36 +55,16 @@ impl NewServer {
     }
 
     async fn request_join(&self, via: usize, token_file: &Path) -> Result<()> {
-        // An earlier attempt may have succeeded just as it timed out.
-        if self.dir().join("server.toml").exists() {
-            return Ok(());
-        }
         let host = if self.role == Role::Server {
             network::MAIN_HOST
         } else {
             network::EXTRA_HOST
         };
-        let endpoint = network::address(via, network::MAIN_HOST).to_string();
+        let url = format!("https://{}:8443", network::address(via, network::MAIN_HOST));
         let address = network::address(self.region, host).to_string();
-        let pki = self.access.home().join("pki");
-        let paths = [
-            token_file.to_owned(),
-            self.dir(),
-            pki.join("ca-key.pem"),
-            pki.join("seal.key"),
-        ];
-        let [token, dir, ca_key, seal_key] = paths.map(|path| path.display().to_string());
-        let mut args = vec!["server", "join", &endpoint, "--name", &self.name, "--address", &address];
-        args.extend([
-            "--token-file",
-            &token,
-            "--dir",
-            &dir,
-            "--ca-key",
-            &ca_key,
-            "--seal-key",
-            &seal_key,
-        ]);
+        let [token, dir] = [token_file, &self.dir()].map(|path| path.display().to_string());
+        let mut args = vec!["server", "join", &url, "--name", &self.name, "--address", &address];
+        args.extend(["--token-file", &token, "--dir", &dir]);
         self.access.hanse(&args).await.map(drop)
     }
 

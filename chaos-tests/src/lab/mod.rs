@@ -11,11 +11,13 @@
 //! - `disk`: the servers' file systems.
 //! - `membership`: adds and removes servers.
 //! - `access`: clients and the CLI.
+//! - [`machines`]: empty machines with systemd on the same kind of network, without an installation.
 
 mod access;
 mod disk;
 mod fault;
 mod link;
+pub mod machines;
 mod membership;
 mod namespace;
 mod network;

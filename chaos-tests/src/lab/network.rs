@@ -12,6 +12,8 @@ use std::net::Ipv4Addr;
 
 /// Second octet of every address. Each lab has its own namespaces, so all labs can use the same.
 pub(super) const ADDRESS_BLOCK: u8 = 1;
+/// Address of the load balancer.
+pub(super) const HUB_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, ADDRESS_BLOCK, 0, 1);
 /// HTTPS port of every gateway.
 pub(super) const GATEWAY_PORT: u16 = 8443;
 /// Last octet of the address of a region's server and agent.
@@ -54,29 +56,36 @@ pub(super) fn region_of(address: Ipv4Addr) -> Option<usize> {
 /// Gives each namespace its own addresses, and connects the regions to the hub.
 pub(super) fn connect(layout: &Layout) -> Result<()> {
     let hub = layout.hub();
-    let [balancer, balancer_source] = [1, 2].map(|host| Ipv4Addr::new(127, ADDRESS_BLOCK, 0, host));
-    assign(&hub, [balancer, balancer_source])?;
+    let balancer_source = Ipv4Addr::new(127, ADDRESS_BLOCK, 0, 2);
+    assign(&hub, &[HUB_ADDRESS, balancer_source])?;
     for (index, name) in REGIONS.into_iter().enumerate() {
-        let region = layout.namespace(name);
-        let [subnet, main, extra] = [0, MAIN_HOST, EXTRA_HOST].map(|host| address(index, host));
-        assign(&region, [main, extra])?;
-        let peer = format!("name wan address {MAC} netns {}", region.0);
-        hub.ip(&format!("link add name to-{name} address {MAC} type veth peer {peer}"))?;
-        hub.ip(&format!("link set dev to-{name} {DEVICE_OPTIONS}"))?;
-        region.ip(&format!("link set dev wan {DEVICE_OPTIONS}"))?;
-        hub.ip(&format!("route add {subnet}/24 dev to-{name} src {balancer}"))?;
-        region.ip(&format!("route add 127.{ADDRESS_BLOCK}.0.0/16 dev wan src {main}"))?;
+        let addresses = [MAIN_HOST, EXTRA_HOST].map(|host| address(index, host));
+        attach(&hub, name, &layout.namespace(name), &addresses)?;
     }
     Ok(())
 }
 
+/// Gives `namespace` its `addresses`, and connects it to `hub`. It sends from the first address.
+pub(super) fn attach(hub: &Namespace, name: &str, namespace: &Namespace, addresses: &[Ipv4Addr]) -> Result<()> {
+    assign(namespace, addresses)?;
+    let peer = format!("name wan address {MAC} netns {}", namespace.0);
+    hub.ip(&format!("link add name to-{name} address {MAC} type veth peer {peer}"))?;
+    hub.ip(&format!("link set dev to-{name} {DEVICE_OPTIONS}"))?;
+    namespace.ip(&format!("link set dev wan {DEVICE_OPTIONS}"))?;
+    for address in addresses {
+        hub.ip(&format!("route add {address}/32 dev to-{name} src {HUB_ADDRESS}"))?;
+    }
+    let source = addresses.first().context("a namespace needs an address")?;
+    namespace.ip(&format!("route add 127.{ADDRESS_BLOCK}.0.0/16 dev wan src {source}"))
+}
+
 /// Makes only 127.0.0.1 and `addresses` local to `namespace`, instead of all of 127.0.0.0/8.
-fn assign(namespace: &Namespace, addresses: [Ipv4Addr; 2]) -> Result<()> {
+pub(super) fn assign(namespace: &Namespace, addresses: &[Ipv4Addr]) -> Result<()> {
     let write = |(name, value): (&str, &str)| std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
     let configured = namespace.enter(|| SYSCTLS.into_iter().try_for_each(write));
     configured.with_context(|| format!("configure the network of {}", namespace.0))?;
     namespace.ip("address delete 127.0.0.1/8 dev lo")?;
-    for address in [Ipv4Addr::LOCALHOST].into_iter().chain(addresses) {
+    for address in [Ipv4Addr::LOCALHOST].iter().chain(addresses) {
         namespace.ip(&format!("address add {address}/32 dev lo"))?;
     }
     Ok(())

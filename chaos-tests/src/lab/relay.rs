@@ -127,7 +127,7 @@ impl Shared {
         // The kernel delivers the packets from and to the hub itself.
         let regions =
             packet::addresses(packet).and_then(|(from, to)| network::region_of(from).zip(network::region_of(to)));
-        let Some(regions) = regions.filter(|(from, to)| from != to) else {
+        let Some(regions) = regions else {
             return;
         };
         let expected = state.links.next_arrival();

@@ -50,6 +50,8 @@ fn check_drain(installation: &Installation, context: &str) -> Result<()> {
     hanse(installation, "placement-policy create only-us --allowed-regions us")?;
     hanse(installation, "update work --placement-policy only-us")?;
     check_refused(installation, "region drain us --dry-run", "cannot leave region us")?;
+    let drill = "drill region-loss --region us --dry-run";
+    check_refused(installation, drill, "cannot leave region us")?;
     hanse(installation, "update work --placement-policy=")?;
     let plan = document(installation, "region drain us --dry-run")?;
     ensure!(

@@ -1,20 +1,11 @@
 //! Runs the commands of the README's tour as they are written, and what a reader tries next.
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::Installation;
+use hanse_chaos_tests::{Installation, guide};
 use hanse_testkit::{hanse_binary, tool};
 use std::path::Path;
 
 const README: &str = include_str!("../../../README.md");
-
-/// Returns the `sh` blocks of the tour.
-fn tour() -> Vec<&'static str> {
-    let section = README
-        .split("\n## ")
-        .find(|section| section.starts_with("A five-minute tour"));
-    let blocks = section.unwrap().split("```sh\n").skip(1);
-    blocks.map(|block| block.split_once("```").unwrap().0).collect()
-}
 
 /// Runs `script` with `hanse` and `kubectl` on the path, and returns its output. Any failed command fails the script.
 fn shell(installation: &Installation, script: &str) -> Result<String> {
@@ -66,13 +57,13 @@ fn terminating_tenant_is_reported(installation: &Installation) -> Result<()> {
 #[test]
 fn tour_works_as_written() -> Result<()> {
     let installation = Installation::up(140)?;
-    let blocks = tour();
+    let blocks = guide::section(README, "A five-minute tour")?;
     ensure!(blocks.len() >= 4, "the tour was not found");
     // The tour is run from the root of the repository.
     let deploy = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
     std::os::unix::fs::symlink(deploy, installation.scratch_path("deploy"))?;
     for block in blocks {
-        shell(&installation, block)?;
+        shell(&installation, &block.script)?;
     }
     installation.ensure_up()?;
     member_creates_tenants(&installation)?;

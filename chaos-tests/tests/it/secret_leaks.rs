@@ -1,8 +1,8 @@
 //! Secret leak test. Canary secrets of every kind pass through a real installation with maximum logging and auditing.
 //!
-//! The test then searches for them in logs, command lines, environments, errors, the audit log, metrics and an
-//! unencrypted backup. Each source must also contain a known non-secret value, which proves that the search is
-//! effective.
+//! The test then searches for them in logs, command lines, environments, errors, the audit log, metrics, support
+//! bundles and an unencrypted backup. Each source must also contain a known non-secret value, which proves that the
+//! search is effective.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::Installation;
@@ -184,6 +184,27 @@ fn use_secrets(installation: &Installation) -> Result<(Vec<String>, Vec<u8>)> {
     Ok((secrets, errors))
 }
 
+/// Returns the unpacked support bundle from a gateway, and those from the server's host. Secrets are first put where
+/// users may write anything: into an annotation, and into a valid and an invalid configuration.
+fn support_bundles(installation: &Installation) -> Result<(Vec<u8>, Vec<u8>)> {
+    let bundle = |name: &str, args: &[&str]| {
+        let path = installation.scratch_path(&format!("{name}.tar.gz"));
+        run(installation.hanse_command().arg("support-bundle").arg(&path).args(args))?;
+        run(Command::new("tar").arg("-xzOf").arg(path))
+    };
+    installation.kubectl(MANAGEMENT, &["annotate", "clusters", "eu", &format!("note={VALUE}")])?;
+    let config = fs::read_to_string(installation.region_dir("eu").join("server.toml"))?;
+    let mut local = Vec::new();
+    for (name, line) in [
+        ("valid", format!("# {VALUE}")),
+        ("invalid", format!("history = \"{VALUE}\"")),
+    ] {
+        let path = write_private(installation, name, &format!("{line}\n{config}"))?;
+        local.extend(bundle(name, &["--config", &path])?);
+    }
+    Ok((bundle("remote", &[])?, local))
+}
+
 #[test]
 fn secrets_do_not_leak() -> Result<()> {
     let installation = Installation::up_with_regions(BLOCK, &["eu"])?;
@@ -215,6 +236,9 @@ fn secrets_do_not_leak() -> Result<()> {
     let url = installation.url();
     let metrics = ["--server", &url, "get", "--raw", "/metrics"];
     let metrics = run(&mut installation.kubectl_command(MANAGEMENT, &metrics))?;
+    let (bundle, local_bundles) = support_bundles(&installation)?;
+    let ca_key = fs::read_to_string(installation.home().join("pki/ca-key.pem"))?;
+    secrets.extend(ca_key.lines().nth(2).map(str::to_owned));
     let mut logged = Vec::new();
     collect_logs(&installation.home(), false, &mut logged)?;
     for (source, text, marker) in [
@@ -223,6 +247,8 @@ fn secrets_do_not_leak() -> Result<()> {
         ("errors", errors, "password"),
         ("the audit log", fs::read(file("audit.jsonl"))?, PUBLIC_MARKER),
         ("metrics", metrics, "hanse_gateway_requests_total"),
+        ("a support bundle", bundle, "coordinatorEpoch"),
+        ("local support bundles", local_bundles, "fsyncP99Ms"),
         ("an unencrypted backup", fs::read(file("all.backup"))?, PUBLIC_MARKER),
     ] {
         let text = String::from_utf8_lossy(&text);

@@ -119,6 +119,7 @@ fn check_removed_server_exits(installation: &Installation, server: &mut JoiningS
 /// Checks that the key of a removed server cannot be used to join again.
 fn check_removed_key_rejected(installation: &Installation, server: &JoiningServer) -> Result<()> {
     fs::remove_file(server.dir.join("server.toml"))?;
+    fs::remove_dir_all(server.dir.join("data"))?;
     let token = server.token(installation, "us")?;
     wait_for_rejection(installation, &["a server that was permanently removed"], || {
         server.join(installation, &token)

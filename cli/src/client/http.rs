@@ -273,10 +273,11 @@ impl HttpClient {
             FailureStage::Resolve => Error::new(ErrorClass::Unreachable, format!("cannot resolve {url}: {reason}"))
                 .with_hint("check the address, or log in to another server with `hanse login URL`"),
             FailureStage::Refused => Error::new(ErrorClass::Unreachable, format!("cannot reach {url}: {reason}"))
-                .with_hint("check that the server is running; `hanse up` starts the local installation"),
+                .with_hint("start that server or log in to another; `hanse up` starts a local installation"),
             FailureStage::Untrusted => Error::failed(format!("the certificate of {url} is not trusted: {reason}"))
                 .with_hint(
-                    "specify the CA with `hanse login URL --ca-file FILE`, or skip verification with --insecure",
+                    "specify the CA with `hanse login URL --ca-file FILE` (omit it for a public certificate), or skip \
+                     verification with --insecure",
                 ),
             FailureStage::Connect => Error::new(ErrorClass::Unreachable, format!("cannot reach {url}: {reason}"))
                 .with_hint(

@@ -1,18 +1,20 @@
 //! `hanse agent`: runs an agent, or manages the agents of connected clusters.
 
-use super::{block_on, status, version};
+use super::agent_join::{self, AgentJoinArgs};
+use super::{block_on, status};
 use crate::app::App;
+use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
 use crate::daemon::{ProcessArgs, build_runtime, shutdown_signal};
 use crate::duration::parse_ttl;
-use crate::error::{Error, Result};
+use crate::error::{Error, ErrorClass, Result};
 use crate::flags::OutputArgs;
 use crate::local::service::register_process;
 use crate::objects::{self, require_exists};
 use crate::output::Format;
 use clap::{Args, Subcommand};
 use hanse_agent::{Agent, AgentConfig, Deps};
-use hanse_api::kinds::{CLUSTERS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::config::load;
 use hanse_runtime::rng::SystemRng;
@@ -45,6 +47,8 @@ pub(crate) struct AgentArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
+    /// Enrol this machine as the agent of a connected cluster, with a one-time token (run on the new host)
+    Join(AgentJoinArgs),
     /// List connected clusters and the status of their agents
     #[command(visible_alias = "ls")]
     List(OutputArgs),
@@ -67,6 +71,9 @@ pub(crate) enum AgentTokenCommand {
         /// Connected cluster that the agent will manage
         #[arg(long, value_name = "NAME")]
         cluster: String,
+        /// Create the connected cluster in this region, unless it exists
+        #[arg(long, value_name = "NAME")]
+        region: Option<String>,
         /// Lifetime of the token, such as 30m or 2h [default: 1h]
         #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         ttl: Option<Duration>,
@@ -82,11 +89,11 @@ pub(crate) fn run(app: &App, args: AgentArgs) -> Result<()> {
         config,
         pid_file,
     } = args;
-    match (command, config) {
-        (Some(command), _) => block_on(run_subcommand(app, &command)),
-        (None, Some(config)) => run_process(&ProcessArgs { config, pid_file }),
-        (None, None) => Err(Error::usage("a configuration file is required: use --config FILE")),
-    }
+    let config = match command {
+        Some(command) => block_on(run_subcommand(app, &command))?,
+        None => config,
+    };
+    config.map_or(Ok(()), |config| run_process(&ProcessArgs { config, pid_file }))
 }
 
 /// Runs the agent until it fails or receives a shutdown signal.
@@ -100,7 +107,7 @@ fn run_process(args: &ProcessArgs) -> Result<()> {
             clock: SystemClock::shared(),
             rng: SystemRng::shared(),
             supervisor: supervisor.clone(),
-            version: version::CLIENT_VERSION.to_owned(),
+            version: hanse_runtime::version().to_owned(),
         };
         let outcome = tokio::select! {
             outcome = Agent::run(config, deps) => outcome.map_err(|e| Error::failed(error_chain(&e))),
@@ -124,14 +131,23 @@ fn agent_runtime() -> Result<Runtime> {
     build_runtime(Builder::new_multi_thread().worker_threads(processors.div_ceil(CPUS_PER_AGENT_THREAD)))
 }
 
-async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<()> {
+/// Runs an `agent` subcommand. Returns a configuration path if this process should continue as an agent.
+async fn run_subcommand(app: &App, command: &AgentCommand) -> Result<Option<PathBuf>> {
     match command {
-        AgentCommand::List(output) => list(app, output.output).await,
+        AgentCommand::Join(args) => return Ok(args.start.then_some(agent_join::join(app, args).await?)),
+        AgentCommand::List(output) => list(app, output.output).await?,
         AgentCommand::Token {
-            command: AgentTokenCommand::Create { cluster, ttl, output },
-        } => token(app, cluster, *ttl, output.output).await,
-        AgentCommand::Revoke { cluster } => revoke(app, cluster).await,
+            command:
+                AgentTokenCommand::Create {
+                    cluster,
+                    region,
+                    ttl,
+                    output,
+                },
+        } => token(app, cluster, region.as_deref(), *ttl, output.output).await?,
+        AgentCommand::Revoke { cluster } => revoke(app, cluster).await?,
     }
+    Ok(None)
 }
 
 async fn list(app: &App, format: Format) -> Result<()> {
@@ -148,14 +164,43 @@ async fn list(app: &App, format: Format) -> Result<()> {
     app.output.print(&format!(
         "{}{}",
         table.render(app.output.out),
-        status::revoked_messages(&clusters)
+        status::agent_messages(&clusters)
     ))
 }
 
+/// Creates the connected cluster `name` in `region`, unless it exists.
+pub(crate) async fn ensure_cluster(management: &ManagementClient, name: &str, region: &str) -> Result<()> {
+    let object = json!({
+        "apiVersion": CLUSTERS.api_version(),
+        "kind": CLUSTERS.kind,
+        "metadata": { "name": name, "annotations": { ANNOTATION_REGION: region } },
+        "spec": { "networkPeer": true },
+    });
+    objects::ensure(management, &CLUSTERS, name, &object).await
+}
+
+/// Returns the region of the connected cluster `name`. With a `requested` region, a missing cluster is created there.
+async fn find_or_create(management: &ManagementClient, name: &str, requested: Option<&str>) -> Result<Option<String>> {
+    if let Some(region) = requested {
+        require_exists(management, &REGIONS, "region", region).await?;
+        ensure_cluster(management, name, region).await?;
+    }
+    let cluster: Value = management.get(&CLUSTERS, None, name).await?.ok_or_else(|| {
+        Error::not_found(format!("there is no cluster {name:?}"))
+            .with_hint("add --region NAME to create it, or see `hanse agent list`")
+    })?;
+    let region = cluster["metadata"]["annotations"][ANNOTATION_REGION].as_str();
+    if requested.is_some() && requested != region {
+        let message = format!("cluster {name} already exists in another region");
+        return Err(Error::new(ErrorClass::Conflict, message).with_hint("choose another name, or omit --region"));
+    }
+    Ok(region.map(str::to_owned))
+}
+
 /// Creates an enrolment token. Only the token goes to standard output, so that it can be redirected to a file.
-async fn token(app: &App, cluster: &str, ttl: Option<Duration>, format: Format) -> Result<()> {
+async fn token(app: &App, cluster: &str, region: Option<&str>, ttl: Option<Duration>, format: Format) -> Result<()> {
     let management = app.management()?;
-    require_exists(&management, &CLUSTERS, "cluster", cluster).await?;
+    let region = find_or_create(&management, cluster, region).await?;
     let mut body = json!({ "spec": {} });
     if let Some(lifetime) = ttl {
         body["spec"]["ttlSeconds"] = lifetime.as_secs().into();
@@ -166,9 +211,11 @@ async fn token(app: &App, cluster: &str, ttl: Option<Duration>, format: Format) 
         return Ok(());
     }
     app.output.note(&format!(
-        "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once: save it with \
-         mode 0600 in the file that the agent's enrolment_token_file names",
-        objects::text(&created, "/status/expires")
+        "enrolment token for one agent of cluster {cluster}, valid until {}. It is shown only once. Save it on the \
+         host with mode 0600, and run there:\n  hanse agent join {} --token-file FILE{} --kube-tools DIR",
+        objects::text(&created, "/status/expires"),
+        management.http().base(),
+        region.map(|region| format!(" --region {region}")).unwrap_or_default()
     ));
     app.output.line(objects::text(&created, "/status/token"))
 }

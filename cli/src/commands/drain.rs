@@ -258,6 +258,12 @@ fn summary(pending: &[String], blocked: usize) -> String {
     line
 }
 
+/// Fails if a tenant cluster in `region` has no other cluster to go to.
+pub(super) async fn check_tenants_can_leave(management: &ManagementClient, region: &str) -> Result<()> {
+    let hint = format!("they would be unavailable; `hanse region drain {region} --dry-run` gives the reasons");
+    check_unblocked(&fetch_plan(management, region).await?, region).map_err(|error| error.with_hint(hint))
+}
+
 fn check_unblocked(plan: &DrainPlan, region: &str) -> Result<()> {
     match blocked(plan).count() {
         0 => Ok(()),

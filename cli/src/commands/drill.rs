@@ -121,6 +121,7 @@ async fn region_loss(app: &App, management: &ManagementClient, args: &RegionLoss
         _ => error,
     })?;
     if args.dry_run {
+        drain::check_tenants_can_leave(management, region).await?;
         if app
             .output
             .print_document(format, &management.parse::<Value>(&response)?)?

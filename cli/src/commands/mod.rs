@@ -1,6 +1,7 @@
 //! The command line. Each module defines the arguments of a command, or of a few related commands, and implements it.
 
 mod agent;
+mod agent_join;
 mod audit;
 mod auth;
 mod backup;
@@ -9,11 +10,13 @@ mod connect;
 mod create;
 mod definition;
 mod delete;
+mod doctor;
 mod down;
 mod drain;
 mod drill;
 mod gpus;
 mod key;
+mod keyring;
 mod list;
 mod load_balancer;
 mod login;
@@ -32,6 +35,7 @@ mod server;
 mod sleep;
 mod status;
 mod store;
+mod support_bundle;
 mod team;
 mod template;
 mod token;
@@ -155,6 +159,9 @@ pub(crate) enum Command {
     /// Manage access keys
     #[command(subcommand)]
     Key(key::KeyCommand),
+    /// Rotate the installation's CA and add encryption keys
+    #[command(subcommand)]
+    Keyring(keyring::KeyringCommand),
     /// Manage users, passwords and sessions
     #[command(subcommand)]
     User(user::UserCommand),
@@ -178,6 +185,10 @@ pub(crate) enum Command {
     Restore(restore::RestoreArgs),
     /// Show the status of regions, servers, agents and tenant clusters
     Status(OutputArgs),
+    /// Check quorum, ports, certificates, clocks, disks and versions, and say what to do (administrators only)
+    Doctor(doctor::DoctorArgs),
+    /// Collect diagnostics without secrets into one archive (administrators only)
+    SupportBundle(support_bundle::SupportBundleArgs),
     /// Print the client and server versions
     Version(OutputArgs),
     /// Print a shell completion script
@@ -242,6 +253,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Reservation(command) => block_on(reservation::reservation(app, &command)),
         Command::Auth(command) => block_on(auth::auth(app, &command)),
         Command::Key(command) => block_on(key::key(app, &command)),
+        Command::Keyring(command) => block_on(keyring::keyring(app, &command)),
         Command::User(command) => block_on(user::user(app, command)),
         Command::Team(command) => block_on(team::team(app, command)),
         Command::Quota(args) => block_on(quota::quota(app, args)),
@@ -251,6 +263,8 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Backup(args) => block_on(backup::backup(app, &args)),
         Command::Restore(args) => block_on(restore::restore(app, &args)),
         Command::Status(args) => block_on(status::status(app, args.output)),
+        Command::Doctor(args) => block_on(doctor::doctor(app, &args)),
+        Command::SupportBundle(args) => block_on(support_bundle::support_bundle(app, &args)),
         Command::Version(args) => block_on(version::version(app, args.output)),
         Command::Completion { shell } => completion(app, shell),
         Command::Config(command) => config::config(&command, &app.output),

@@ -23,7 +23,7 @@ const SHUTDOWN_PHASE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) enum NodeProcessCommand {
     /// Join this machine to a tenant cluster, and start its kubelet (as root)
     ///
-    /// The machine needs kubelet, a running containerd, ip (iproute2), and outbound UDP to the servers. The token is
+    /// The machine needs kubelet, a running containerd, ip (iproute2), and a route to the servers. The token is
     /// read from standard input. With systemd, this installs hanse-node.service and hanse-kubelet.service. Without it,
     /// this starts `hanse node run` in the background. It is safe to run the same command again.
     Join(JoinArgs),
@@ -40,8 +40,8 @@ pub(crate) struct DataDirArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Tunnel addresses of the servers
-    #[arg(value_name = "HOST:PORT", required = true)]
+    /// The https:// URL of a gateway or a load balancer, or the HOST:PORT of a tunnel (UDP)
+    #[arg(value_name = "ADDRESS", required = true)]
     addresses: Vec<String>,
     /// Read the token from this file instead of standard input
     #[arg(long, value_name = "FILE")]

@@ -16,14 +16,11 @@ use clap::{Args, Subcommand};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Value, json};
-use std::io::{BufRead as _, IsTerminal as _, Read as _};
 use std::time::Duration;
 use template_policy::TemplatePolicyArgs;
 
 /// Interval between polls while waiting for a deletion.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum length of the confirmation input, in bytes.
-const MAX_INPUT_BYTES: u64 = 1024;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ProjectCommand {
@@ -195,19 +192,7 @@ fn confirm(app: &App, project: &str, tenants: &[Value]) -> Result<()> {
         tenants.len(),
         objects::name_list(tenants)
     );
-    if !std::io::stdin().is_terminal() {
-        return Err(Error::usage(warning).with_hint("pass --yes to confirm"));
-    }
-    app.output.note(&warning);
-    app.output.note("type the name of the project to delete it:");
-    let mut input = String::new();
-    let read = std::io::stdin().lock().take(MAX_INPUT_BYTES).read_line(&mut input);
-    read.map_err(|e| Error::failed(format!("cannot read the confirmation: {e}")))?;
-    if input.trim() == project {
-        Ok(())
-    } else {
-        Err(Error::usage("the name does not match; nothing was deleted"))
-    }
+    app.output.confirm(&warning, "project", project)
 }
 
 /// Waits until the project is deleted, and shows its remaining contents in `step`.

@@ -39,7 +39,7 @@ const MAX_LISTED_KEY_SPACES: usize = 8;
 pub(crate) struct RestoreArgs {
     /// Backup file written by `hanse backup`
     pub(crate) file: PathBuf,
-    /// Configuration of the server whose empty data directory is restored (repeat on every server, then start them)
+    /// Configuration of the server whose empty data directory is restored (see docs/guides/backup.md)
     #[arg(long, value_name = "FILE", required_unless_present_any = ["check", "tenant"])]
     pub(crate) config: Option<PathBuf>,
     /// Only verify the file and show a summary of its contents
@@ -79,9 +79,11 @@ pub(crate) async fn restore(app: &App, args: &RestoreArgs) -> Result<()> {
     let step = Step::start(app.output, &app.clock, "restore");
     let restored = offline::restore(config, &args.file, passphrase.as_ref()).map_err(backup_error)?;
     step.done(&format!("hash {:016x} matches the backup", restored.summary.hash()));
+    app.output
+        .note("next, run `hanse server recover` here, start this server, and let the others join it");
     if restored.servers.len() > 1 {
         app.output.note(&format!(
-            "restore the same file on each of {}, then start them",
+            "or, if their [[member]] sections are identical, restore the same file on each of {}, then start them",
             restored.servers.join(", ")
         ));
     }

@@ -12,6 +12,7 @@ use crate::output::table::Table;
 use crate::tenant;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, REGIONS, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::resources::cluster::AGENT_UP_TO_DATE;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -111,7 +112,7 @@ fn render(status: &StatusReport, now: Timestamp, wide: bool, paint: Painter) -> 
     section(
         "Agents",
         non_empty(&status.clusters, table),
-        &revoked_messages(&status.clusters),
+        &agent_messages(&status.clusters),
     );
     let tenants = list::table(&status.tenants, now, wide);
     let hint = if status.tenants.is_empty() {
@@ -192,12 +193,18 @@ fn sessions<'a>(servers: &'a [Value], cluster: &str) -> Vec<&'a str> {
     servers.iter().filter(has_session).map(objects::name).collect()
 }
 
-/// Returns the status message of each cluster whose agent was revoked, one per line.
-pub(super) fn revoked_messages(clusters: &[Value]) -> String {
-    let revoked_clusters = clusters.iter().filter(|cluster| is_revoked(cluster));
-    revoked_clusters
-        .map(|cluster| format!("{}\n", objects::text(cluster, "/status/message")))
-        .collect()
+/// Returns one line for each cluster whose agent was revoked or does not run the version of the servers.
+pub(super) fn agent_messages(clusters: &[Value]) -> String {
+    let message = |cluster: &Value| {
+        if is_revoked(cluster) {
+            return Some(format!("{}\n", objects::text(cluster, "/status/message")));
+        }
+        let mut conditions = cluster["status"]["conditions"].as_array()?.iter();
+        let outdated = conditions.find(|c| c["type"] == AGENT_UP_TO_DATE && c["status"] == "False")?;
+        let [reason, message] = ["/reason", "/message"].map(|field| objects::text(outdated, field));
+        Some(format!("{}: {reason}: {message}\n", objects::name(cluster)))
+    };
+    clusters.iter().filter_map(message).collect()
 }
 
 /// Returns true if the cluster's agent was revoked and has not been replaced.
@@ -207,7 +214,7 @@ pub(crate) fn is_revoked(cluster: &Value) -> bool {
 
 /// Builds the table of connected clusters and their agents.
 pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], wide: bool) -> Table {
-    let mut headers = vec!["CLUSTER", "REGION", "ONLINE", "SESSIONS", "PHASE", "TENANTS"];
+    let mut headers = vec!["CLUSTER", "REGION", "ONLINE", "SESSIONS", "PHASE", "TENANTS", "VERSION"];
     if wide {
         headers.push("MESSAGE");
     }
@@ -230,6 +237,7 @@ pub(super) fn agents(clusters: &[Value], servers: &[Value], tenants: &[Value], w
                 objects::text(cluster, "/status/phase").to_owned()
             },
             hosted.to_string(),
+            objects::text(cluster, "/status/agentVersion").to_owned(),
         ];
         if wide {
             row.push(objects::text(cluster, "/status/message").to_owned());
@@ -277,7 +285,9 @@ mod tests {
             ],
             clusters: vec![
                 json!({"metadata": {"name": "eu", "annotations": {ANNOTATION_REGION: "eu"}},
-                                  "status": {"online": true, "phase": "Initialized"}}),
+                                  "status": {"online": true, "phase": "Initialized", "agentVersion": "1.1.0",
+                                             "conditions": [{"type": "AgentUpToDate", "status": "False",
+                                                             "reason": "ManualUpgrade", "message": "upgrade it"}]}}),
                 json!({"metadata": {"name": "us", "annotations": {ANNOTATION_REGION: "us"}},
                                   "status": {"online": true, "phase": "Initialized"}}),
                 json!({"metadata": {"name": "ap", "annotations": {ANNOTATION_REGION: "ap"}},
@@ -298,10 +308,11 @@ eu-1   eu       yes      tenants      Follower   2      1200      4
 us-1   us       no       -            -          -      -         -
 
 Agents
-CLUSTER   REGION   ONLINE   SESSIONS   PHASE         TENANTS
-eu        eu       yes      eu-1       Initialized   0
-us        us       no       -          Initialized   0
-ap        ap       no       -          Revoked       0
+CLUSTER   REGION   ONLINE   SESSIONS   PHASE         TENANTS   VERSION
+eu        eu       yes      eu-1       Initialized   0         1.1.0
+us        us       no       -          Initialized   0         -
+ap        ap       no       -          Revoked       0         -
+eu: ManualUpgrade: upgrade it
 what to do
 
 Tenants

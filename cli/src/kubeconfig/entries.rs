@@ -148,12 +148,19 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     changes
 }
 
+fn host(url: &str) -> Option<String> {
+    Some(url.parse::<http::Uri>().ok()?.host()?.to_owned())
+}
+
 fn cluster_entry(access: &ConnectionInfo, server: &str) -> Value {
     let mut cluster = json!({ "server": server });
     if access.insecure {
         cluster["insecure-skip-tls-verify"] = true.into();
     } else if let Some(ca) = &access.ca {
         cluster["certificate-authority-data"] = STANDARD.encode(ca).into();
+    } else if let Some(name) = host(&access.server).filter(|name| host(server).as_ref() != Some(name)) {
+        // A gateway serves its public certificate only to clients that ask for a name in it.
+        cluster["tls-server-name"] = name.into();
     }
     cluster
 }

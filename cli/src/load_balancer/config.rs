@@ -37,8 +37,8 @@ pub(crate) struct LoadBalancerConfig {
 pub(crate) struct BackendConfig {
     /// Name used in logs.
     pub(crate) name: String,
-    /// Address of the gateway.
-    pub(crate) address: SocketAddr,
+    /// Address of the gateway, as `host:port`. A name is resolved for every connection.
+    pub(crate) address: String,
 }
 
 /// Maximum number of configured gateways.
@@ -52,7 +52,12 @@ impl Validate for LoadBalancerConfig {
             "backend",
             "has more than 64 entries",
         );
-        let has_own_address = self.backends.iter().any(|b| b.address == self.listen);
+        for (n, backend) in self.backends.iter().enumerate().take(MAX_BACKENDS) {
+            if let Err(error) = hanse_tunnel::address::check_host_port(&backend.address) {
+                errors.add(format!("backend[{n}].address"), error);
+            }
+        }
+        let has_own_address = self.backends.iter().any(|b| b.address == self.listen.to_string());
         errors.require(
             !has_own_address,
             "backend",

@@ -52,7 +52,7 @@ impl Discovery {
         };
         let configured = config.backends.iter().map(|backend| ServerEndpoint {
             name: backend.name.clone(),
-            gateway: backend.address.to_string(),
+            gateway: backend.address.clone(),
             ..ServerEndpoint::default()
         });
         let endpoints = cache.initial_servers(configured.collect());

@@ -7,6 +7,7 @@ use super::backends::{Backend, Health};
 use crate::client::url::BaseUrl;
 use crate::error::Result;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::http_client::{FailureStage, TransportError, Trust, tls_config};
 use http_body_util::{BodyExt as _, Empty, Limited};
@@ -96,9 +97,14 @@ impl Probe {
                 self.clock.sleep(INTERVAL).await;
             }
         };
+        tokio::pin!(checks);
         tokio::select! {
-            failure = checks => failure,
+            failure = &mut checks => failure,
             ended = connection => {
+                // A gateway that is about to stop closes the connection with each response, which still counts.
+                if let Some(failure) = checks.now_or_never() {
+                    return failure;
+                }
                 let reason = ended.err().map_or_else(|| "closed".to_owned(), |e| e.to_string());
                 failure(FailureStage::Exchange, reason)
             }

@@ -140,7 +140,7 @@ async fn start_balancer_with_key(ca: &Ca, gateways: &[SocketAddr], access_key_fi
             .iter()
             .map(|a| BackendConfig {
                 name: a.to_string(),
-                address: *a,
+                address: a.to_string(),
             })
             .collect(),
     };

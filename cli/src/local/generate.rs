@@ -13,10 +13,10 @@ use hanse_runtime::seal::Sealer;
 use std::net::IpAddr;
 use std::path::Path;
 
-/// Certificate lifetime of ten years, longer than any local installation lives.
+/// Lifetime of the CA and of the first server certificates: ten years.
 const CERT_VALIDITY_DAYS: u32 = 3650;
 /// Public ID of the administrator's access key.
-const ADMIN_KEY_ID: &str = "admin";
+pub(crate) const ADMIN_KEY_ID: &str = "admin";
 /// Prefix of every access key (see gateway/auth/src/authn/bearer.rs).
 pub(crate) const ACCESS_KEY_PREFIX: &str = "hak1";
 
@@ -30,24 +30,27 @@ fn pki_error(error: PkiError) -> Error {
     Error::failed(format!("cannot generate certificates: {error}"))
 }
 
+/// Writes a new CA, seal key and administrator's access key to `dir`, for `hanse up` and `hanse server init`. Returns
+/// the CA and the SHA-256 of the access key's secret.
+pub(crate) fn write_installation_keys(dir: &Path, deps: &GenerateDeps<'_>) -> Result<(Ca, String)> {
+    let ca = Ca::generate("Hanse", CERT_VALIDITY_DAYS, deps.now).map_err(pki_error)?;
+    files::write(&dir.join("ca.pem"), ca.cert_pem().as_bytes(), PUBLIC)?;
+    files::write(&dir.join("ca-key.pem"), ca.key_pair().key.as_bytes(), PRIVATE)?;
+    files::write(&dir.join("seal.key"), Sealer::generate(deps.rng).as_slice(), PRIVATE)?;
+    let secret = deps.rng.token();
+    let key = format!("{ACCESS_KEY_PREFIX}.{ADMIN_KEY_ID}.{secret}\n");
+    files::write(&dir.join("admin.key"), key.as_bytes(), PRIVATE)?;
+    Ok((ca, sha256_hex(secret.as_bytes())))
+}
+
 /// Generates all files that `plan` needs.
 pub(crate) fn generate(layout: &Layout, plan: &Plan, deps: &GenerateDeps<'_>) -> Result<Installation> {
     reject_data_without_plan(layout, plan)?;
     files::create_dir(layout.home(), true)?;
     files::remove_dir(&layout.pki(""))?;
     files::create_dir(&layout.pki(""), true)?;
-    let ca = Ca::generate("Hanse", CERT_VALIDITY_DAYS, deps.now).map_err(pki_error)?;
-    files::write(&layout.pki("ca.pem"), ca.cert_pem().as_bytes(), PUBLIC)?;
-    files::write(&layout.pki("ca-key.pem"), ca.key_pair().key.as_bytes(), PRIVATE)?;
-    files::write(&layout.pki("seal.key"), Sealer::generate(deps.rng).as_slice(), PRIVATE)?;
-    let secret = deps.rng.token();
-    let key = format!("{ACCESS_KEY_PREFIX}.{ADMIN_KEY_ID}.{secret}\n");
-    files::write(&layout.pki("admin.key"), key.as_bytes(), PRIVATE)?;
-    files::write(
-        &layout.pki("admin.sha256"),
-        sha256_hex(secret.as_bytes()).as_bytes(),
-        PUBLIC,
-    )?;
+    let (ca, admin_sha256) = write_installation_keys(&layout.pki(""), deps)?;
+    files::write(&layout.pki("admin.sha256"), admin_sha256.as_bytes(), PUBLIC)?;
     for region in plan.regions() {
         let leaf = ca.issue(&server_leaf(plan, &region), deps.now).map_err(pki_error)?;
         let name = region.server();

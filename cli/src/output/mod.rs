@@ -9,8 +9,11 @@ pub(crate) mod table;
 
 use crate::error::{Error, Result};
 use serde::Serialize;
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
 use style::Painter;
+
+/// Maximum length of the confirmation input, in bytes.
+const MAX_INPUT_BYTES: u64 = 1024;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -75,6 +78,22 @@ impl Output {
     /// Writes an informational message to standard error.
     pub(crate) fn note(&self, text: &str) {
         eprintln!("{text}");
+    }
+
+    /// Shows `warning`, and fails unless the user types the `name` of the affected object on a terminal.
+    pub(crate) fn confirm(&self, warning: &str, noun: &str, name: &str) -> Result<()> {
+        if !std::io::stdin().is_terminal() {
+            return Err(Error::usage(warning).with_hint("pass --yes to confirm"));
+        }
+        self.note(&format!("{warning}\ntype the name of the {noun} to continue:"));
+        let mut input = String::new();
+        let read = std::io::stdin().lock().take(MAX_INPUT_BYTES).read_line(&mut input);
+        read.map_err(|e| Error::failed(format!("cannot read the confirmation: {e}")))?;
+        if input.trim() == name {
+            Ok(())
+        } else {
+            Err(Error::usage("the name does not match; nothing was changed"))
+        }
     }
 
     /// Writes an error and its hint to standard error.

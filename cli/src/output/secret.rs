@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::files;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, IsTerminal as _, Read as _, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -22,7 +22,10 @@ pub(crate) fn from_file(label: &str, path: &Path) -> Result<Zeroizing<String>> {
 pub(crate) fn check_file(label: &str, path: &Path) -> Result<()> {
     let meta = std::fs::metadata(path).map_err(|e| Error::io("read", path, &e))?;
     let mode = meta.permissions().mode() & 0o777;
-    if meta.is_file() && mode & 0o077 != 0 {
+    // Kubernetes mounts a Secret as root, and gives the pod's group read access.
+    let is_mounted = meta.uid() == 0 && meta.gid() != 0;
+    let forbidden = if is_mounted { 0o037 } else { 0o077 };
+    if meta.is_file() && mode & forbidden != 0 {
         let message = format!("{label} in {} can be read by others (mode {mode:o})", path.display());
         return Err(Error::usage(message).with_hint(format!("chmod 600 {}", path.display())));
     }

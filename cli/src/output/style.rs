@@ -48,11 +48,11 @@ impl Painter {
     /// Colours a status value according to its meaning.
     pub(crate) fn state(self, padded: &str) -> String {
         match padded.trim_end() {
-            "Ready" | "Succeeded" | "Available" | "Initialized" | "Leader" | "True" | "yes" | "running" => {
+            "Passed" | "Ready" | "Succeeded" | "Available" | "Initialized" | "Leader" | "True" | "yes" | "running" => {
                 self.green(padded)
             }
             "Failed" | "Blocked" | "False" | "no" | "stopped" => self.red(padded),
-            "Pending" | "Terminating" | "Candidate" | "Sleeping" | "Unknown" => self.yellow(padded),
+            "Pending" | "Terminating" | "Candidate" | "Sleeping" | "Unknown" | "Warning" => self.yellow(padded),
             "Provisioning" | "Joining" | "Draining" | "Drained" | "Releasing" => self.yellow(padded),
             _ => padded.to_owned(),
         }

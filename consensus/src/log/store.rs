@@ -68,7 +68,7 @@ fn io_error<E: std::error::Error + Send + Sync + 'static>(error: E) -> io::Error
     io::Error::other(error)
 }
 
-fn log_key(group: GroupId, index: u64) -> Bytes {
+pub(crate) fn log_key(group: GroupId, index: u64) -> Bytes {
     [group.prefix().as_slice(), &index.to_be_bytes()].concat().into()
 }
 

@@ -12,7 +12,7 @@ use crate::types::{Member, MemberInfo, NodeId};
 use hanse_runtime::BoxError;
 use hanse_state::KeySpace;
 use hanse_state::mvcc::Machine;
-use hanse_state::mvcc::feature_level::{self, FIRST_LEVEL, MAX_LEVEL};
+use hanse_state::mvcc::feature_level::{self, FIRST_LEVEL, supported_level};
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -31,8 +31,8 @@ fn common_level<'a>(replies: impl IntoIterator<Item = Option<&'a pb::StatusReply
         .into_iter()
         .map(supported)
         .min()
-        .unwrap_or(MAX_LEVEL)
-        .min(MAX_LEVEL)
+        .unwrap_or(supported_level())
+        .min(supported_level())
 }
 
 fn resolved_members(group: &Group) -> BTreeMap<NodeId, Member> {
@@ -45,12 +45,12 @@ fn resolved_members(group: &Group) -> BTreeMap<NodeId, Member> {
 async fn raise_level(group: &Group, proposer: &Proposer) -> Result<(), BoxError> {
     let members = resolved_members(group);
     let replies = fetch_all_statuses(&group.peers, &members).await;
-    if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < MAX_LEVEL {
+    if common_level(replies.iter().map(|(_, reply)| reply.as_ref())) < supported_level() {
         return Ok(());
     }
     let command = Machine::command(0, &KeySpace::Registry, None, feature_level::raise());
     proposer.propose(command.encode_to_vec().into()).await?;
-    tracing::info!(group = %group.id, level = MAX_LEVEL, "raised the feature level");
+    tracing::info!(group = %group.id, level = supported_level(), "raised the feature level");
     Ok(())
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn run_level_upgrade(
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
     let mut leadership = group.leadership.subscribe();
-    while group.machine.level() < MAX_LEVEL {
+    while group.machine.level() < supported_level() {
         let attempt = async {
             let is_leader = leadership.wait_for(|current| current.is_local).await.is_ok();
             if is_leader {
@@ -95,13 +95,13 @@ mod tests {
             feature_level: level,
             ..pb::StatusReply::default()
         };
-        let (new, newer, old) = (at(MAX_LEVEL), at(MAX_LEVEL + 5), at(0));
+        let (new, newer, old) = (at(supported_level()), at(supported_level() + 5), at(0));
         assert_eq!(
             common_level([]),
-            MAX_LEVEL,
+            supported_level(),
             "a member without peers must use the highest level"
         );
-        assert_eq!(common_level([Some(&new), Some(&newer)]), MAX_LEVEL);
+        assert_eq!(common_level([Some(&new), Some(&newer)]), supported_level());
         assert_eq!(common_level([Some(&new), Some(&old)]), FIRST_LEVEL);
         assert_eq!(
             common_level([Some(&new), None]),

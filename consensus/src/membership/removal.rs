@@ -13,6 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval at which a server without a leader checks whether it has been removed.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of such intervals between checks while there is a leader. Servers that return after a recovery from their
+/// loss may have elected one among themselves.
+const INTERVALS_WITH_LEADER: u64 = 5;
 
 /// Fails once this server has been removed. A removed server receives no more entries, so it has to poll its peers.
 pub(crate) async fn watch_removal(
@@ -20,10 +23,12 @@ pub(crate) async fn watch_removal(
     group: Arc<Group>,
     stop: CancellationToken,
 ) -> Result<(), BoxError> {
+    let mut round = 0_u64;
     loop {
+        round += 1;
         let infos = group.applied_membership.borrow().membership.clone();
         let members = infos.nodes().map(|(id, info)| (*id, info.member.clone())).collect();
-        if !group.has_leader() {
+        if !group.has_leader() || round.is_multiple_of(INTERVALS_WITH_LEADER) {
             let mut replies = fetch_statuses(&group.peers, &members).await;
             replies.push(local_status.reply());
             if is_fully_removed(group.me, local_status.replicas.keys().copied(), &replies) {

@@ -9,16 +9,19 @@ use crate::error::ConsensusError;
 use crate::group::Group;
 use crate::identity;
 use crate::membership::manager::MembershipManager;
+use crate::probe::{ProbeResponse, Prober, Probes};
 use crate::recovery::startup_check::{StartupCheck, StartupDecision, is_fully_removed};
 use crate::replica::Replica;
 use crate::replicated_store::ReplicatedStore;
 use crate::rpc::server::Service;
 use crate::status::{LocalStatus, MemberStatus, member_statuses};
+use crate::transport::MemberStream;
 use crate::transport::peers::Peers;
 use crate::transport::round_trips::RoundTrips;
 use crate::transport::status::{fetch_all_statuses, fetch_statuses};
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId, group_name};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, with_label};
 use hanse_runtime::rng::SharedRng;
@@ -33,7 +36,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// Polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -365,6 +368,32 @@ impl Node {
             .collect();
         responses.insert(self.id(), Some(self.inner.local_status.reply()));
         member_statuses(&members, &responses)
+    }
+
+    /// Probes every member. This server responds without a request.
+    pub async fn probe(&self) -> Probes {
+        let mut others = self.members();
+        others.remove(&self.id());
+        let mut probes = Prober(self.inner.peers.clone()).probe(&others).await;
+        let own = ProbeResponse::new(self.inner.local_status.reply(), self.inner.clock.wall(), Duration::ZERO);
+        probes.insert(self.id(), Ok(own));
+        probes
+    }
+
+    /// Opens a connection for relayed tunnel traffic to the Raft port of the member `name`. The caller sets a timeout.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `name` is not a member, is blocked, cannot be reached, or does not support relaying.
+    pub async fn connect_relay(&self, name: &str) -> Result<MemberStream, BoxError> {
+        let found = self.members().into_iter().find(|(_, member)| member.name == name);
+        let (id, member) = found.ok_or_else(|| format!("server {name} is not a member"))?;
+        self.inner.peers.connect_relay(id, &member).await
+    }
+
+    /// Returns the connections that other members open with [`Node::connect_relay`]. It replaces any earlier receiver.
+    pub fn accept_relays(&self) -> mpsc::Receiver<MemberStream> {
+        self.inner.peers.relays().listen()
     }
 
     /// Returns a handle to the round-trip times from this server to its peers. It does not keep the node alive.

@@ -6,9 +6,11 @@
 //! - `startup_check` asks the peers whether this server may participate.
 //! - `peer_progress` remembers the log positions of other members, to answer that question for them.
 //! - `rejoin` requests a new ID for a server that has lost data.
-//! - [`restore`] initializes Raft on data from a backup, after a majority was lost.
+//! - [`restore`] initializes Raft on data from a backup.
+//! - [`survivor`] makes one member's data a cluster of its own, after a majority was lost.
 
 pub(crate) mod peer_progress;
 pub(crate) mod rejoin;
 pub mod restore;
 pub(crate) mod startup_check;
+pub mod survivor;

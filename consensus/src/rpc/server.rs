@@ -10,7 +10,7 @@ use crate::transport::peers::{
     CONNECTION_WINDOW, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, TARGET_ID_HEADER,
 };
 use crate::transport::revocation::{Caller, authorized_caller};
-use crate::transport::tls::Tls;
+use crate::transport::tls::{RELAY_ALPN, Tls};
 use crate::types::GroupId;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
@@ -438,6 +438,9 @@ impl Server {
                 let stream = match acceptor {
                     Some(acceptor) => {
                         let accepted = timeout(clock.as_ref(), HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await??;
+                        if accepted.get_ref().1.alpn_protocol() == Some(RELAY_ALPN) {
+                            return peers.relays().accept(accepted, peers.revoked());
+                        }
                         PeerStream::from_tls(accepted, trust, peers)?
                     }
                     None => PeerStream::from_plaintext(stream, peers),

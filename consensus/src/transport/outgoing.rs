@@ -16,8 +16,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsConnector, TlsStream};
 use tonic::transport::Uri;
 use tower::ServiceExt as _;
 
@@ -49,19 +48,13 @@ impl MemberConnector {
         self.revoked.check_unblocked(&self.name)?;
         let tcp = self.tcp.oneshot(uri).await?.into_inner();
         let stream = self.tls.connect(ServerName::try_from(SNI)?, tcp).await?;
-        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let key = cert_key_sha256(leaf.ok_or("the server presented no certificate")?)?;
-        Ok(TokioIo::new(MemberStream {
-            stream,
-            name: self.name,
-            key,
-            revoked: self.revoked,
-        }))
+        Ok(TokioIo::new(MemberStream::new(stream.into(), self.name, self.revoked)?))
     }
 }
 
 /// A connection that fails as soon as the key of its peer is no longer accepted, or the peer is blocked.
-pub(super) struct MemberStream {
+#[derive(Debug)]
+pub struct MemberStream {
     stream: TlsStream<TcpStream>,
     name: String,
     key: String,
@@ -69,6 +62,23 @@ pub(super) struct MemberStream {
 }
 
 impl MemberStream {
+    /// Wraps a connection whose peer has presented a certificate for the server `name`.
+    pub(super) fn new(stream: TlsStream<TcpStream>, name: String, revoked: Revocations) -> Result<Self, BoxError> {
+        let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let key = cert_key_sha256(leaf.ok_or("the server presented no certificate")?)?;
+        Ok(Self {
+            stream,
+            name,
+            key,
+            revoked,
+        })
+    }
+
+    /// Returns the name of the server at the other end.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     fn checked(self: Pin<&mut Self>) -> io::Result<Pin<&mut TlsStream<TcpStream>>> {
         let this = self.get_mut();
         this.revoked.check_unblocked(&this.name)?;

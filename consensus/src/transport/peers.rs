@@ -6,11 +6,13 @@
 use crate::codec::pb;
 use crate::config::{NodeConfig, Settings};
 use crate::error::ConsensusError;
-use crate::transport::outgoing::MemberConnector;
+use crate::transport::outgoing::{MemberConnector, MemberStream};
+use crate::transport::relay::{self, RelayListener};
 use crate::transport::revocation::Revocations;
 use crate::transport::round_trips::RoundTrips;
 use crate::transport::tls::Tls;
 use crate::types::{Member, MemberInfo, NodeId};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hyper_util::client::legacy::connect::HttpConnector;
 use parking_lot::Mutex;
@@ -78,6 +80,7 @@ struct Inner {
     /// Number of incoming peer connections that have closed.
     disconnects: watch::Sender<u64>,
     round_trips: RoundTrips,
+    relays: RelayListener,
 }
 
 impl fmt::Debug for Peers {
@@ -123,6 +126,7 @@ impl Peers {
                 peers: Mutex::default(),
                 disconnects: watch::Sender::new(0),
                 round_trips: RoundTrips::default(),
+                relays: RelayListener::default(),
             }),
         }
     }
@@ -171,6 +175,17 @@ impl Peers {
     /// Returns the round-trip times to the peers.
     pub(crate) fn round_trips(&self) -> &RoundTrips {
         &self.inner.round_trips
+    }
+
+    /// Returns the queue of incoming relay connections.
+    pub(crate) fn relays(&self) -> &RelayListener {
+        &self.inner.relays
+    }
+
+    /// Opens a relay connection to `member`.
+    pub(crate) async fn connect_relay(&self, id: NodeId, member: &Member) -> Result<MemberStream, BoxError> {
+        let member = self.resolve(id, member);
+        relay::connect(&self.inner.tls, &member, self.inner.settings.connect_timeout).await
     }
 
     /// Records that an incoming peer connection has closed.

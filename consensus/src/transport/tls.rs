@@ -24,6 +24,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// Prefix of the URI that names a server in its certificate.
 const SERVER_URI_PREFIX: &str = "hanse://server/";
+/// ALPN protocol of the connections that carry relayed tunnel traffic.
+pub(crate) const RELAY_ALPN: &[u8] = b"hanse-relay/1";
 
 /// Parsed TLS configuration for incoming and outgoing connections.
 #[derive(Clone)]
@@ -206,7 +208,7 @@ impl TlsMaterial {
             server.cert_resolver = Arc::new(renewing.clone());
             client_certificate = Arc::new(renewing.clone());
         }
-        server.alpn_protocols = vec![b"h2".to_vec()];
+        server.alpn_protocols = vec![b"h2".to_vec(), RELAY_ALPN.to_vec()];
         Ok(Self {
             provider,
             roots,

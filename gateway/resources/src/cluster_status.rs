@@ -30,6 +30,10 @@ pub trait ClusterStatus: Send + Sync + 'static {
     fn is_isolated(&self) -> bool {
         false
     }
+    /// Returns the facts that `hanse doctor` evaluates, or `None` if they are not available.
+    async fn diagnostics(&self) -> Option<serde_json::Value> {
+        None
+    }
     /// Permanently removes the server with this name and ID, and deletes its object through `objects`. Idempotent.
     ///
     /// # Errors

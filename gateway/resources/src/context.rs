@@ -37,7 +37,12 @@ pub struct Context {
     pub ca_sha256: Arc<str>,
     /// The installation's CA certificates in PEM, for kubeconfigs and agents.
     pub ca_pem: Arc<str>,
+    /// The host names at which clients see a public certificate instead of one from that CA.
+    pub public_names: PublicNames,
 }
+
+/// Returns true if the gateway serves a public certificate for a host name.
+pub type PublicNames = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 impl Context {
     /// Returns a context whose writes carry audit events from `author`.

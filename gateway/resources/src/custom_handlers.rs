@@ -15,7 +15,6 @@ use crate::kinds::template_preview;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas;
-use hanse_api::access::Principal;
 use hanse_api::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::Status;
 use hanse_apiserver::authorization::target;
@@ -186,26 +185,21 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
         ("clusters", "enrolmenttoken", "create") => {
             create::create_enrolment_token(context, &info.name, &request.json()?).await
         }
-        _ if server::subresources::handles(info) || is_provider_test(info) => {
-            admin_action(context, principal, info, &request.json()?).await
-        }
+        _ if server::subresources::handles(info) || is_provider_test(info) => admin_action(context, request).await,
         _ => Err(method_not_allowed()),
     }
 }
 
 /// Handles administrative actions on Hanse's own kinds.
-async fn admin_action(
-    context: &Context,
-    principal: &Principal,
-    info: &RequestInfo,
-    request: &Value,
-) -> Result<Value, Box<Status>> {
+async fn admin_action(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let SpecialRequest { info, principal, .. } = *request;
+    let body = request.json()?;
     match info.verb.as_str() {
         "create" if is_provider_test(info) => {
             test_provider(&context.backend, context.oidc.as_deref(), principal, &info.name).await
         }
         _ if is_provider_test(info) => Err(method_not_allowed()),
-        _ => server::subresources::serve(context, principal, info, request).await,
+        _ => server::subresources::serve(context, (principal, request.identity), info, &body).await,
     }
 }
 

@@ -3,11 +3,15 @@
 //! - `ops`: health probes, version and metrics.
 //! - `management`: the mount point of the management API.
 //! - `backup`, `restore`: store backups and tenant restores, for administrators.
+//! - `diagnostics`: the facts for `hanse doctor`.
+//! - `keyring`: rotation of the CA and the encryption key, for administrators.
 //! - `ui`: the web UI.
 //! - `session`, `heartbeat`: browser sessions, and the stream that tells the web UI whether its data is current.
 
 pub(crate) mod backup;
+pub(crate) mod diagnostics;
 pub(crate) mod heartbeat;
+pub(crate) mod keyring;
 pub(crate) mod management;
 pub(crate) mod ops;
 pub(crate) mod restore;

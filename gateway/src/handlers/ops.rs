@@ -137,7 +137,7 @@ fn report(probe: Probe, checks: &[Check], is_included: impl Fn(&&Check) -> bool,
 /// Returns Kubernetes' `version.Info`, extended with the fields of vCluster Platform.
 pub(super) fn version_info() -> Value {
     let (major, minor, git) = KUBERNETES_VERSION;
-    let hanse_version = env!("CARGO_PKG_VERSION");
+    let hanse_version = hanse_runtime::version();
     json!({
         "major": major,
         "minor": minor,

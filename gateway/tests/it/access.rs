@@ -176,6 +176,7 @@ async fn project_admin_has_access_only_to_own_projects() {
     let bob = fixture.bob();
     assert_eq!(bob.get(&format!("{API}/projects")).await.ok()["items"], json!([]));
     bob.get(&format!("{API}/clusters")).await.fails(403);
+    bob.get("/diagnostics").await.fails(403);
     bob.get("/metrics").await.fails(403);
     bob.get(&format!("{DEMO}/version")).await.fails(403);
     bob.get("/kubernetes/cluster/eu/version").await.fails(403);

@@ -69,6 +69,13 @@ async fn only_administrators_get_a_backup() {
         .await;
     let scoped = fixture.client(Some(access_key(narrow, "narrow-secret")));
     scoped.get(tenant_backup).await.fails(403);
+    for client in [&scoped, &fixture.bob()] {
+        client.get("/keyring").await.fails(403);
+        client
+            .post("/keyring?step=add&generation=0", &json!({}))
+            .await
+            .fails(403);
+    }
     assert!(
         backups.0.lock().is_empty(),
         "no backup was started for unauthorized callers"

@@ -261,6 +261,8 @@ impl Fixture {
             backups: Arc::new(NoBackups),
             metrics: Registry::new(),
             supervisor: supervisor.clone(),
+            public_names: Arc::new(|_| false),
+            keyring: None,
             ca_sha256: "c".repeat(64),
             ca_pem: ca_pem.clone(),
             trusted_proxies: hanse_gateway::TrustedProxies::default(),

@@ -71,6 +71,7 @@ mod secrets;
 mod server_watches;
 mod sleep;
 mod smuggling;
+mod tcp_tunnel;
 mod template_previews;
 mod templates;
 mod tenant_authority;

@@ -682,6 +682,18 @@ async fn join_tokens_are_for_administrators_shown_once_and_stored_hashed() {
         .fails(422);
     admin.get(path).await.fails(405);
     fixture.bob().post(path, &body).await.fails(403);
+    // The token yields the installation's keys, so a limited key of an administrator is not enough.
+    for spec in [
+        json!({ "ttl": 600 }),
+        json!({ "scope": { "projects": [{ "project": "default" }] } }),
+    ] {
+        let key = admin
+            .post(&format!("{API}/ownedaccesskeys"), &json!({ "spec": spec }))
+            .await
+            .ok();
+        let limited = fixture.client(key["spec"]["key"].as_str().map(str::to_owned));
+        limited.post(path, &body).await.fails(403);
+    }
     let listed = "/kubernetes/management/apis/hanse.dev/v1/jointokens";
     admin.get(listed).await.fails(404);
 }

@@ -104,7 +104,7 @@ async fn start(adapt: impl FnOnce(&mut GatewayDeps)) -> Fixture {
         fixture.put(&CLUSTERS, "", name, json!({ "networkPeer": true })).await;
         edit(&fixture, &CLUSTERS, name, |cluster| {
             cluster["metadata"]["annotations"] = json!({ ANNOTATION_REGION: name });
-            cluster["status"] = json!({ "online": true });
+            cluster["status"] = json!({ "online": true, "kubernetesVersions": ["1.36.3"] });
         })
         .await;
     }

@@ -410,6 +410,7 @@ async fn scope_restricts_a_key_and_its_watches() {
     scoped.get(VCIS).await.fails(403);
     scoped.get(&format!("{DEMO}/version")).await.fails(403);
     scoped.get(&format!("{API}/clusters")).await.fails(403);
+    scoped.get("/diagnostics").await.fails(403);
     scoped.get("/metrics").await.fails(403);
     // A scoped key cannot create an unscoped one, nor escape its scope by impersonation.
     scoped

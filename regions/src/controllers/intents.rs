@@ -138,18 +138,11 @@ impl Reconciler for IntentCompiler {
         }
         let empty = IntentSpec::default();
         let before = stored.map_or(&empty, |item| &item.object.spec);
-        let tenants = desired_tenants(cache, key, &before.tenants);
-        let cluster_roles = cluster_roles(cache, key, &before.cluster_roles);
-        let roles = role_definitions(cache, (&tenants, &cluster_roles), &before.roles);
-        let keys = total_key_version(cache, &tenants);
+        let mut spec = compile(cache, key, before);
+        let keys = total_key_version(cache, &spec.tenants);
         let Some(old) = stored else {
-            let spec = IntentSpec {
-                // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
-                epoch: cache.clusters.get_by_name(key).map_or(0, |cluster| cluster.revision),
-                tenants,
-                roles,
-                cluster_roles,
-            };
+            // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
+            spec.epoch = cache.clusters.get_by_name(key).map_or(0, |cluster| cluster.revision);
             let mut intent = Box::new(new_intent(key, spec, now));
             set_key_version(&mut intent.metadata, keys);
             return Plan::one(
@@ -163,17 +156,12 @@ impl Reconciler for IntentCompiler {
         };
         let lease = cache.leases.get_by_name(self.scope.lease_name());
         let has_current_epoch = lease.is_none_or(|lease| lease.revision <= before.epoch);
-        if has_current_epoch
-            && key_version(&old.object.metadata) == keys
-            && (&before.tenants, &before.roles, &before.cluster_roles) == (&tenants, &roles, &cluster_roles)
-        {
+        if has_current_epoch && key_version(&old.object.metadata) == keys && *before == spec {
             return Plan::converged();
         }
         let mut intent = old.object.as_ref().clone();
-        let reason = format!("{} tenants instead of {}", tenants.len(), before.tenants.len());
-        intent.spec.tenants = tenants;
-        intent.spec.roles = roles;
-        intent.spec.cluster_roles = cluster_roles;
+        let reason = format!("{} tenants instead of {}", spec.tenants.len(), before.tenants.len());
+        intent.spec = spec;
         intent.metadata.generation += 1;
         set_key_version(&mut intent.metadata, keys);
         Plan::one(
@@ -339,6 +327,21 @@ fn fixed_nodes(metadata: &ObjectMeta, has_private_nodes: bool) -> u32 {
     let default = if has_private_nodes { 0 } else { DEFAULT_SIMULATED_NODES };
     let requested = simulated_nodes(metadata).ok().filter(|_| is_requested);
     requested.unwrap_or(default)
+}
+
+/// Returns the desired state of `cluster`, with the epoch of its previous intent.
+fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> IntentSpec {
+    let tenants = desired_tenants(cache, cluster, &before.tenants);
+    let cluster_roles = cluster_roles(cache, cluster, &before.cluster_roles);
+    let stored = cache.clusters.get_by_name(cluster);
+    let upgrade = stored.and_then(|stored| stored.object.status.agent_upgrade.as_ref());
+    IntentSpec {
+        epoch: before.epoch,
+        roles: role_definitions(cache, (&tenants, &cluster_roles), &before.roles),
+        tenants,
+        cluster_roles,
+        agent_version: upgrade.map(|upgrade| upgrade.version.clone()).unwrap_or_default(),
+    }
 }
 
 fn new_intent(cluster: &str, spec: IntentSpec, now: Timestamp) -> IntentObject {

@@ -1,6 +1,7 @@
 //! The reconcilers, one per module. [`crate::coordinator`] decides which of them run under which lease.
 
 pub mod agent_health;
+pub mod agent_upgrades;
 pub mod auto_deletion;
 pub mod expiry;
 pub mod failover;

@@ -156,6 +156,7 @@ impl Fixture {
     pub(crate) fn cluster(&mut self, name: &str, region: &str, online: bool) -> &mut Self {
         self.cluster_with(name, region, |_, status| {
             status.online = online;
+            status.kubernetes_versions = vec!["1.36.3".into()];
             status.phase = "Initialized".into();
         })
     }

@@ -73,8 +73,6 @@ pub(crate) struct Agent {
     running: Mutex<BTreeMap<String, u64>>,
     objects: Mutex<BTreeMap<String, ApplyResult>>,
     pub(crate) behaviour: Mutex<AgentBehaviour>,
-    /// Kubernetes versions that it reports. A tenant that has run moves only to a host that reports its version.
-    pub(crate) versions: Mutex<Vec<String>>,
 }
 
 impl Agent {
@@ -85,7 +83,6 @@ impl Agent {
             running: Mutex::default(),
             objects: Mutex::default(),
             behaviour: Mutex::new(AgentBehaviour::Normal),
-            versions: Mutex::default(),
         })
     }
 
@@ -134,7 +131,7 @@ impl Agent {
         let report = AgentReport {
             cluster: self.cluster.clone(),
             version: "test".into(),
-            kubernetes_versions: self.versions.lock().clone(),
+            kubernetes_versions: vec!["1.36.3".into()],
             intent_epoch: intent.epoch,
             intent_revision: intent.revision,
             observed_at: clock.wall(),

@@ -8,7 +8,7 @@ use super::probes::{self, PROBE_INTERVAL, PROBE_TIMEOUT};
 use super::rules::{self, Probe};
 use super::{Drills, POLL_INTERVAL};
 use crate::agent_sync::{decode, list_local};
-use crate::status::{connected_agents, servers};
+use crate::status::servers;
 use hanse_api::kinds::{DRILLS, REGIONS};
 use hanse_api::quorum::check_region_loss;
 use hanse_api::resources::drill::{MANAGEMENT_TARGET, MAX_RETAINED};
@@ -18,6 +18,7 @@ use hanse_regions::object_events::Event;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_tunnel::AgentHub as _;
 use serde_json::{Map, Value};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -125,7 +126,7 @@ impl Baseline {
         let online = servers
             .into_iter()
             .filter(|server| server.spec.region == region && server.status.online);
-        let mut clusters: Vec<String> = connected_agents(drills.hub.as_ref()).into_iter().collect();
+        let mut clusters: Vec<String> = drills.hub.reachable().into_iter().collect();
         drills
             .cache
             .read(|cache| clusters.retain(|cluster| cache.scope_of_cluster(cluster).region() == Some(region)));
@@ -144,7 +145,7 @@ impl Baseline {
         let behind = live
             .iter()
             .filter(|server| self.servers.contains(&server.metadata.name) && !has_rejoined(server));
-        let connected = connected_agents(drills.hub.as_ref());
+        let connected = drills.hub.reachable();
         let away = self.clusters.iter().filter(|cluster| !connected.contains(*cluster));
         let behind = behind.map(|server| format!("server {}", server.metadata.name));
         behind

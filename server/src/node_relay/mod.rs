@@ -118,7 +118,7 @@ pub(crate) fn start(hub: &Hub, handlers: &TunnelHandlers, registry: &Registry, s
         objects: handlers.objects.clone(),
         tenants: Arc::clone(&handlers.regions) as _,
         ca: Arc::clone(&handlers.authority.ca),
-        sealer: handlers.join_handler.sealer.clone(),
+        sealer: handlers.join_handler.keyring.sealer(),
         clock: Arc::clone(&handlers.clock),
         metrics: Metrics::new(registry),
         from_node: Direction::new("from_node"),

@@ -12,7 +12,7 @@ use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
-    AgentEvents, AgentHub, Body, Credentials, Dialer, DialerConfig, EnrolledAgent, HubConfig, RequestHead,
+    AgentEvents, AgentHub, Body, Credentials, Dialer, DialerConfig, EnrolledAgent, HubConfig, PeerRelay, RequestHead,
     ServerAddress, ServerEvents, Servers, Settings, StoreHead, TunnelDeps, TunnelError, UpgradeOutcome, Uplink,
     enrol_node,
 };
@@ -310,4 +310,57 @@ async fn deleting_the_claim_or_the_credential_disconnects_only_that_node() {
     }
     assert_eq!(fixture.hub.node_count(), 1);
     assert_eq!(dial(&stays, DialHead::default()).await.unwrap().0, "eu t1");
+}
+
+/// Lets the server of `near` relay through that of `far`.
+fn link(near: &Fixture, far: &Fixture) {
+    let relay = |hub: &Hub| PeerRelay {
+        hub: hub.clone(),
+        credentials: far.pki.server("s1").unwrap(),
+    };
+    let (near, far) = (relay(&near.hub), relay(&far.hub));
+    let [first, second] = [(); 2].map(|()| tokio::io::duplex(1 << 16));
+    tokio::spawn(async move {
+        tokio::try_join!(
+            near.follow("far", [TunnelIo::new(first.0), TunnelIo::new(second.0)]),
+            far.serve("near", TunnelIo::new(first.1)),
+            far.serve("near", TunnelIo::new(second.1)),
+        )
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_and_agent_on_different_servers_reach_each_other() {
+    let (first, second) = (Fixture::new().await, Fixture::new().await);
+    let (eu, us, node) = (
+        first.agent("eu").await,
+        second.agent("us").await,
+        second.node("n1").await,
+    );
+    link(&first, &second);
+    link(&second, &first);
+    let announced = async {
+        while first.hub.reachable() != second.hub.reachable() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    soon(announced).await;
+    let (line, mut to_api_server) = dial(&node, DialHead::default()).await.unwrap();
+    assert_eq!(line, "eu t1");
+    let (line, mut to_kubelet) = dial(&eu, kubelet("t1", 3, "n1")).await.unwrap();
+    assert_eq!(line, "n1 127.0.0.1:10250");
+    for (agent, head) in [(&eu, kubelet("t1", 3, "n2")), (&us, kubelet("t2", 1, "n1"))] {
+        let error = dial(agent, head).await.unwrap_err();
+        assert!(error.to_string().contains("is not connected"), "{error}");
+    }
+    for server in [&first, &second] {
+        server
+            .placement
+            .hosts
+            .lock()
+            .unwrap()
+            .insert("t1".into(), ("us".into(), 4));
+    }
+    assert!(soon(to_api_server.read_u8()).await.is_err());
+    assert!(soon(to_kubelet.read_u8()).await.is_err());
 }

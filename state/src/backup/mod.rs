@@ -34,7 +34,7 @@ pub use crate::pb::backup::Header;
 pub use encryption::{EncryptingWriter, Passphrase, encrypt, is_encrypted, open};
 pub use extract::extract;
 pub use format::{BackupReader, verify};
-pub use restore_full::restore_engine;
+pub use restore_full::{mark_restored, restore_engine};
 pub use restore_tenant::{RestoredSpace, ValidatedBackup};
 pub use take::{Scope, take};
 

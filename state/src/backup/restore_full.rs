@@ -6,6 +6,7 @@
 //! `mvcc::after_restore`), in case the same backup was restored before.
 
 use super::format::{BackupEntry, BackupReader};
+use super::take::{group_head, list_spaces};
 use super::{BackupError, SpaceSummary, Summary};
 use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::keys::{self, GroupId, KeySpace};
@@ -74,6 +75,25 @@ pub fn restore_engine(engine: &SharedEngine, input: impl Read) -> Result<Restore
     engine.sync()?;
     verify_hashes(engine, &restored.summary)?;
     Ok(restored)
+}
+
+/// Changes the data of `group` in place, as if it had been backed up and restored: its revision jumps, and all earlier
+/// ones count as compacted. No state machine of the group may be in use.
+///
+/// # Errors
+///
+/// Returns an error if the engine cannot be read or written.
+pub fn mark_restored(engine: &SharedEngine, group: GroupId) -> Result<(), BackupError> {
+    let head = group_head(engine.as_ref(), group)?;
+    let revision = head.revision.saturating_add(REVISION_GAP);
+    let mut batch = WriteBatch::new();
+    write_group(&head, revision, &mut batch);
+    for (name, mut record) in list_spaces(engine.as_ref(), group)? {
+        record.compact_revision = revision;
+        record.alarms.clear();
+        batch.put(Cf::Meta, keys::space_meta_key(&name), record.encode());
+    }
+    Ok(engine.write(batch, true)?)
 }
 
 fn write_group(group: &Group, revision: i64, batch: &mut WriteBatch) {

@@ -67,7 +67,7 @@ pub fn take(view: &dyn Reader, header: Header, scope: &Scope, emit: &mut Emit<'_
     emit(encoder.trailer())
 }
 
-fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
+pub(super) fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
     let state = match view.get(Cf::Meta, &keys::meta_key(group, keys::META_STATE))? {
         Some(raw) => StateRecord::decode(&raw)?,
         None => StateRecord {
@@ -86,7 +86,7 @@ fn group_head(view: &dyn Reader, group: GroupId) -> Result<Group, BackupError> {
 }
 
 /// Returns all key spaces of a group, including those that have keys or leases but no record.
-fn list_spaces(view: &dyn Reader, group: GroupId) -> Result<BTreeMap<KeySpace, SpaceRecord>, BackupError> {
+pub(super) fn list_spaces(view: &dyn Reader, group: GroupId) -> Result<BTreeMap<KeySpace, SpaceRecord>, BackupError> {
     let mut found = BTreeMap::new();
     let from = keys::meta_key(group, keys::META_SPACE);
     let mut cursor = view.cursor(Cf::Meta, &from, &keys::prefix_end(&from))?;

@@ -18,11 +18,17 @@ use crate::keys::{self, GroupId};
 use crate::mvcc::Machine;
 use crate::mvcc::record::LevelRecord;
 use crate::pb::command::{self, command::Op};
+use hanse_runtime::fault_injection::simulated_feature_level;
 
 /// Level of a group that has never raised it.
 pub const FIRST_LEVEL: u32 = 1;
 /// Highest level that this binary supports.
 pub const MAX_LEVEL: u32 = 4;
+
+/// Returns the highest level that this process supports. It is [`MAX_LEVEL`] unless a test simulates an older release.
+pub fn supported_level() -> u32 {
+    simulated_feature_level().map_or(MAX_LEVEL, |level| level.clamp(FIRST_LEVEL, MAX_LEVEL))
+}
 
 /// Returns the level that introduced `op`, which is the `version` of its command.
 pub(crate) fn required_level(op: &Op) -> u32 {
@@ -52,18 +58,20 @@ pub(crate) fn load(group: GroupId, engine: &dyn Reader) -> Result<u32, StoreErro
         Some(raw) => LevelRecord::decode(&raw)?.level,
         None => FIRST_LEVEL,
     };
-    if level > MAX_LEVEL {
+    if level > supported_level() {
         return Err(StoreError::UnsupportedLevel {
             found: level,
-            supported: MAX_LEVEL,
+            supported: supported_level(),
         });
     }
     Ok(level)
 }
 
 /// Returns the command that raises the level to the highest one that this binary supports.
-pub const fn raise() -> Op {
-    Op::SetLevel(command::SetLevel { level: MAX_LEVEL })
+pub fn raise() -> Op {
+    Op::SetLevel(command::SetLevel {
+        level: supported_level(),
+    })
 }
 
 impl Machine {

@@ -4,7 +4,7 @@ use crate::engine::{Cf, SharedEngine, WriteBatch};
 use crate::error::StoreError;
 use crate::keys::{self, KeySpace};
 use crate::mvcc::budget::{self, BUDGET_LEVEL};
-use crate::mvcc::feature_level::{self, FIRST_LEVEL, MAX_LEVEL};
+use crate::mvcc::feature_level::{self, FIRST_LEVEL, supported_level};
 use crate::mvcc::record::{LeaseRecord, LevelRecord, StateRecord};
 use crate::mvcc::space::{DROPPED_FENCE, Lease, Space};
 use crate::mvcc::txn::WriteTxn;
@@ -75,9 +75,10 @@ impl Stage {
 
     /// Executes one command.
     pub(crate) fn run(&mut self, shared: &Shared, command: Command) -> Result<CommandResult, ApplyError> {
-        if !(FIRST_LEVEL..=MAX_LEVEL).contains(&command.version) {
+        let supported = supported_level();
+        if !(FIRST_LEVEL..=supported).contains(&command.version) {
             return Err(ApplyError::Fatal(StoreError::Corrupt(format!(
-                "command has format {}, but this server supports only up to {MAX_LEVEL}: it is older than its peers",
+                "command has format {}, but this server supports only up to {supported}: it is older than its peers",
                 command.version
             ))));
         }
@@ -141,8 +142,8 @@ impl Stage {
     }
 
     fn raise_level(&mut self, shared: &Shared, level: u32) -> Result<CommandResult, ApplyError> {
-        if level > MAX_LEVEL {
-            let (found, supported) = (level, MAX_LEVEL);
+        if level > supported_level() {
+            let (found, supported) = (level, supported_level());
             return Err(ApplyError::Fatal(StoreError::UnsupportedLevel { found, supported }));
         }
         if level > self.level {

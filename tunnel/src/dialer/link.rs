@@ -1,6 +1,6 @@
 //! Lifecycle of one connection from the agent to one server.
 
-use super::{ConnectionInfo, Inner, ServerAddress, watchdog};
+use super::{ConnectionInfo, Inner, transport, watchdog};
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::reader::FrameReader;
@@ -10,9 +10,9 @@ use crate::frame::{self, Grammar, Item, Kind};
 use crate::hub::PRIORITY_CONTROL;
 use crate::identity::Protocol;
 use crate::interface::UpgradeOutcome;
-use crate::quic::{Conn, QuicRecv, QuicSend, StreamGuard};
+use crate::quic::{Conn, QuicRecv, QuicSend, StreamGuard, VerifiedPath};
 use crate::relay;
-use crate::wire::{self, Drain, Hello, Welcome};
+use crate::wire::{self, CaGeneration, Drain, Hello, Welcome};
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::timeout;
@@ -32,6 +32,8 @@ pub(super) struct Link {
     pub(super) protocol: Protocol,
     pub(super) conn: Conn,
     pub(super) suspect: AtomicBool,
+    /// Requests an early check of whether the current path still works.
+    pub(super) check_path: AtomicBool,
     draining: AtomicBool,
     reconnect_delay_millis: AtomicU32,
     // These deadlines are on the monotonic clock.
@@ -41,6 +43,7 @@ pub(super) struct Link {
     leaderless_since_millis: AtomicU64,
     connected_at: Timestamp,
     version: String,
+    wants_ca_generation: bool,
     probe: Notify,
 }
 
@@ -64,6 +67,7 @@ impl Link {
         ConnectionInfo {
             server: self.server.clone(),
             protocol: self.protocol,
+            transport: self.conn.transport(),
             connected_at: self.connected_at,
             rtt: self.conn.rtt(),
             draining: self.is_draining(),
@@ -128,15 +132,21 @@ fn millis(mono: Duration) -> u64 {
     u64::try_from(mono.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Connects to a server and performs the hello exchange.
+/// Connects to a server, over the `offered` path if there is one, and performs the hello exchange.
 pub(super) async fn connect(
     dialer: &Inner,
-    server: &ServerAddress,
+    server: &str,
     protocol: Protocol,
+    offered: Option<VerifiedPath>,
 ) -> Result<(Arc<Link>, ControlStream), TunnelError> {
+    let conn = match offered {
+        Some(path) => transport::open_over(dialer, path, protocol).await?,
+        None => tokio::select! {
+            opened = transport::open(dialer, server, protocol) => opened?,
+            path = dialer.waiters.wait(server, protocol) => transport::open_over(dialer, path, protocol).await?,
+        },
+    };
     let greeted = async {
-        let connector = dialer.connector();
-        let conn = connector.connect(&server.name, &server.address, protocol).await?;
         check_server_key(dialer, server, &conn)?;
         match exchange_hello(dialer, &conn).await {
             Ok((welcome, control)) => Ok((conn, welcome, control)),
@@ -154,20 +164,15 @@ pub(super) async fn connect(
     };
     let (conn, welcome, control) = timeout(&*dialer.deps.clock, dialer.settings.dial_timeout, greeted)
         .await
-        .map_err(|_elapsed| {
-            let reason = "no response; check the address and that UDP is not blocked".to_owned();
-            TunnelError::Connect {
-                server: server.name.clone(),
-                reason,
-            }
-        })??;
+        .map_err(TunnelError::deadline("the server's greeting"))??;
     let link = Link {
         id: dialer.next_link.fetch_add(1, Ordering::Relaxed),
-        server: server.name.clone(),
+        server: server.to_owned(),
         key: conn.peer_key().unwrap_or_default(),
         protocol,
         conn,
         suspect: AtomicBool::new(false),
+        check_path: AtomicBool::new(false),
         draining: AtomicBool::new(false),
         reconnect_delay_millis: AtomicU32::new(0),
         avoid_until_millis: AtomicU64::new(0),
@@ -175,24 +180,25 @@ pub(super) async fn connect(
         leaderless_since_millis: AtomicU64::new(0),
         connected_at: dialer.deps.clock.wall(),
         version: welcome.version,
+        wants_ca_generation: welcome.wants_ca_generation && protocol != Protocol::Store,
         probe: Notify::new(),
     };
     Ok((Arc::new(link), control))
 }
 
 /// Closes the connection if the server's key was revoked or is not the one that the agent knows for its name.
-fn check_server_key(dialer: &Inner, server: &ServerAddress, conn: &Conn) -> Result<(), TunnelError> {
+fn check_server_key(dialer: &Inner, server: &str, conn: &Conn) -> Result<(), TunnelError> {
     let (key, servers) = (conn.peer_key().unwrap_or_default(), dialer.servers.read());
     let problem = if servers.revoked_keys.contains(&key) {
         "was permanently removed"
-    } else if servers.has_other_key(&server.name, &key) {
+    } else if servers.has_other_key(server, &key) {
         "does not have the key that is registered for its name; if every server has a new key, stop the agent and \
          delete servers.json in its data_dir"
     } else {
         return Ok(());
     };
     conn.close(Code::PolicyDenied, "this key is not accepted");
-    let reason = format!("the server at {} {problem}", server.address);
+    let reason = format!("server {server} {problem}");
     Err(TunnelError::Identity { reason })
 }
 
@@ -222,7 +228,8 @@ pub(super) async fn serve(
         let outcome = tokio::select! {
             outcome = read_control(dialer, link, reader) => outcome,
             outcome = accept(dialer, link) => outcome,
-            outcome = run_probes(dialer, link, writer) => outcome,
+            outcome = write_control(dialer, link, writer) => outcome,
+            never = transport::maintain(dialer, link) => match never {},
             () = run_watchdog(dialer, link) => Ok(()),
             () = drain_when_removed(dialer, link, removed) => Ok(()),
         };
@@ -313,10 +320,21 @@ async fn read_control(dialer: &Inner, link: &Link, mut reader: FrameReader<QuicR
     }
 }
 
-/// Probes the server on demand: sends a ping, and closes the connection if nothing is received in time.
-async fn run_probes(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
+/// Reports the generation of the CA bundle. Also probes the server on demand: sends a ping, and closes the connection
+/// if nothing is received in time.
+async fn write_control(dialer: &Inner, link: &Link, mut writer: FrameWriter<QuicSend>) -> Result<(), TunnelError> {
+    let mut trusted = dialer.trusted.subscribe();
+    trusted.mark_changed();
     loop {
-        link.probe.notified().await;
+        tokio::select! {
+            () = link.probe.notified() => {}
+            Ok(()) = trusted.changed(), if link.wants_ca_generation => {
+                let generation = trusted.borrow_and_update().generation;
+                wire::put(Kind::CaGeneration, &CaGeneration { generation }, writer.buffer())?;
+                writer.flush().await?;
+                continue;
+            }
+        }
         frame::put(Kind::Ping, &[], writer.buffer())?;
         writer.flush().await?;
         let before = link.conn.received();

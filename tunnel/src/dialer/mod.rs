@@ -7,26 +7,30 @@
 //!
 //! A node uses the same dialer. It has one connection to each server, which carries only relayed connections.
 
+mod balancer;
 mod link;
 mod store;
+mod transport;
 mod watchdog;
 
 pub use store::{CallClass, classify_call};
 pub use watchdog::suspect_after;
 
+use crate::address::gateway_address;
+use crate::ca_bundle::CaBundle;
 use crate::error::{DialError, TunnelError};
 use crate::error_code::Code;
 use crate::hub::TunnelDeps;
 use crate::identity::{Credentials, Identity, Protocol};
-use crate::interface::{AgentEvents, Body, TunnelIo, Uplink};
-use crate::quic::Connector;
+use crate::interface::{AgentEvents, Body, Transport, TunnelIo, Uplink};
+use crate::quic::{Connector, VerifiedPath};
 use crate::relay;
 use crate::settings::Settings;
 use crate::wire::{DialHead, StoreHead};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::server_list::MAX_SERVERS;
+use hanse_api::server_list::{MAX_SERVERS, ServerEndpoint};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
@@ -50,7 +54,7 @@ const SUPERSEDED_BACKOFF: Duration = Duration::from_secs(5);
 pub struct ServerAddress {
     /// Name of the server, which its certificate must contain.
     pub name: String,
-    /// Host and UDP port.
+    /// Host and UDP port, or empty if they are not known.
     pub address: String,
 }
 
@@ -66,9 +70,59 @@ pub struct Servers {
     pub revoked_keys: BTreeSet<String>,
     /// Key hash of each server, by name. A server that is not listed here is trusted on its certificate alone.
     pub keys: BTreeMap<String, String>,
+    /// TCP `host:port` of each server's gateway, by name. It is used when UDP does not reach the server.
+    pub gateways: BTreeMap<String, String>,
+    /// An `https://` URL that leads to any of the servers. With it, `all` may be empty.
+    pub url: Option<String>,
 }
 
 impl Servers {
+    /// Returns the first [`MAX_SERVERS`] of `endpoints` that have a tunnel, with their addresses.
+    pub fn from_endpoints<'a>(endpoints: impl IntoIterator<Item = &'a ServerEndpoint>) -> Self {
+        let mut servers = Self::default();
+        for endpoint in endpoints
+            .into_iter()
+            .filter(|endpoint| !endpoint.tunnel.is_empty())
+            .take(MAX_SERVERS)
+        {
+            let (name, address) = (endpoint.name.clone(), endpoint.tunnel.clone());
+            if !endpoint.gateway.is_empty() {
+                servers.gateways.insert(name.clone(), endpoint.gateway.clone());
+            }
+            servers.all.push(ServerAddress { name, address });
+        }
+        servers
+    }
+
+    /// Returns every address that [`crate::enrol()`] can try, the URL first.
+    pub fn enrolment_addresses(&self) -> Vec<String> {
+        let gateways = self.all.iter().filter_map(|server| self.gateways.get(&server.name));
+        let tcp = self
+            .url
+            .iter()
+            .cloned()
+            .chain(gateways.map(|gateway| format!("https://{gateway}")));
+        tcp.chain(self.all.iter().map(|server| server.address.clone()))
+            .collect()
+    }
+
+    /// Returns the UDP address and the gateway of the server `name`, as far as they are known.
+    fn addresses_of(&self, name: &str) -> (Option<String>, Option<String>) {
+        let server = self
+            .all
+            .iter()
+            .find(|server| server.name == name && !server.address.is_empty());
+        (
+            server.map(|server| server.address.clone()),
+            self.gateways.get(name).cloned(),
+        )
+    }
+
+    /// Returns the `host:port` of the URL.
+    fn balancer(&self) -> Option<String> {
+        gateway_address(self.url.as_ref()?).ok()
+    }
+
     /// Returns true if the server `name` is known to have another key than `key`.
     fn has_other_key(&self, name: &str, key: &str) -> bool {
         self.keys.get(name).is_some_and(|pinned| pinned != key)
@@ -83,7 +137,12 @@ impl Servers {
 
     fn check(&self) -> Result<(), TunnelError> {
         let count = self.all.len();
-        if (1..=MAX_SERVERS).contains(&count) {
+        if let Some(Err(problem)) = self.url.as_deref().map(gateway_address) {
+            return Err(TunnelError::credentials("reading the URL of the servers")(
+                problem.to_owned(),
+            ));
+        }
+        if count <= MAX_SERVERS && (count > 0 || self.url.is_some()) {
             return Ok(());
         }
         Err(TunnelError::Credentials {
@@ -118,6 +177,8 @@ pub struct ConnectionInfo {
     pub server: String,
     /// Protocol of the connection.
     pub protocol: Protocol,
+    /// Transport that the connection uses now.
+    pub transport: Transport,
     /// Time at which the connection was established.
     pub connected_at: Timestamp,
     /// Smoothed round-trip time.
@@ -137,7 +198,8 @@ struct Inner {
     version: String,
     servers: RwLock<Servers>,
     // Cancelling a server's token ends its connection tasks.
-    connected_to: Mutex<BTreeMap<ServerAddress, CancellationToken>>,
+    connected_to: Mutex<BTreeMap<String, CancellationToken>>,
+    waiters: balancer::Waiters,
     store: bool,
     settings: Settings,
     deps: TunnelDeps,
@@ -149,6 +211,7 @@ struct Inner {
     revoked: watch::Sender<bool>,
     reports: watch::Sender<Option<Bytes>>,
     certificates: watch::Sender<Bytes>,
+    trusted: watch::Sender<CaBundle>,
     next_link: AtomicU64,
     // Monotonic time at which the last round of leader probes ended. The lock is held during a round.
     last_probe_round: futures::lock::Mutex<Duration>,
@@ -173,8 +236,8 @@ impl Dialer {
     ///
     /// # Errors
     ///
-    /// Returns an error if the credentials are not a valid agent's, the number of servers is out of range, or no UDP
-    /// socket can be bound.
+    /// Returns an error if the credentials are not a valid agent's, the number of servers is out of range, or the URL
+    /// is invalid.
     pub fn start(config: DialerConfig, deps: TunnelDeps, events: Arc<dyn AgentEvents>) -> Result<Self, TunnelError> {
         let identity = own_identity(&config.credentials)?;
         config.servers.check()?;
@@ -185,6 +248,7 @@ impl Dialer {
             version: config.version,
             servers: RwLock::default(),
             connected_to: Mutex::default(),
+            waiters: balancer::Waiters::default(),
             store: config.store,
             settings: config.settings,
             deps,
@@ -195,6 +259,7 @@ impl Dialer {
             revoked: watch::Sender::new(false),
             reports: watch::Sender::new(None),
             certificates: watch::Sender::default(),
+            trusted: watch::Sender::new(config.credentials.ca.clone()),
             next_link: AtomicU64::new(1),
             last_probe_round: futures::lock::Mutex::default(),
         });
@@ -214,23 +279,35 @@ impl Dialer {
         Ok(())
     }
 
-    /// Uses new credentials for future connections. Existing connections are unaffected.
+    /// Checks that `credentials` can replace the current ones.
     ///
     /// # Errors
     ///
     /// Returns an error if the credentials are invalid or belong to another cluster.
-    pub fn renew(&self, credentials: &Credentials) -> Result<(), TunnelError> {
+    pub fn check_credentials(&self, credentials: &Credentials) -> Result<(), TunnelError> {
         let identity = own_identity(credentials)?;
         if identity != self.inner.identity {
             return Err(TunnelError::Identity {
                 reason: format!("the new certificate is for {identity}, not {}", self.inner.identity),
             });
         }
+        Ok(())
+    }
+
+    /// Uses new credentials for future connections. Existing connections are unaffected. The caller must have stored
+    /// them, because this confirms their CA bundle to the servers.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the credentials are invalid or belong to another cluster.
+    pub fn renew(&self, credentials: &Credentials) -> Result<(), TunnelError> {
+        self.check_credentials(credentials)?;
         let connector = self
             .inner
             .connector()
             .with_credentials(credentials, &self.inner.settings)?;
         *self.inner.connector.write() = Arc::new(connector);
+        self.inner.trusted.send_replace(credentials.ca.clone());
         Ok(())
     }
 
@@ -244,6 +321,11 @@ impl Dialer {
     /// connection.
     pub fn revoked(&self) -> watch::Receiver<bool> {
         self.inner.revoked.subscribe()
+    }
+
+    /// Returns a receiver of the CAs in the current credentials.
+    pub fn trusted_cas(&self) -> watch::Receiver<CaBundle> {
+        self.inner.trusted.subscribe()
     }
 
     /// Returns the live connections.
@@ -325,6 +407,26 @@ impl Inner {
         }
     }
 
+    /// Returns true if `error` suggests that this agent has missed a rotation of the CA. Anyone on the network path can
+    /// cause such an error, so a node, which would exit, only logs the remedy.
+    fn must_enrol_again(&self, error: &TunnelError) -> bool {
+        if !error.is_unknown_ca() || !self.links.read().is_empty() {
+            return false;
+        }
+        let is_agent = matches!(self.identity, Identity::Agent(_));
+        if !is_agent {
+            tracing::error!(
+                "the server has another CA than this node; if the CA was rotated while the node was offline, delete \
+                 its node claim and join again"
+            );
+        }
+        is_agent
+    }
+
+    fn protocols(&self) -> impl Iterator<Item = Protocol> {
+        std::iter::once(self.main_protocol()).chain(self.store.then_some(Protocol::Store))
+    }
+
     fn stopping(&self) -> CancellationToken {
         self.deps.supervisor.shutdown_token().phase(Phase::Agents)
     }
@@ -344,22 +446,29 @@ impl Inner {
 
     /// Connects to new servers, and disconnects from those that are no longer in `servers`.
     fn set_servers(self: &Arc<Self>, servers: Servers) {
+        self.update_servers(|current| {
+            *current = servers;
+            true
+        });
+    }
+
+    /// Modifies the servers, and applies the result if `modify` returns true. New addresses apply to the next attempt.
+    fn update_servers(self: &Arc<Self>, modify: impl FnOnce(&mut Servers) -> bool) {
         let mut connected_to = self.connected_to.lock();
-        let all: BTreeSet<ServerAddress> = servers.all.iter().cloned().collect();
+        if !modify(&mut self.servers.write()) {
+            return;
+        }
+        let servers = self.servers.read().clone();
+        let all: BTreeSet<String> = servers.all.iter().map(|server| server.name.clone()).collect();
         for link in self.links.read().iter() {
             if servers.has_other_key(&link.server, &link.key) {
                 link.conn.close(Code::PolicyDenied, "not the key of this server");
             }
         }
-        *self.servers.write() = servers;
         connected_to.retain(|server, removed| {
             let stays = all.contains(server);
             if !stays {
-                tracing::info!(
-                    server = server.name,
-                    address = server.address,
-                    "disconnecting from a removed server"
-                );
+                tracing::info!(server, "disconnecting from a removed server");
                 removed.cancel();
             }
             stays
@@ -375,11 +484,10 @@ impl Inner {
         self.notify_changed();
     }
 
-    fn connect_to(self: &Arc<Self>, server: &ServerAddress, removed: &CancellationToken) {
-        let protocols = [Some(self.main_protocol()), self.store.then_some(Protocol::Store)];
-        for protocol in protocols.into_iter().flatten() {
-            let (dialer, server, removed) = (Arc::clone(self), server.clone(), removed.clone());
-            let name = format!("tunnel {} {}", protocol.name(), server.name);
+    fn connect_to(self: &Arc<Self>, server: &str, removed: &CancellationToken) {
+        for protocol in self.protocols() {
+            let (dialer, server, removed) = (Arc::clone(self), server.to_owned(), removed.clone());
+            let name = format!("tunnel {} {server}", protocol.name());
             self.deps.supervisor.spawn(TaskKind::Session, name, async move {
                 dialer.maintain_connection(&server, protocol, &removed).await;
                 Ok(())
@@ -394,36 +502,35 @@ impl Inner {
             reporting.deliver_reports().await;
             Ok(())
         });
-        let closing = Arc::clone(self);
-        supervisor.spawn(TaskKind::Session, "tunnel farewell", async move {
-            closing.stopping().cancelled().await;
-            closing.connector().close(&*closing.deps.clock).await;
-            Ok(())
-        });
+        for protocol in self.protocols() {
+            let dialer = Arc::clone(self);
+            supervisor.spawn(TaskKind::Session, "tunnel load balancer", async move {
+                dialer
+                    .stopping()
+                    .run_until_cancelled(balancer::run(&dialer, protocol))
+                    .await;
+                Ok(())
+            });
+        }
     }
 
     /// Maintains one connection, reconnecting with backoff, until `removed` is cancelled.
-    async fn maintain_connection(
-        self: Arc<Self>,
-        server: &ServerAddress,
-        protocol: Protocol,
-        removed: &CancellationToken,
-    ) {
+    async fn maintain_connection(self: Arc<Self>, server: &str, protocol: Protocol, removed: &CancellationToken) {
         let (min, max) = self.settings.backoff;
         let mut backoff = Backoff::new(min, max);
         let stopping = self.stopping();
+        let mut offered = None;
         loop {
             let began = self.deps.clock.mono();
-            let end = tokio::select! {
-                () = stopping.cancelled() => return,
-                end = self.connect_and_serve(server, protocol, removed) => end,
-            };
-            if removed.is_cancelled() {
+            let end = self
+                .connect_and_serve((server, protocol), offered.take(), removed)
+                .await;
+            if removed.is_cancelled() || stopping.is_cancelled() {
                 return;
             }
             let is_revoked = match &end {
                 Ok(end) => end.revoked,
-                Err(error) => matches!(error, TunnelError::Revoked { .. }),
+                Err(error) => matches!(error, TunnelError::Revoked { .. }) || self.must_enrol_again(error),
             };
             if is_revoked {
                 self.revoked.send_if_modified(|flag| !std::mem::replace(flag, true));
@@ -435,12 +542,7 @@ impl Inner {
             let mut wait = backoff.next(&*self.deps.rng);
             match &end {
                 Ok(end) => {
-                    tracing::info!(
-                        server = server.name,
-                        protocol = protocol.name(),
-                        reason = end.message,
-                        "disconnected"
-                    );
+                    tracing::info!(server, protocol = protocol.name(), reason = end.message, "disconnected");
                     // Add jitter, so that the agents of a restarting server do not all reconnect at once.
                     wait += end.reconnect_delay.mul_f64(0.5 + self.deps.rng.unit());
                     if end.superseded {
@@ -448,15 +550,17 @@ impl Inner {
                     }
                 }
                 Err(error) if first => {
-                    tracing::warn!(server = server.name, protocol = protocol.name(), %error, "cannot connect; retrying");
+                    tracing::warn!(server, protocol = protocol.name(), %error, "cannot connect; retrying");
                 }
                 Err(error) => {
-                    tracing::debug!(server = server.name, protocol = protocol.name(), %error, "cannot connect");
+                    tracing::debug!(server, protocol = protocol.name(), %error, "cannot connect");
                 }
             }
+            let is_superseded = end.is_ok_and(|end| end.superseded);
             tokio::select! {
                 () = stopping.cancelled() => return,
                 () = removed.cancelled() => return,
+                path = self.waiters.wait(server, protocol), if !is_superseded => offered = Some(path),
                 () = self.deps.clock.sleep(wait) => {}
             }
         }
@@ -464,13 +568,18 @@ impl Inner {
 
     async fn connect_and_serve(
         self: &Arc<Self>,
-        server: &ServerAddress,
-        protocol: Protocol,
+        (server, protocol): (&str, Protocol),
+        offered: Option<VerifiedPath>,
         removed: &CancellationToken,
     ) -> Result<LinkEnd, TunnelError> {
+        let stopping = self.stopping();
+        let cancelled = || TunnelError::NotConnected {
+            peer: server.to_owned(),
+        };
         let (link, control) = tokio::select! {
-            linked = link::connect(self, server, protocol) => linked?,
-            () = removed.cancelled() => return Err(TunnelError::NotConnected { peer: server.name.clone() }),
+            linked = Box::pin(link::connect(self, server, protocol, offered)) => linked?,
+            () = removed.cancelled() => return Err(cancelled()),
+            () = stopping.cancelled() => return Err(cancelled()),
         };
         self.revoked.send_if_modified(|flag| std::mem::replace(flag, false));
         self.links.write().push(Arc::clone(&link));
@@ -479,8 +588,18 @@ impl Inner {
             id: link.id,
         };
         self.notify_changed();
-        tracing::info!(server = server.name, protocol = protocol.name(), "connected");
-        Ok(link::serve(self, &link, control, removed).await)
+        tracing::info!(
+            server,
+            protocol = protocol.name(),
+            transport = link.conn.transport().name(),
+            "connected"
+        );
+        let mut serving = std::pin::pin!(link::serve(self, &link, control, removed));
+        if let Some(end) = stopping.run_until_cancelled(&mut serving).await {
+            return Ok(end);
+        }
+        link.conn.shut_down(&*self.deps.clock).await;
+        Err(cancelled())
     }
 
     /// Delivers the latest report, to a preferred server if possible, and retries until a server has acknowledged it.

@@ -35,8 +35,15 @@ pub(crate) async fn accept<S: SendHalf, R: RecvHalf>(
     peer: &str,
 ) -> Result<(Head, Exchange<S, R>), TunnelError> {
     // Once the response has been sent, the rest of the request body is not needed.
-    let mut reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::None);
-    let mut writer = FrameWriter::new(send, peer);
+    let reader = FrameReader::new(recv, Grammar::Exchange, peer, Code::None);
+    read_head(FrameWriter::new(send, peer), reader).await
+}
+
+/// Like [`accept`], for a stream whose earlier frames have been read.
+pub(crate) async fn read_head<S: SendHalf, R: RecvHalf>(
+    mut writer: FrameWriter<S>,
+    mut reader: FrameReader<R>,
+) -> Result<(Head, Exchange<S, R>), TunnelError> {
     let head = match reader.message(&[Kind::RequestHead, Kind::StoreHead, Kind::Dial]).await {
         Ok((Kind::Dial, bytes)) => wire::read(Kind::Dial, bytes).map(Head::Dial),
         Ok((Kind::RequestHead, bytes)) => RequestHead::read(bytes).map(Head::Request),

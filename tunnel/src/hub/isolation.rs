@@ -22,7 +22,7 @@ pub enum BlockedAgents {
 }
 
 impl BlockedAgents {
-    fn contains(&self, cluster: &str) -> bool {
+    pub(super) fn contains(&self, cluster: &str) -> bool {
         match self {
             Self::None => false,
             Self::Clusters(clusters) => clusters.contains(cluster),

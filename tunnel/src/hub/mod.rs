@@ -5,17 +5,22 @@
 
 mod isolation;
 mod nodes;
+mod peers;
 mod renewal;
 mod session;
+mod tcp;
 
 pub use isolation::BlockedAgents;
 pub use nodes::{NODE_STREAMS_MAX, NodeEvents};
+pub use peers::PeerRelay;
 
 use crate::error::TunnelError;
 use crate::error_code::Code;
 use crate::exchange::client;
 use crate::identity::{Credentials, Identity, Protocol};
-use crate::interface::{AgentAuthority, AgentHub, Body, NodeEnrolments, ServerEvents, SessionInfo, UpgradeOutcome};
+use crate::interface::{
+    AgentAuthority, AgentHub, Body, NodeEnrolments, ServerEvents, SessionInfo, TcpHandshake, UpgradeOutcome,
+};
 use crate::quic::{Conn, IncomingConn, Listener, QuicRecv, QuicSend};
 use crate::settings::Settings;
 use crate::wire::{self, RequestHead};
@@ -29,9 +34,9 @@ use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use parking_lot::RwLock;
 use session::Session;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -123,6 +128,7 @@ struct Inner {
     agent_keys: RwLock<AgentKeys>,
     blocked: RwLock<BlockedAgents>,
     nodes: nodes::Nodes,
+    peers: peers::Peers,
     members: watch::Sender<Option<Bytes>>,
     changes: watch::Sender<u64>,
     next_session: AtomicU64,
@@ -186,6 +192,7 @@ impl Hub {
             agent_keys: RwLock::default(),
             blocked: RwLock::default(),
             nodes: nodes::Nodes::default(),
+            peers: peers::Peers::new(),
             members: watch::Sender::new(None),
             changes: watch::Sender::new(0),
             next_session: AtomicU64::new(1),
@@ -244,6 +251,16 @@ impl Hub {
         }
     }
 
+    /// Returns the clusters whose connected agents have stored the CA bundle of this generation.
+    pub fn agents_with_ca_generation(&self, generation: u64) -> Vec<String> {
+        let sessions = self.inner.sessions.read();
+        let controls = sessions.values().filter_map(|slots| slots.control.as_ref());
+        controls
+            .filter(|session| session.certificate.has_ca_generation(generation))
+            .map(|session| session.info.cluster.clone())
+            .collect()
+    }
+
     /// Returns the expiry of the latest certificate of each connected agent, by cluster.
     pub fn certificate_expiries(&self) -> Vec<(String, Timestamp)> {
         let sessions = self.inner.sessions.read();
@@ -288,12 +305,12 @@ impl Hub {
         })
     }
 
-    async fn open(&self, session: &Session, priority: i32) -> Result<(QuicSend, QuicRecv), TunnelError> {
+    async fn open(&self, conn: &Conn, priority: i32) -> Result<(QuicSend, QuicRecv), TunnelError> {
         let wait = self.inner.settings.connect_timeout;
-        timeout(&*self.inner.deps.clock, wait, session.conn.open(priority))
+        timeout(&*self.inner.deps.clock, wait, conn.open(priority))
             .await
             .map_err(|_elapsed| TunnelError::Busy {
-                peer: session.conn.peer().to_owned(),
+                peer: conn.peer().to_owned(),
             })?
     }
 
@@ -316,31 +333,55 @@ impl Hub {
             () = checks => Err(TunnelError::lost(session.conn.peer(), "the peer stopped responding")),
         }
     }
+
+    async fn request_locally(
+        &self,
+        cluster: &str,
+        head: RequestHead,
+        body: Body,
+    ) -> Result<http::Response<Body>, TunnelError> {
+        let session = self.session(cluster)?;
+        let mut frame = BytesMut::new();
+        head.put(&mut frame)?;
+        let streams = self.open(&session.conn, 0).await?;
+        let call = client::call(streams, session.conn.peer(), frame, body, &self.inner.deps.supervisor);
+        self.with_liveness_probes(&session, std::pin::pin!(call)).await
+    }
+
+    async fn upgrade_locally(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
+        let session = self.session(cluster)?;
+        let mut frame = BytesMut::new();
+        RequestHead { upgrade: true, ..head }.put(&mut frame)?;
+        let streams = self.open(&session.conn, PRIORITY_INTERACTIVE).await?;
+        self.with_liveness_probes(&session, client::upgrade(streams, session.conn.peer(), frame))
+            .await
+    }
 }
 
 #[async_trait]
 impl AgentHub for Hub {
     async fn request(&self, cluster: &str, head: RequestHead, body: Body) -> Result<http::Response<Body>, TunnelError> {
-        let session = self.session(cluster)?;
-        let mut frame = BytesMut::new();
-        head.put(&mut frame)?;
-        let streams = self.open(&session, 0).await?;
-        let call = client::call(streams, session.conn.peer(), frame, body, &self.inner.deps.supervisor);
-        self.with_liveness_probes(&session, std::pin::pin!(call)).await
+        match self.relay_for(cluster).await {
+            Some(relay) => relay.request(head, body).await,
+            None => self.request_locally(cluster, head, body).await,
+        }
     }
 
     async fn upgrade(&self, cluster: &str, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
-        let session = self.session(cluster)?;
-        let mut frame = BytesMut::new();
-        RequestHead { upgrade: true, ..head }.put(&mut frame)?;
-        let streams = self.open(&session, PRIORITY_INTERACTIVE).await?;
-        self.with_liveness_probes(&session, client::upgrade(streams, session.conn.peer(), frame))
-            .await
+        match self.relay_for(cluster).await {
+            Some(relay) => relay.upgrade(head).await,
+            None => self.upgrade_locally(cluster, head).await,
+        }
+    }
+
+    async fn accept_tcp(&self, handshake: TcpHandshake, client: IpAddr) -> std::io::Result<()> {
+        self.inner.accept_tcp(handshake, client).await
     }
 
     fn shares_assertions(&self, cluster: &str) -> bool {
-        self.session(cluster)
-            .is_ok_and(|session| session.level >= wire::SHARED_ASSERTIONS_LEVEL)
+        let local = self.session(cluster).ok().map(|session| session.level);
+        let level = local.or_else(|| self.nearest_relay(cluster).map(|relay| relay.level));
+        level.is_some_and(|level| level >= wire::SHARED_ASSERTIONS_LEVEL)
     }
 
     fn send_intent(&self, cluster: &str, intent: Bytes) -> bool {
@@ -362,12 +403,17 @@ impl AgentHub for Hub {
             .collect()
     }
 
+    fn reachable(&self) -> BTreeSet<String> {
+        let mut clusters = self.remote_agents();
+        clusters.extend(self.sessions().into_iter().map(|session| session.cluster));
+        clusters
+    }
+
     fn activity(&self) -> BTreeMap<String, u64> {
-        let sessions = self.inner.sessions.read();
-        let stores = sessions.values().filter_map(|slots| slots.store.as_ref());
-        stores
-            .map(|session| (session.info.cluster.clone(), session.conn.received()))
-            .collect()
+        let inner = &self.inner;
+        inner
+            .peers
+            .activity(inner.datagrams_received(), inner.deps.clock.mono())
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -392,6 +438,15 @@ impl Drop for CounterGuard<'_> {
 }
 
 impl Inner {
+    /// Returns the number of datagrams that each store connection has received, by cluster.
+    fn datagrams_received(&self) -> BTreeMap<String, u64> {
+        let sessions = self.sessions.read();
+        let stores = sessions.values().filter_map(|slots| slots.store.as_ref());
+        stores
+            .map(|session| (session.info.cluster.clone(), session.conn.received()))
+            .collect()
+    }
+
     /// Returns true if the agent of `cluster` may connect with this key.
     fn accepts_key(&self, cluster: &str, key: &str) -> bool {
         let keys = self.agent_keys.read();
@@ -434,12 +489,10 @@ impl Inner {
             timeout(&*clock, self.settings.handshake_timeout, incoming.handshake()).await
         };
         let outcome = match handshake {
-            Ok(Ok((conn, Protocol::Enrol, _))) => self.enrol(conn).await,
-            Ok(Ok((conn, Protocol::Node, Some(claim)))) => nodes::run(&self, conn, claim).await,
-            Ok(Ok((conn, protocol, Some(cluster)))) => session::run(&self, conn, protocol, cluster).await,
-            Ok(Ok((_, _, None))) => Err(TunnelError::Identity {
-                reason: "no certificate was shown".into(),
-            }),
+            Ok(Ok((conn, protocol, name))) => tokio::select! {
+                outcome = self.serve_protocol(conn.clone(), protocol, name) => outcome,
+                never = self.keep_tcp_open(&conn) => match never {},
+            },
             Ok(Err(error)) => Err(error),
             Err(_elapsed) => Err(TunnelError::Deadline {
                 what: "a handshake".into(),
@@ -447,6 +500,22 @@ impl Inner {
         };
         if let Err(error) = outcome {
             tracing::info!(server = self.name, %error, "a connection to the tunnel ended");
+        }
+    }
+
+    async fn serve_protocol(
+        self: &Arc<Self>,
+        conn: Conn,
+        protocol: Protocol,
+        name: Option<String>,
+    ) -> Result<(), TunnelError> {
+        match (protocol, name) {
+            (Protocol::Enrol, _) => self.enrol(conn).await,
+            (Protocol::Node, Some(claim)) => nodes::run(self, conn, claim).await,
+            (_, Some(cluster)) => session::run(self, conn, protocol, cluster).await,
+            (_, None) => Err(TunnelError::Identity {
+                reason: "no certificate was shown".into(),
+            }),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::exchange::reader::FrameReader;
 use crate::exchange::server;
 use crate::exchange::writer::FrameWriter;
 use crate::frame::{self, Grammar, Kind};
-use crate::interface::{NodeEnrolments, NodeGrant, TunnelIo, Upstream};
+use crate::interface::{NodeEnrolments, NodeGrant, Transport, TunnelIo, Upstream};
 use crate::quic::{Conn, QuicRecv, QuicSend};
 use crate::relay;
 use crate::wire::{self, DialHead, Drain, Welcome};
@@ -64,6 +64,7 @@ struct Session {
     claim: String,
     grant: NodeGrant,
     conn: Conn,
+    certificate: AgentCertificate,
     /// Asks the session to authorize its key again.
     recheck: Notify,
 }
@@ -85,6 +86,22 @@ impl Hub {
         }
     }
 
+    /// Returns the claim UIDs of the connected nodes that have stored the CA bundle of this generation.
+    pub fn nodes_with_ca_generation(&self, generation: u64) -> Vec<String> {
+        let sessions = self.inner.nodes.sessions.read();
+        sessions
+            .values()
+            .filter(|session| session.certificate.has_ca_generation(generation))
+            .map(|session| session.claim.clone())
+            .collect()
+    }
+
+    /// Returns the current transport of each connected node.
+    pub fn node_transports(&self) -> Vec<Transport> {
+        let sessions = self.inner.nodes.sessions.read();
+        sessions.values().map(|session| session.conn.transport()).collect()
+    }
+
     /// Returns the number of connected nodes.
     pub fn node_count(&self) -> usize {
         self.inner.nodes.sessions.read().len()
@@ -94,8 +111,22 @@ impl Hub {
     ///
     /// # Errors
     ///
-    /// Returns an error if the node is not connected to this server, or cannot connect to the address.
+    /// Returns an error if the node is not connected to any server, or cannot connect to the address.
     pub async fn dial_from_node(&self, node: &NodeGrant, address: &str) -> Result<TunnelIo, DialError> {
+        let is_local = self.inner.nodes.sessions.read().contains_key(node);
+        let head = DialHead {
+            tenant: node.tenant.clone(),
+            node: node.name.clone(),
+            address: address.to_owned(),
+            ..DialHead::default()
+        };
+        if !is_local && let Some(outcome) = self.dial_from_remote_node(&head).await {
+            return outcome;
+        }
+        self.dial_from_local_node(node, address).await
+    }
+
+    pub(super) async fn dial_from_local_node(&self, node: &NodeGrant, address: &str) -> Result<TunnelIo, DialError> {
         let session = self.inner.nodes.sessions.read().get(node).cloned();
         let session = session.ok_or_else(|| {
             DialError::Unavailable(format!(
@@ -116,17 +147,24 @@ impl Hub {
     ///
     /// Returns an error if the agent is not connected, is too old, or does not run the API server.
     pub async fn dial_api_server(&self, cluster: &str, tenant: &str) -> Result<TunnelIo, DialError> {
+        let head = DialHead {
+            tenant: tenant.to_owned(),
+            ..DialHead::default()
+        };
+        match self.relay_for(cluster).await {
+            Some(relay) => relay.dial(&head).await,
+            None => self.dial_local_agent(cluster, &head).await,
+        }
+    }
+
+    pub(super) async fn dial_local_agent(&self, cluster: &str, head: &DialHead) -> Result<TunnelIo, DialError> {
         let session = self.session(cluster)?;
         if session.level < wire::RELAY_LEVEL {
             return Err(DialError::Failed(format!(
                 "the agent of cluster {cluster} does not support private nodes; upgrade it"
             )));
         }
-        let head = DialHead {
-            tenant: tenant.to_owned(),
-            ..DialHead::default()
-        };
-        relay::dial(&session.conn, &head, (relay::SERVER_TIMEOUT, &*self.inner.deps.clock)).await
+        relay::dial(&session.conn, head, (relay::SERVER_TIMEOUT, &*self.inner.deps.clock)).await
     }
 }
 
@@ -183,21 +221,18 @@ async fn serve(inner: &Arc<Inner>, conn: &Conn, claim: String) -> Result<(), Tun
         grant: authorize(inner, &**events, conn, &claim).await?,
         claim,
         conn: conn.clone(),
+        certificate,
         recheck: Notify::new(),
     });
     let _registration = Registration::new(inner, &session)?;
     let (clock, limit) = (&*inner.deps.clock, inner.settings.handshake_timeout);
-    let (writer, mut reader) = timeout(clock, limit, exchange_hello(inner, conn))
+    let (writer, reader) = timeout(clock, limit, exchange_hello(inner, conn))
         .await
         .map_err(TunnelError::deadline("a node's greeting"))??;
     tokio::select! {
         outcome = follow_authorization(inner, &**events, &session) => outcome,
-        outcome = write_control(inner, &certificate, writer) => outcome,
-        // A node sends nothing after its hello.
-        item = reader.next() => match item? {
-            Some(_) => Err(TunnelError::malformed("control stream", "an unexpected message")),
-            None => Ok(()),
-        },
+        outcome = write_control(inner, &session.certificate, writer) => outcome,
+        outcome = read_control(&session.certificate, reader) => outcome,
         outcome = accept(inner, events, &session) => outcome,
     }
 }
@@ -269,9 +304,29 @@ async fn exchange_hello(
     let mut writer = FrameWriter::new(send, conn.peer());
     reader.message(&[Kind::Hello]).await?;
     let version = inner.version.clone();
-    wire::put(Kind::Welcome, &Welcome { version }, writer.buffer())?;
+    wire::put(
+        Kind::Welcome,
+        &Welcome {
+            version,
+            wants_ca_generation: true,
+        },
+        writer.buffer(),
+    )?;
     writer.flush().await?;
     Ok((writer, reader))
+}
+
+/// Reads the control stream. After its hello, a node sends only the generation of its CA bundle.
+async fn read_control(certificate: &AgentCertificate, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
+    loop {
+        match reader.next().await? {
+            Some(frame::Item::Message(Kind::CaGeneration, bytes)) => certificate.record_ca_generation(bytes)?,
+            Some(_) => return Err(TunnelError::malformed("control stream", "an unexpected message")),
+            None => return Ok(()),
+        }
+        // A flood of these messages must not keep other tasks from running.
+        tokio::task::yield_now().await;
+    }
 }
 
 /// Sends the list of servers, renewed certificates and the drain notice.

@@ -76,7 +76,13 @@ pub(super) async fn run(hub: &Arc<Inner>, conn: Conn, protocol: Protocol, cluste
         reports: Semaphore::new(REPORTS_MAX),
     });
     hub.register(&session)?;
-    tracing::info!(cluster = session.info.cluster, protocol = protocol.name(), remote = %session.info.remote, "agent connected");
+    tracing::info!(
+        cluster = session.info.cluster,
+        protocol = protocol.name(),
+        transport = session.conn.transport().name(),
+        remote = %session.info.remote,
+        "agent connected"
+    );
     let ended = serve(hub, &session, control).await;
     hub.unregister(&session, &ended);
     tracing::info!(
@@ -157,6 +163,7 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
         Kind::Welcome,
         &Welcome {
             version: hub.version.clone(),
+            wants_ca_generation: true,
         },
         writer.buffer(),
     )?;
@@ -239,7 +246,7 @@ async fn serve(hub: &Arc<Inner>, session: &Arc<Session>, (writer, reader): Contr
     let work = async {
         let outcome = tokio::select! {
             outcome = write_control(hub, session, writer) => outcome,
-            outcome = read_control(reader) => outcome,
+            outcome = read_control(session, reader) => outcome,
             outcome = accept(hub, session) => outcome,
             () = session.conn.relieve_backlogs(&*hub.deps.clock), if session.protocol == Protocol::Control => Ok(()),
         };
@@ -321,12 +328,13 @@ async fn expired(timer: &mut Option<BoxFuture<'static, ()>>) {
     }
 }
 
-/// Reads the control stream. The agent sends only pings, so this mainly detects the stream's end.
-async fn read_control(mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
+/// Reads the control stream. The agent sends only pings and the generation of its CA bundle.
+async fn read_control(session: &Session, mut reader: FrameReader<QuicRecv>) -> Result<(), TunnelError> {
     loop {
         match reader.next().await? {
             Some(frame::Item::Message(Kind::Ping, _)) => {}
-            Some(_) => return Err(TunnelError::malformed("control stream", "only pings are allowed")),
+            Some(frame::Item::Message(Kind::CaGeneration, bytes)) => session.certificate.record_ca_generation(bytes)?,
+            Some(_) => return Err(TunnelError::malformed("control stream", "an unexpected message")),
             None => return Ok(()),
         }
     }

@@ -21,9 +21,8 @@ fn megabytes(count: u64, taken: Arc<AtomicU64>) -> Body {
     StreamBody::new(chunks).boxed_unsync()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_carry_bodies_and_trailers() {
-    let fixture = Fixture::new();
+async fn requests_carry_bodies_and_trailers(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let handler: Handler = Box::new(|head, body| {
         Box::pin(async move {
@@ -66,9 +65,8 @@ async fn requests_carry_bodies_and_trailers() {
     assert!(matches!(unknown, TunnelError::NotConnected { .. }) && unknown.certainly_not_delivered());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_reader_blocks_only_its_own_stream() {
-    let fixture = Fixture::new();
+async fn slow_reader_blocks_only_its_own_stream(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let taken = Arc::new(AtomicU64::new(0));
     let counted = Arc::clone(&taken);
@@ -108,9 +106,8 @@ async fn slow_reader_blocks_only_its_own_stream() {
     assert_eq!(got, 64 * MIB);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unread_responses_do_not_block_the_connection() {
-    let fixture = Fixture::new();
+async fn unread_responses_do_not_block_the_connection(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let handler: Handler = Box::new(|_, _| Box::pin(async { Response::new(megabytes(8, Arc::default())) }));
     let _agent = fixture.agent("eu", &[("s1", server.address)], handler);
@@ -130,9 +127,8 @@ async fn unread_responses_do_not_block_the_connection() {
     assert_eq!(late.unwrap().to_bytes().len(), 8 * MIB);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_bodies_are_streamed() {
-    let fixture = Fixture::new();
+async fn request_bodies_are_streamed(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let _agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
@@ -151,9 +147,8 @@ async fn request_bodies_are_streamed() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn upgraded_connections_are_bidirectional_and_half_close() {
-    let fixture = Fixture::new();
+async fn upgraded_connections_are_bidirectional_and_half_close(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let _agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
@@ -230,9 +225,8 @@ fn breaking(events_in: mpsc::Sender<String>, when: Arc<Notify>) -> Handler {
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn aborts_and_cancellations_reach_the_peer() {
-    let fixture = Fixture::new();
+async fn aborts_and_cancellations_reach_the_peer(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let (events_in, mut events) = mpsc::channel(4096);
     // A reset may overtake earlier data, so fail the body only after that data has been read.
@@ -274,9 +268,8 @@ async fn aborts_and_cancellations_reach_the_peer() {
     expect("ended /never").await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn oversized_head_is_rejected_before_it_is_sent() {
-    let fixture = Fixture::new();
+async fn oversized_head_is_rejected_before_it_is_sent(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let _agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
@@ -286,4 +279,14 @@ async fn oversized_head_is_rejected_before_it_is_sent() {
     };
     let error = server.hub.request("eu", big, empty_body()).await.unwrap_err();
     assert!(matches!(error, TunnelError::TooLarge { .. }), "{error}");
+}
+
+over_both_transports! {
+    requests_carry_bodies_and_trailers,
+    slow_reader_blocks_only_its_own_stream,
+    unread_responses_do_not_block_the_connection,
+    request_bodies_are_streamed,
+    upgraded_connections_are_bidirectional_and_half_close,
+    aborts_and_cancellations_reach_the_peer,
+    oversized_head_is_rejected_before_it_is_sent,
 }

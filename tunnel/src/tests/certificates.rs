@@ -59,9 +59,8 @@ fn expired_agent(fixture: &Fixture, cluster: &str, hours: i64) -> Credentials {
     credentials
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn recently_expired_certificate_is_renewed_with_the_same_name_and_key() {
-    let fixture = Fixture::new();
+async fn recently_expired_certificate_is_renewed_with_the_same_name_and_key(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = renewing_server(&fixture);
     let old = expired_agent(&fixture, "eu", 2);
     server.hub.set_agent_keys([("eu".to_owned(), key_of(&old))].into());
@@ -77,9 +76,8 @@ async fn recently_expired_certificate_is_renewed_with_the_same_name_and_key() {
     assert!(cert_expiry(&new).unwrap() > SystemClock::new().wall());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forged_revoked_and_long_expired_agents_get_no_session_and_no_certificate() {
-    let fixture = Fixture::new();
+async fn forged_revoked_and_long_expired_agents_get_no_session_and_no_certificate(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = renewing_server(&fixture);
     let (real, stale) = (fixture.pki.agent("eu").unwrap(), expired_agent(&fixture, "stale", 25));
     let keys = [
@@ -101,23 +99,24 @@ async fn forged_revoked_and_long_expired_agents_get_no_session_and_no_certificat
     assert!(server.hub.sessions().is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agent_disconnects_from_a_server_with_another_key_and_ignores_a_removed_one() {
-    let fixture = Fixture::new();
+async fn agent_disconnects_from_a_server_with_another_key_and_ignores_a_removed_one(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (impostor, removed) = (fixture.server("s1"), fixture.server("s2"));
     let agent = fixture.agent("eu", &[("s1", impostor.address), ("s2", removed.address)], echo());
     agent.connected(4).await;
     removed.wait_for_agents(&["eu"]).await;
     let servers = Servers {
-        all: vec![ServerAddress {
-            name: "s1".into(),
-            address: impostor.address.to_string(),
-        }],
         keys: [("s1".to_owned(), key_of(&fixture.pki.server("s1").unwrap()))].into(),
-        ..Servers::default()
+        ..fixture.servers(&[("s1", impostor.address)])
     };
     agent.dialer.set_servers(servers).unwrap();
     assert!(removed.hub.request("eu", request("/"), empty_body()).await.is_err());
     agent.connected(0).await;
     impostor.wait_for_agents(&[]).await;
+}
+
+over_both_transports! {
+    recently_expired_certificate_is_renewed_with_the_same_name_and_key,
+    forged_revoked_and_long_expired_agents_get_no_session_and_no_certificate,
+    agent_disconnects_from_a_server_with_another_key_and_ignores_a_removed_one,
 }

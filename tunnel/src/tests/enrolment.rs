@@ -67,11 +67,10 @@ fn clock() -> SharedClock {
     SystemClock::shared()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_enrols_exactly_one_agent() {
-    let fixture = Fixture::new();
+async fn token_enrols_exactly_one_agent(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (server, token) = enrolling(&fixture);
-    let address = server.address.to_string();
+    let address = server.dial_address.clone();
     let (key, _) = pki::generate_csr("x").unwrap();
     let enrolled = soon("enrolment", enrol(&address, &token, &key, &fixture.settings, &clock()))
         .await
@@ -95,14 +94,13 @@ async fn token_enrols_exactly_one_agent() {
     assert!(matches!(error, TunnelError::EnrolmentRefused { .. }), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn token_is_not_sent_to_a_server_of_another_ca() {
-    let fixture = Fixture::new();
+async fn token_is_not_sent_to_a_server_of_another_ca(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (server, token) = enrolling(&fixture);
     let other = pki::sha256_hex(&TestPki::new(SystemClock::new().wall()).unwrap().ca().unwrap());
     let wrong = EnrolmentToken::compose(token.id(), token.secret(), &other).unwrap();
     let (key, _) = pki::generate_csr("x").unwrap();
-    let address = server.address.to_string();
+    let address = server.dial_address.clone();
     let error = soon("refusal", enrol(&address, &wrong, &key, &fixture.settings, &clock()))
         .await
         .unwrap_err();
@@ -113,11 +111,10 @@ async fn token_is_not_sent_to_a_server_of_another_ca() {
         .unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn client_without_certificate_can_only_enrol() {
-    let fixture = Fixture::new();
+async fn client_without_certificate_can_only_enrol(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (server, token) = enrolling(&fixture);
-    let address = server.address.to_string();
+    let address = server.dial_address.clone();
     let conn = connect_to_enrol(&address, token.ca_pin(), &fixture.settings)
         .await
         .unwrap();
@@ -127,7 +124,7 @@ async fn client_without_certificate_can_only_enrol() {
     tokio::io::AsyncWriteExt::write_all(&mut send, &hello).await.unwrap();
     soon("end", conn.closed()).await;
     for protocol in [Protocol::Control, Protocol::Store] {
-        let trust = ServerTrust::Authority(ChainVerifier::new(&fixture.pki.ca().unwrap()).unwrap());
+        let trust = ServerTrust::Authority(ChainVerifier::new(&fixture.pki.agent("eu").unwrap().ca).unwrap());
         let conn = connect_without_certificate(&address, trust, protocol, &fixture.settings)
             .await
             .unwrap();
@@ -141,9 +138,8 @@ async fn client_without_certificate_can_only_enrol() {
     assert!(server.hub.sessions().is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_enrols_and_accepts_only_its_own_name() {
-    let fixture = Fixture::new();
+async fn server_enrols_and_accepts_only_its_own_name(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (clock, limit) = (clock(), fixture.settings.handshake_timeout);
     let (key, _) = pki::generate_csr("x").unwrap();
     let newcomer = JoiningServer {
@@ -151,7 +147,7 @@ async fn server_enrols_and_accepts_only_its_own_name() {
         description: Bytes::from_static(b"me"),
     };
     let (server, token) = issuing(&fixture, "hanse://server/us-1");
-    let address = server.address.to_string();
+    let address = server.dial_address.clone();
     let joining = join(&address, &token, &key, &newcomer, &fixture.settings, (limit, &clock));
     let admitted = soon("place", joining).await.unwrap();
     assert_eq!(
@@ -162,13 +158,20 @@ async fn server_enrols_and_accepts_only_its_own_name() {
     assert_eq!(credentials.identity().unwrap(), Identity::Server("us-1".into()));
     for uri in ["hanse://server/us-2", "hanse://agent/us-1"] {
         let (server, token) = issuing(&fixture, uri);
-        let address = server.address.to_string();
+        let address = server.dial_address.clone();
         let joining = join(&address, &token, &key, &newcomer, &fixture.settings, (limit, &clock));
         let error = soon("place", joining).await.unwrap_err();
         assert!(matches!(error, TunnelError::Identity { .. }), "{uri}: {error}");
     }
     let (server, token) = issuing(&fixture, "hanse://server/us");
-    let address = server.address.to_string();
+    let address = server.dial_address.clone();
     let error = soon("enrolment", enrol(&address, &token, &key, &fixture.settings, &clock)).await;
     assert!(matches!(error, Err(TunnelError::Identity { .. })), "{error:?}");
+}
+
+over_both_transports! {
+    token_enrols_exactly_one_agent,
+    token_is_not_sent_to_a_server_of_another_ca,
+    client_without_certificate_can_only_enrol,
+    server_enrols_and_accepts_only_its_own_name,
 }

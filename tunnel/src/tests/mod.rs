@@ -1,9 +1,32 @@
-//! Tests of the hub and the dialer over real QUIC on loopback.
+//! Tests of the hub and the dialer over real sockets on loopback.
+//!
+//! The tests in `over_both_transports!` are the conformance suite of the transports. `fallback` covers the changes
+//! between them.
+
+/// Runs each of these functions as `quic::NAME` and as `tcp::NAME`.
+macro_rules! over_both_transports {
+    ($($test:ident,)*) => {
+        over_both_transports!(@ quic, Quic, $($test)*);
+        over_both_transports!(@ tcp, Tcp, $($test)*);
+    };
+    (@ $module:ident, $transport:ident, $($test:ident)*) => {
+        mod $module {
+            $(
+                #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                async fn $test() {
+                    super::$test(crate::interface::Transport::$transport).await;
+                }
+            )*
+        }
+    };
+}
 
 mod bodies;
 mod certificates;
 mod enrolment;
+mod fallback;
 mod nodes;
+mod peers;
 mod relay;
 mod sessions;
 mod store;
@@ -13,8 +36,8 @@ use crate::error::TunnelError;
 use crate::hub::{Hub, HubConfig, TunnelDeps};
 use crate::identity::Credentials;
 use crate::interface::{
-    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, TunnelIo, UpgradeOutcome, empty_body,
-    full_body,
+    AgentEvents, AgentHub, Body, EnrolledAgent, EnrolledServer, ServerEvents, Transport, TunnelIo, UpgradeOutcome,
+    empty_body, full_body,
 };
 use crate::settings::Settings;
 use crate::testing::TestPki;
@@ -117,6 +140,8 @@ impl ServerEvents for TestServer {
 
 /// A whole installation in one process.
 struct Fixture {
+    /// The only transport whose addresses agents are given.
+    transport: Transport,
     pki: TestPki,
     settings: Settings,
     reports: mpsc::Receiver<(String, String, Bytes)>,
@@ -126,7 +151,10 @@ struct Fixture {
 /// A server with its own supervisor, so that it can be shut down independently.
 struct ServerHandle {
     hub: Hub,
+    /// Address for the fixture's transport.
     address: SocketAddr,
+    /// The same address as a connector takes it.
+    dial_address: String,
     supervisor: Supervisor,
 }
 
@@ -165,13 +193,19 @@ fn echo_store(name: &str) -> StoreHandler {
 
 impl Fixture {
     fn new() -> Self {
+        Self::over(Transport::Quic)
+    }
+
+    fn over(transport: Transport) -> Self {
         let (reports_in, reports) = mpsc::channel(4096);
         let settings = Settings {
             backoff: (Duration::from_millis(20), Duration::from_millis(200)),
             drain_grace: Duration::from_millis(500),
+            tcp_delay: Duration::from_millis(20),
             ..Settings::default()
         };
         Self {
+            transport,
             pki: TestPki::new(SystemClock::new().wall()).unwrap(),
             settings,
             reports,
@@ -199,16 +233,25 @@ impl Fixture {
         events: Arc<dyn ServerEvents>,
     ) -> Result<ServerHandle, TunnelError> {
         let settings = self.settings.clone();
+        let gateway = (self.transport == Transport::Tcp).then(|| std::net::TcpListener::bind(listen));
+        let gateway = gateway.transpose().map_err(|source| TunnelError::Bind {
+            address: listen.to_string(),
+            source,
+        })?;
         let config = HubConfig {
-            listen,
+            listen: if gateway.is_some() { any_port() } else { listen },
             credentials,
             version: "v-test".into(),
             settings,
             cpu_isolation: CpuIsolation::start(SystemClock::shared()).unwrap(),
         };
         let hub = Hub::start(config, deps(&supervisor), events)?;
-        let address = hub.local_addr()?;
+        let (scheme, address) = match gateway {
+            Some(listener) => ("https://", serve_gateway(listener, hub.clone(), &supervisor)),
+            None => ("", hub.local_addr()?),
+        };
         Ok(ServerHandle {
+            dial_address: format!("{scheme}{address}"),
             hub,
             address,
             supervisor,
@@ -254,22 +297,31 @@ impl Fixture {
     }
 
     fn agent_with(&self, credentials: Credentials, servers: &[(&str, SocketAddr)], handler: Handler) -> AgentHandle {
+        self.agent_of(credentials, self.servers(servers), handler)
+    }
+
+    /// Returns a list of servers, of which the first is preferred.
+    fn servers(&self, addresses: &[(&str, SocketAddr)]) -> Servers {
+        let mut servers = Servers::default();
+        for (name, address) in addresses {
+            let (name, mut address) = ((*name).to_owned(), address.to_string());
+            if self.transport == Transport::Tcp {
+                servers.gateways.insert(name.clone(), std::mem::take(&mut address));
+            }
+            servers.all.push(ServerAddress { name, address });
+        }
+        servers
+            .preferred
+            .extend(servers.all.first().map(|server| server.name.clone()));
+        servers
+    }
+
+    fn agent_of(&self, credentials: Credentials, servers: Servers, handler: Handler) -> AgentHandle {
         let supervisor = Supervisor::default();
         let (intents_in, intents) = mpsc::channel(4096);
         let (members_in, members) = mpsc::channel(16);
-        let servers: Vec<ServerAddress> = servers
-            .iter()
-            .map(|(name, address)| ServerAddress {
-                name: (*name).to_owned(),
-                address: address.to_string(),
-            })
-            .collect();
         let config = DialerConfig {
-            servers: Servers {
-                preferred: servers.first().map(|server| server.name.clone()).into_iter().collect(),
-                all: servers,
-                ..Servers::default()
-            },
+            servers,
             credentials,
             version: "v-agent".into(),
             store: true,
@@ -289,6 +341,27 @@ impl Fixture {
             members,
         }
     }
+}
+
+/// Passes connections to `hub` as the gateway does, and returns the listener's address.
+fn serve_gateway(listener: std::net::TcpListener, hub: Hub, supervisor: &Supervisor) -> SocketAddr {
+    listener.set_nonblocking(true).unwrap();
+    let listener = tokio::net::TcpListener::from_std(listener).unwrap();
+    let address = listener.local_addr().unwrap();
+    let stop = supervisor
+        .shutdown_token()
+        .phase(hanse_runtime::shutdown::Phase::Refuse);
+    tokio::spawn(stop.run_until_cancelled_owned(async move {
+        while let Ok((stream, client)) = listener.accept().await {
+            let hub = hub.clone();
+            tokio::spawn(async move {
+                stream.set_nodelay(true)?;
+                let acceptor = tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
+                hub.accept_tcp(acceptor.await?, client.ip()).await
+            });
+        }
+    }));
+    address
 }
 
 fn any_port() -> SocketAddr {

@@ -81,12 +81,11 @@ struct RawPeer {
     conn: Conn,
     writer: FrameWriter<QuicSend>,
     reader: FrameReader<QuicRecv>,
-    _connector: Connector,
 }
 
 impl Setup {
-    fn new() -> Self {
-        let fixture = Fixture::new();
+    fn new(transport: Transport) -> Self {
+        let fixture = Fixture::over(transport);
         let (server, nodes) = (fixture.server("s1"), Arc::new(Nodes::default()));
         let node = fixture.pki.node("eu").unwrap();
         let key = cert_key_sha256(&node.chain[0]).unwrap();
@@ -103,7 +102,7 @@ impl Setup {
     /// Connects and greets. Fails with the code with which the server closed the connection.
     async fn greet(&self, credentials: &Credentials, protocol: Protocol, level: u32) -> Result<RawPeer, Option<Code>> {
         let connector = Connector::new(credentials, &self.fixture.settings, None).unwrap();
-        let address = self.server.address.to_string();
+        let address = self.server.dial_address.clone();
         let conn = soon("connect", connector.connect("s1", &address, protocol)).await;
         let conn = conn.unwrap();
         let exchange = async {
@@ -122,12 +121,7 @@ impl Setup {
         let Ok((writer, reader)) = soon("hello", exchange).await else {
             return Err(soon("close", conn.closed()).await.code);
         };
-        Ok(RawPeer {
-            conn,
-            writer,
-            reader,
-            _connector: connector,
-        })
+        Ok(RawPeer { conn, writer, reader })
     }
 
     async fn raw_node(&self) -> RawPeer {
@@ -148,9 +142,8 @@ async fn assert_echoes(io: &mut TunnelIo) {
     assert_eq!(&reply, b"ping");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_protocol_accepts_only_its_own_identity_and_key() {
-    let setup = Setup::new();
+async fn each_protocol_accepts_only_its_own_identity_and_key(transport: Transport) {
+    let setup = Setup::new(transport);
     let (agent, forged) = (setup.fixture.pki.agent("eu"), setup.fixture.pki.node("eu"));
     for (credentials, protocol, want) in [
         (&setup.node, Protocol::Control, Code::PolicyDenied),
@@ -167,9 +160,8 @@ async fn each_protocol_accepts_only_its_own_identity_and_key() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_cannot_call_the_store_report_or_pose_as_an_agent() {
-    let mut setup = Setup::new();
+async fn node_cannot_call_the_store_report_or_pose_as_an_agent(transport: Transport) {
+    let mut setup = Setup::new(transport);
     let mut node = setup.raw_node().await;
     let mut frames = [(); 3].map(|()| bytes::BytesMut::new());
     store_call("KV/Range").put(&mut frames[0]).unwrap();
@@ -193,9 +185,8 @@ async fn node_cannot_call_the_store_report_or_pose_as_an_agent() {
     assert_eq!(soon("close", node.conn.closed()).await.code, Some(Code::Malformed));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_cannot_choose_its_destination() {
-    let setup = Setup::new();
+async fn node_cannot_choose_its_destination(transport: Transport) {
+    let setup = Setup::new(transport);
     let node = setup.raw_node().await;
     let head = DialHead {
         tenant: "t2".into(),
@@ -206,9 +197,8 @@ async fn node_cannot_choose_its_destination() {
     assert_echoes(&mut node.dial(&DialHead::default()).await.unwrap()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_of_a_node_are_limited() {
-    let setup = Setup::new();
+async fn connections_of_a_node_are_limited(transport: Transport) {
+    let setup = Setup::new(transport);
     let (node, head) = (setup.raw_node().await, DialHead::default());
     let mut open = Vec::new();
     for _ in 0..NODE_STREAMS_MAX {
@@ -220,9 +210,8 @@ async fn connections_of_a_node_are_limited() {
     soon("a free stream", async { while node.dial(&head).await.is_err() {} }).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn session_and_its_connections_end_with_the_credential() {
-    let setup = Setup::new();
+async fn session_and_its_connections_end_with_the_credential(transport: Transport) {
+    let setup = Setup::new(transport);
     let node = setup.raw_node().await;
     let mut io = node.dial(&DialHead::default()).await.unwrap();
     setup.server.hub.recheck_nodes(None);
@@ -234,18 +223,16 @@ async fn session_and_its_connections_end_with_the_credential() {
     assert_eq!(setup.server.hub.node_count(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newest_session_of_a_node_wins() {
-    let setup = Setup::new();
+async fn newest_session_of_a_node_wins(transport: Transport) {
+    let setup = Setup::new(transport);
     let (older, newer) = (setup.raw_node().await, setup.raw_node().await);
     assert_eq!(soon("close", older.conn.closed()).await.code, Some(Code::Superseded));
     assert_echoes(&mut newer.dial(&DialHead::default()).await.unwrap()).await;
     assert_eq!(setup.server.hub.node_count(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn error_of_a_node_cannot_forge_a_line() {
-    let setup = Setup::new();
+async fn error_of_a_node_cannot_forge_a_line(transport: Transport) {
+    let setup = Setup::new(transport);
     let node = setup.raw_node().await;
     let respond = async {
         let ((mut send, recv), _guard) = node.conn.accept(0).await.unwrap();
@@ -260,9 +247,8 @@ async fn error_of_a_node_cannot_forge_a_line() {
     assert_eq!(outcome.unwrap_err(), DialError::Failed("a  b".into()));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_agent_keeps_its_session_and_is_not_asked_to_relay() {
-    let setup = Setup::new();
+async fn old_agent_keeps_its_session_and_is_not_asked_to_relay(transport: Transport) {
+    let setup = Setup::new(transport);
     let credentials = setup.fixture.pki.agent("eu").unwrap();
     let agent = setup.greet(&credentials, Protocol::Control, wire::RELAY_LEVEL - 1);
     let agent = agent.await.unwrap();
@@ -272,9 +258,8 @@ async fn old_agent_keeps_its_session_and_is_not_asked_to_relay() {
     assert!(!agent.conn.is_closed());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agent_tries_the_next_server_and_still_reports_with_many_connections_open() {
-    let mut setup = Setup::new();
+async fn agent_tries_the_next_server_and_still_reports_with_many_connections_open(transport: Transport) {
+    let mut setup = Setup::new(transport);
     // The preferred server does not serve nodes.
     let starting = setup.fixture.server("s0");
     let servers = [("s0", starting.address), ("s1", setup.server.address)];
@@ -291,4 +276,16 @@ async fn agent_tries_the_next_server_and_still_reports_with_many_connections_ope
     for io in &mut open {
         assert_echoes(io).await;
     }
+}
+
+over_both_transports! {
+    each_protocol_accepts_only_its_own_identity_and_key,
+    node_cannot_call_the_store_report_or_pose_as_an_agent,
+    node_cannot_choose_its_destination,
+    connections_of_a_node_are_limited,
+    session_and_its_connections_end_with_the_credential,
+    newest_session_of_a_node_wins,
+    error_of_a_node_cannot_forge_a_line,
+    old_agent_keeps_its_session_and_is_not_asked_to_relay,
+    agent_tries_the_next_server_and_still_reports_with_many_connections_open,
 }

@@ -1,10 +1,11 @@
-//! A UDP relay that can be cut, to simulate a server whose host loses power.
+//! A UDP or TCP relay that can be cut, to simulate a server whose host loses power.
 
+use crate::interface::Transport;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use tokio::net::UdpSocket;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 
 pub(super) struct Relay {
@@ -14,6 +15,21 @@ pub(super) struct Relay {
 }
 
 impl Relay {
+    pub(super) async fn over(transport: Transport, server: SocketAddr) -> Self {
+        if transport == Transport::Quic {
+            return Self::to(server).await;
+        }
+        let front = TcpListener::bind(super::any_port()).await.unwrap();
+        let address = front.local_addr().unwrap();
+        let (target, current) = watch::channel(Some(server));
+        let task = tokio::spawn(async move {
+            while let Ok((client, _)) = front.accept().await {
+                tokio::spawn(forward_stream(client, current.clone()));
+            }
+        });
+        Self { address, target, task }
+    }
+
     pub(super) async fn to(server: SocketAddr) -> Self {
         let front = Arc::new(UdpSocket::bind(super::any_port()).await.unwrap());
         let address = front.local_addr().unwrap();
@@ -27,7 +43,7 @@ impl Relay {
         self.target.send_replace(None);
     }
 
-    /// Forwards all datagrams to `server` from now on.
+    /// Forwards all datagrams to `server` from now on. Existing TCP connections are closed.
     pub(super) fn redirect_to(&self, server: SocketAddr) {
         self.target.send_replace(Some(server));
     }
@@ -37,6 +53,19 @@ impl Drop for Relay {
     fn drop(&mut self) {
         self.task.abort();
     }
+}
+
+async fn forward_stream(mut client: TcpStream, mut target: watch::Receiver<Option<SocketAddr>>) -> Option<()> {
+    let server = (*target.wait_for(Option::is_some).await.ok()?)?;
+    let mut server = TcpStream::connect(server).await.ok()?;
+    client.set_nodelay(true).and(server.set_nodelay(true)).ok()?;
+    tokio::select! {
+        biased;
+        _changed = target.changed() => {}
+        _ended = tokio::io::copy_bidirectional(&mut client, &mut server) => return None,
+    }
+    // A cut connection stays open and silent.
+    target.wait_for(Option::is_some).await.ok().map(drop)
 }
 
 async fn forward(front: Arc<UdpSocket>, target: watch::Receiver<Option<SocketAddr>>) {

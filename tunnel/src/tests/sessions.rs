@@ -7,11 +7,10 @@ use crate::identity::Protocol;
 use crate::quic::Connector;
 use http_body_util::BodyExt;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_and_mismatched_certificates_are_rejected() {
-    let fixture = Fixture::new();
+async fn foreign_and_mismatched_certificates_are_rejected(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
-    let address = server.address.to_string();
+    let address = server.dial_address.clone();
     let other = TestPki::new(SystemClock::new().wall()).unwrap();
     let ours = fixture.pki.agent("eu").unwrap();
     let theirs = other.agent("eu").unwrap();
@@ -45,9 +44,8 @@ async fn foreign_and_mismatched_certificates_are_rejected() {
     // Without a certificate, only enrolment is allowed: see `enrolment`.
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn newest_agent_session_replaces_older_ones() {
-    let fixture = Fixture::new();
+async fn newest_agent_session_replaces_older_ones(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let responding_with = |name: &'static str| -> Handler {
         Box::new(move |_, _| Box::pin(async move { Response::new(full_body(name)) }))
@@ -82,9 +80,8 @@ async fn newest_agent_session_replaces_older_ones() {
     new.connected(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocked_agent_is_disconnected_and_returns_when_it_is_unblocked() {
-    let fixture = Fixture::new();
+async fn blocked_agent_is_disconnected_and_returns_when_it_is_unblocked(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let _agents = ["eu", "us"].map(|cluster| fixture.agent(cluster, &[("s1", server.address)], echo()));
     server.wait_for_agents(&["eu", "us"]).await;
@@ -98,9 +95,8 @@ async fn blocked_agent_is_disconnected_and_returns_when_it_is_unblocked() {
     server.wait_for_agents(&["eu", "us"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn intents_reach_the_agent_and_the_latest_wins() {
-    let fixture = Fixture::new();
+async fn intents_reach_the_agent_and_the_latest_wins(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     assert!(!server.hub.send_intent("eu", Bytes::from_static(b"early")));
     let mut agent = fixture.agent("eu", &[("s1", server.address)], echo());
@@ -121,9 +117,8 @@ async fn intents_reach_the_agent_and_the_latest_wins() {
     assert!(seen <= 100, "{seen}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reports_go_to_the_preferred_server_and_else_to_another() {
-    let mut fixture = Fixture::new();
+async fn reports_go_to_the_preferred_server_and_else_to_another(transport: Transport) {
+    let mut fixture = Fixture::over(transport);
     let (one, two) = (fixture.server("s1"), fixture.server("s2"));
     let agent = fixture.agent("eu", &[("s1", one.address), ("s2", two.address)], echo());
     agent.connected(4).await;
@@ -146,9 +141,8 @@ async fn reports_go_to_the_preferred_server_and_else_to_another() {
     assert_eq!(got.2, "c");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_reconnect_after_a_clean_restart() {
-    let fixture = Fixture::new();
+async fn agents_reconnect_after_a_clean_restart(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
@@ -177,12 +171,11 @@ async fn agents_reconnect_after_a_clean_restart() {
     again.wait_for_agents(&[]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agents_reconnect_after_a_crash() {
-    let fixture = Fixture::new();
+async fn agents_reconnect_after_a_crash(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let credentials = fixture.pki.server("s1").unwrap();
     let server = fixture.server_of(credentials.clone());
-    let relay = Relay::to(server.address).await;
+    let relay = Relay::over(transport, server.address).await;
     let agent = fixture.agent("eu", &[("s1", relay.address)], echo());
     agent.connected(2).await;
     // The restarted server does not know the old connections, and sends stateless resets for them.
@@ -197,11 +190,10 @@ async fn agents_reconnect_after_a_crash() {
         .unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_to_an_unresponsive_agent_fails() {
-    let fixture = Fixture::new();
+async fn request_to_an_unresponsive_agent_fails(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
-    let relay = Relay::to(server.address).await;
+    let relay = Relay::over(transport, server.address).await;
     let agent = fixture.agent("eu", &[("s1", relay.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
@@ -221,9 +213,8 @@ async fn request_to_an_unresponsive_agent_fails() {
     assert!(error.certainly_not_delivered());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stream_limit_grows_with_use() {
-    let mut fixture = Fixture::new();
+async fn stream_limit_grows_with_use(transport: Transport) {
+    let mut fixture = Fixture::over(transport);
     fixture.settings.request_streams = 8;
     let server = fixture.server("s1");
     let (arrived_in, mut arrived) = mpsc::channel(4096);
@@ -247,13 +238,12 @@ async fn stream_limit_grows_with_use() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn session_is_closed_on_a_protocol_violation() {
-    let fixture = Fixture::new();
+async fn session_is_closed_on_a_protocol_violation(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();
     let conn = connector
-        .connect("s1", &server.address.to_string(), Protocol::Control)
+        .connect("s1", &server.dial_address, Protocol::Control)
         .await
         .unwrap();
     let (mut send, _recv) = conn.open(0).await.unwrap();
@@ -274,7 +264,7 @@ fn destination_id(packet: &[u8]) -> Option<&[u8]> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture::over(Transport::Quic);
     fixture.settings.dial_timeout = Duration::from_millis(300);
     let never = Duration::from_secs(600);
     fixture.settings.handshake_timeout = never;
@@ -295,30 +285,24 @@ async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
     agent.connected(2).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn agent_follows_changes_to_the_server_list() {
-    let fixture = Fixture::new();
+async fn agent_follows_changes_to_the_server_list(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (one, two) = (fixture.server("s1"), fixture.server("s2"));
     let mut agent = fixture.agent("eu", &[("s1", one.address)], echo());
     one.hub.set_members(Bytes::from_static(b"first"));
     assert_eq!(soon("list", agent.members.recv()).await.unwrap(), "first");
     one.hub.set_members(Bytes::from_static(b"second"));
     assert_eq!(soon("list", agent.members.recv()).await.unwrap(), "second");
-    let server = |name: &str, at: SocketAddr| ServerAddress {
-        name: name.to_owned(),
-        address: at.to_string(),
-    };
-    let follow = |all: Vec<ServerAddress>, rejected: Option<String>| {
+    let follow = |all: Vec<(&str, SocketAddr)>, rejected: Option<String>| {
         let revoked_keys = rejected.into_iter().collect();
         let servers = Servers {
-            all,
             revoked_keys,
-            ..Servers::default()
+            ..fixture.servers(&all)
         };
         agent.dialer.set_servers(servers)
     };
-    let (first, second) = (server("s1", one.address), server("s2", two.address));
-    follow(vec![first.clone(), second.clone()], None).unwrap();
+    let (first, second) = (("s1", one.address), ("s2", two.address));
+    follow(vec![first, second], None).unwrap();
     two.wait_for_agents(&["eu"]).await;
     follow(vec![second], None).unwrap();
     one.wait_for_agents(&[]).await;
@@ -332,19 +316,18 @@ async fn agent_follows_changes_to_the_server_list() {
     };
     let (own, stolen) = key("s3");
     let thief = fixture.server_of(own);
-    follow(vec![server("s3", thief.address)], Some(stolen)).unwrap();
+    follow(vec![("s3", thief.address)], Some(stolen)).unwrap();
     agent.connected(0).await;
     let connector = Connector::new(&fixture.pki.agent("eu").unwrap(), &fixture.settings, None).unwrap();
-    let address = thief.address.to_string();
+    let address = thief.dial_address.clone();
     // The server is reachable, and its certificate would otherwise be accepted.
     let conn = soon("thief", connector.connect("s3", &address, Protocol::Control)).await;
     assert!(conn.is_ok());
     assert!(thief.hub.sessions().is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revoked_agent_is_rejected_until_it_has_a_new_key() {
-    let fixture = Fixture::new();
+async fn revoked_agent_is_rejected_until_it_has_a_new_key(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server("s1");
     let (old, new) = (fixture.pki.agent("eu").unwrap(), fixture.pki.agent("eu").unwrap());
     let hash = |credentials: &Credentials| hanse_runtime::pki::cert_key_sha256(&credentials.chain[0]).unwrap();
@@ -366,4 +349,19 @@ async fn revoked_agent_is_rejected_until_it_has_a_new_key() {
     server.wait_for_agents(&["eu", "us"]).await;
     soon("good again", revoked.wait_for(|revoked| !*revoked)).await.unwrap();
     assert_eq!(bystander.dialer.connections().len(), 2, "other agents stay connected");
+}
+
+over_both_transports! {
+    foreign_and_mismatched_certificates_are_rejected,
+    newest_agent_session_replaces_older_ones,
+    blocked_agent_is_disconnected_and_returns_when_it_is_unblocked,
+    intents_reach_the_agent_and_the_latest_wins,
+    reports_go_to_the_preferred_server_and_else_to_another,
+    agents_reconnect_after_a_clean_restart,
+    agents_reconnect_after_a_crash,
+    request_to_an_unresponsive_agent_fails,
+    stream_limit_grows_with_use,
+    session_is_closed_on_a_protocol_violation,
+    agent_follows_changes_to_the_server_list,
+    revoked_agent_is_rejected_until_it_has_a_new_key,
 }

@@ -34,9 +34,8 @@ fn streaming(name: &'static str) -> StoreHandler {
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_run_both_ways_and_end_with_trailers() {
-    let fixture = Fixture::new();
+async fn streams_run_both_ways_and_end_with_trailers(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let server = fixture.server_at("s1", any_port(), streaming("s1"));
     let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     agent.connected(2).await;
@@ -67,9 +66,8 @@ async fn streams_run_both_ways_and_end_with_trailers() {
     assert!(response.frame().await.is_none());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_watches_can_be_open_concurrently() {
-    let mut fixture = Fixture::new();
+async fn many_watches_can_be_open_concurrently(transport: Transport) {
+    let mut fixture = Fixture::over(transport);
     fixture.settings.store_streams = 16;
     let server = fixture.server_at("s1", any_port(), streaming("s1"));
     let agent = fixture.agent("eu", &[("s1", server.address)], echo());
@@ -101,13 +99,13 @@ struct ThreeServers {
     agent: AgentHandle,
 }
 
-async fn three_servers() -> ThreeServers {
-    let fixture = Fixture::new();
+async fn three_servers(transport: Transport) -> ThreeServers {
+    let fixture = Fixture::over(transport);
     let names = ["s1", "s2", "s3"];
     let servers: Vec<ServerHandle> = names.iter().map(|name| fixture.server(name)).collect();
     let mut relays = Vec::new();
     for server in &servers {
-        relays.push(Relay::to(server.address).await);
+        relays.push(Relay::over(transport, server.address).await);
     }
     let addresses: Vec<_> = names
         .into_iter()
@@ -123,9 +121,8 @@ async fn three_servers() -> ThreeServers {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn calls_fail_over_when_a_server_is_unresponsive() {
-    let three = three_servers().await;
+async fn calls_fail_over_when_a_server_is_unresponsive(transport: Transport) {
+    let three = three_servers(transport).await;
     assert_eq!(call_store(&three.agent, READ).await.unwrap(), "s1");
     let watch_body = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, TunnelError>>()).boxed_unsync();
     let hanging = StoreHead {
@@ -158,9 +155,8 @@ async fn calls_fail_over_when_a_server_is_unresponsive() {
     assert_eq!(soon("read", call_store(&three.agent, READ)).await.unwrap(), "s1");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn draining_server_loses_no_call() {
-    let three = three_servers().await;
+async fn draining_server_loses_no_call(transport: Transport) {
+    let three = three_servers(transport).await;
     let (served_in, mut served) = mpsc::channel(4096);
     let dialer = three.agent.dialer.clone();
     let calling = tokio::spawn(async move {
@@ -190,9 +186,8 @@ async fn draining_server_loses_no_call() {
     soon("caller", calling).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn server_whose_store_is_unavailable_is_avoided() {
-    let fixture = Fixture::new();
+async fn server_whose_store_is_unavailable_is_avoided(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let cut_off: StoreHandler = Box::new(|_, _| {
         let response = Response::builder()
             .header("server", "s1")
@@ -216,9 +211,8 @@ async fn server_whose_store_is_unavailable_is_avoided() {
     assert_eq!(soon("read", call_store(&agent, READ)).await.unwrap(), "s2");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rejected_call_is_retried_on_the_next_server() {
-    let fixture = Fixture::new();
+async fn rejected_call_is_retried_on_the_next_server(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let behind: StoreHandler = Box::new(|_, _| {
         let error = TunnelError::NotDialed {
             peer: "s1".into(),
@@ -235,9 +229,8 @@ async fn rejected_call_is_retried_on_the_next_server() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_any_server_a_call_fails_as_undelivered() {
-    let mut fixture = Fixture::new();
+async fn without_any_server_a_call_fails_as_undelivered(transport: Transport) {
+    let mut fixture = Fixture::over(transport);
     fixture.settings.connect_timeout = Duration::from_millis(100);
     let unused_socket = std::net::UdpSocket::bind(any_port()).unwrap();
     let agent = fixture.agent("eu", &[("s1", unused_socket.local_addr().unwrap())], echo());
@@ -263,9 +256,8 @@ fn leaderless(name: &'static str, no_leader: &Arc<AtomicBool>, waiting_calls: &A
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaderless_server_is_avoided_unless_all_are_leaderless() {
-    let fixture = Fixture::new();
+async fn leaderless_server_is_avoided_unless_all_are_leaderless(transport: Transport) {
+    let fixture = Fixture::over(transport);
     let (one_leaderless, two_leaderless) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
     let waiting_calls = Arc::new(AtomicUsize::new(0));
     let one = fixture.server_at("s1", any_port(), leaderless("s1", &one_leaderless, &waiting_calls));
@@ -286,10 +278,9 @@ async fn leaderless_server_is_avoided_unless_all_are_leaderless() {
 }
 
 /// Servers detect their leader's death long before an agent considers its connection suspect.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn during_an_election_no_call_goes_to_the_dead_leader() {
+async fn during_an_election_no_call_goes_to_the_dead_leader(transport: Transport) {
     for elected in [true, false] {
-        let mut fixture = Fixture::new();
+        let mut fixture = Fixture::over(transport);
         if elected {
             // The calls must succeed because a new leader was elected, not because the old one timed out.
             fixture.settings.suspect_after = Duration::from_secs(600);
@@ -309,7 +300,7 @@ async fn during_an_election_no_call_goes_to_the_dead_leader() {
             fixture.server_at(name, any_port(), handler)
         };
         let (one, two, leader) = (electing("s1"), electing("s2"), fixture.server("s3"));
-        let relay = Relay::to(leader.address).await;
+        let relay = Relay::over(transport, leader.address).await;
         let servers = [("s1", one.address), ("s2", two.address), ("s3", relay.address)];
         let agent = fixture.agent("eu", &servers, echo());
         agent.connected(6).await;
@@ -320,4 +311,16 @@ async fn during_an_election_no_call_goes_to_the_dead_leader() {
             assert!(responses.is_ok(), "elected: {elected}, {methods:?}: {responses:?}");
         }
     }
+}
+
+over_both_transports! {
+    streams_run_both_ways_and_end_with_trailers,
+    many_watches_can_be_open_concurrently,
+    calls_fail_over_when_a_server_is_unresponsive,
+    draining_server_loses_no_call,
+    server_whose_store_is_unavailable_is_avoided,
+    rejected_call_is_retried_on_the_next_server,
+    without_any_server_a_call_fails_as_undelivered,
+    leaderless_server_is_avoided_unless_all_are_leaderless,
+    during_an_election_no_call_goes_to_the_dead_leader,
 }

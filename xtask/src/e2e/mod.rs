@@ -33,11 +33,13 @@ enum Suite {
     Chaos,
     /// Each checker of the chaos runs catches a bug that is planted in the real processes. Needs root
     Checkers,
+    /// The commands of the installation guides, and upgrades under load. Needs root
+    Install,
 }
 
 /// Runs the selected suites in order, and stops at the first that fails.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if matches!(options.suite, Some(Suite::Chaos | Suite::Checkers)) {
+    if matches!(options.suite, Some(Suite::Chaos | Suite::Checkers | Suite::Install)) {
         chaos::require_root()?;
     }
     tools::ensure_build_dependencies()?;
@@ -65,6 +67,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             }
             Suite::Chaos => run_chaos_module("e2e_chaos", name)?,
             Suite::Checkers => run_chaos_module("e2e_checkers", name)?,
+            Suite::Install => {
+                tools::packages::install_machine_packages()?;
+                tools::local_node::ensure()?;
+                crate::dist::package_dev()?;
+                run_chaos_module("e2e_install", name)?;
+            }
         }
     }
     Ok(())

@@ -38,7 +38,7 @@ const BANNED: &[(&str, &str)] = &[
     ("#[ignore", "make the test run, move it to an e2e suite, or delete it"),
 ];
 
-/// Libraries that only one file may use, so that they can be replaced there.
+/// Libraries that only one module and its children may use, so that they can be replaced there.
 const SINGLE_USE: &[(&str, &str)] = &[
     ("rocksdb", "state/src/engine/rocks.rs"),
     ("quinn", "tunnel/src/quic.rs"),
@@ -83,7 +83,7 @@ pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
             add(line, "runtime-only", format!("`{name}`: {remedy}"));
         }
         for (library, owner) in SINGLE_USE {
-            if file != Path::new(owner) && uses_library(text, library) {
+            if !file.with_extension("").starts_with(owner.trim_end_matches(".rs")) && uses_library(text, library) {
                 add(
                     line,
                     "single-use",

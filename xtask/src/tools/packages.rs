@@ -59,6 +59,11 @@ const TEST_PACKAGES: &[Requirement] = &[
         package: "chromium-headless-shell",
         present: || on_path("chromium-headless-shell").is_some(),
     },
+    Requirement {
+        name: "systemd-analyze",
+        package: "systemd",
+        present: || on_path("systemd-analyze").is_some(),
+    },
     NPM,
 ];
 
@@ -68,6 +73,25 @@ const CHAOS_PACKAGES: &[Requirement] = &[Requirement {
     package: "iproute2",
     present: || on_path("ip").is_some() || Path::new("/usr/sbin/ip").is_file(),
 }];
+
+/// Packages that the simulated machines of the `install` suite need.
+const MACHINE_PACKAGES: &[Requirement] = &[
+    Requirement {
+        name: "systemd",
+        package: "systemd",
+        present: || Path::new("/lib/systemd/systemd").is_file(),
+    },
+    Requirement {
+        name: "haproxy",
+        package: "haproxy",
+        present: || Path::new("/usr/sbin/haproxy").is_file(),
+    },
+    Requirement {
+        name: "curl",
+        package: "curl",
+        present: || Path::new("/usr/bin/curl").is_file(),
+    },
+];
 
 const NPM: Requirement = Requirement {
     name: "npm",
@@ -88,6 +112,11 @@ pub(super) fn install_test_packages() -> Result<()> {
 /// Installs the missing packages that chaos runs need.
 pub(crate) fn install_chaos_packages() -> Result<()> {
     install_all("chaos packages", CHAOS_PACKAGES)
+}
+
+/// Installs the missing packages that simulated machines need.
+pub(crate) fn install_machine_packages() -> Result<()> {
+    install_all("machine packages", MACHINE_PACKAGES)
 }
 
 /// Installs the system's npm if there is none.

@@ -49,8 +49,8 @@ impl ProcessRuntime {
 
 #[async_trait]
 impl TenantRuntime for ProcessRuntime {
-    fn versions(&self) -> &KubernetesVersions {
-        self.releases.versions()
+    fn versions(&self) -> Option<&KubernetesVersions> {
+        Some(self.releases.versions())
     }
 
     async fn list(&self) -> Result<Vec<String>, AgentError> {

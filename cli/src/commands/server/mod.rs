@@ -2,7 +2,11 @@
 
 mod admin_key;
 mod etcd_cert;
+mod init;
 mod join;
+mod pod;
+mod recover;
+mod setup;
 
 use super::block_on;
 use crate::app::App;
@@ -23,6 +27,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{REGIONS, SERVERS};
 use hanse_api::name::check_label;
 use hanse_runtime::supervisor::error_chain;
+use init::InitArgs;
 use join::JoinArgs;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -49,6 +54,10 @@ pub(crate) struct ServerArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServerCommand {
+    /// Create an installation: its CA, keys, first server and first administrator (run once, on the first host)
+    Init(InitArgs),
+    /// Join an installation as a new server, with a one-time token (run on the new host)
+    Join(JoinArgs),
     /// List servers and their status
     #[command(visible_alias = "ls")]
     List(OutputArgs),
@@ -65,8 +74,9 @@ pub(crate) enum ServerCommand {
     },
     /// Issue a one-day client certificate for etcdctl access to a tenant cluster's store (run on a server's host)
     EtcdCert(EtcdCertArgs),
-    /// Join an installation as a new server, and write its key, certificate and configuration (run on the new host)
-    Join(JoinArgs),
+    /// Initialize or join if necessary, and run the server (the command of the Helm chart)
+    #[command(hide = true)]
+    Pod(pod::PodArgs),
     /// Change the peer address of a server (update its configuration to match)
     Update {
         /// Name or ID of the server
@@ -80,6 +90,11 @@ pub(crate) enum ServerCommand {
     LeaderPreference(LeaderPreferenceArgs),
     /// Permanently remove a server (rejected if too few servers would remain)
     Remove(RemoveArgs),
+    /// Make a stopped server the only member, after a majority was lost permanently (run on its host)
+    ///
+    /// Writes that this server has not received are lost, and all other servers are locked out. Read "Recover from the
+    /// loss of a majority" in docs/guides/runbook.md first.
+    Recover(recover::RecoverArgs),
     /// Replace the tenant keys that removed servers know (restarts tenants' API servers and invalidates their tokens)
     RotateKeys,
 }
@@ -155,13 +170,16 @@ async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<Pat
         } => token(app, region, *ttl, output.output).await.map(|()| None),
         ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
         ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
-        ServerCommand::Join(args) => join::join(app, args).await,
+        ServerCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),
+        ServerCommand::Join(args) => Ok(args.setup.start.then_some(join::join(app, args).await?)),
+        ServerCommand::Pod(args) => pod::prepare(app, args).await,
         ServerCommand::Update {
             name_or_id,
             peer_address,
         } => update_peer_address(app, name_or_id, peer_address).await.map(|()| None),
         ServerCommand::LeaderPreference(args) => set_leader_preference(app, args).await.map(|()| None),
         ServerCommand::Remove(args) => remove(app, args).await.map(|()| None),
+        ServerCommand::Recover(args) => recover::recover(app, args).await.map(|()| None),
         ServerCommand::RotateKeys => rotate_keys(app).await.map(|()| None),
     }
 }
@@ -191,7 +209,7 @@ pub(super) fn settings_warnings(servers: &[Value]) -> String {
 
 fn table(servers: &[Value], now: Timestamp) -> Table {
     let headers = &[
-        "NAME", "ID", "REGION", "ROLE", "STATE", "LEADS", "ADDRESS", "APPLIED", "LAG", "AGE",
+        "NAME", "ID", "REGION", "ROLE", "STATE", "LEADS", "ADDRESS", "APPLIED", "LAG", "VERSION", "AGE",
     ];
     let mut table = Table::new(headers);
     for server in servers {
@@ -217,6 +235,7 @@ fn table(servers: &[Value], now: Timestamp) -> Table {
             },
             numbers("appliedIndex"),
             numbers("lag"),
+            objects::text(server, "/status/version").to_owned(),
             objects::age(server, now),
         ]);
     }
@@ -252,9 +271,10 @@ async fn token(app: &App, region: &str, ttl: Option<Duration>, format: Format) -
         return Ok(());
     }
     app.output.note(&format!(
-        "join token for one server in region {region}, valid until {}. It is shown only once: save it in a file \
-         with mode 0600",
-        objects::text(&created, "/status/expires")
+        "join token for one server in region {region}, valid until {}. It is shown only once, and gives full \
+         control of the installation. Save it on the new machine with mode 0600, and run there:\n  {}",
+        objects::text(&created, "/status/expires"),
+        setup::join_command(&management.http().base().to_string())
     ));
     app.output.line(objects::text(&created, "/status/token"))
 }
@@ -439,9 +459,11 @@ mod tests {
             }),
         ];
         let text = table(&servers, now).render(Painter::new(false));
-        let expected = "NAME   ID   REGION   ROLE        STATE     LEADS                ADDRESS   APPLIED   LAG   AGE\n\
-                        eu-1   1    eu       Voter       Online    management,tenants   h:8444    70/9      0/0   60s\n\
-                        us-1   4    us       Promoting   Offline   -                    u:8444    -         -     -\n";
+        let expected = "\
+NAME   ID   REGION   ROLE        STATE     LEADS                ADDRESS   APPLIED   LAG   VERSION   AGE
+eu-1   1    eu       Voter       Online    management,tenants   h:8444    70/9      0/0   -         60s
+us-1   4    us       Promoting   Offline   -                    u:8444    -         -     -         -
+";
         assert_eq!(text, expected);
     }
 }

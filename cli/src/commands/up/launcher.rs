@@ -5,6 +5,7 @@ use crate::app::App;
 use crate::client::http::HttpRequest;
 use crate::client::management::path;
 use crate::client::{BaseUrl, FailureStage, HttpClient, ManagementClient};
+use crate::commands::agent::ensure_cluster;
 use crate::commands::create::{NewTenant, create_instance};
 use crate::commands::status::is_revoked;
 use crate::error::{Error, ErrorClass, Result};
@@ -17,8 +18,7 @@ use crate::objects;
 use crate::output::progress::{Step, format_duration};
 use crate::tenant;
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, KindName, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    CLUSTERS, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::HostChangeReason;
@@ -177,7 +177,7 @@ impl<'a> Launcher<'a> {
             .collect();
         for (region, service) in regions.iter().zip(&services) {
             if service.running().is_none() {
-                self.ensure_cluster(region).await?;
+                ensure_cluster(&self.management, &region.name, &region.name).await?;
                 self.ensure_enrolment_token(region).await?;
             }
         }
@@ -282,33 +282,6 @@ impl<'a> Launcher<'a> {
         }
     }
 
-    async fn ensure(&self, kind: &KindName, name: &str, object: &Value) -> Result<()> {
-        if self.management.get::<Value>(kind, None, name).await?.is_some() {
-            return Ok(());
-        }
-        let created = self.management.create::<Value>(kind, None, object).await;
-        match created {
-            // The object may have been created concurrently, for example by an earlier attempt of this request. A
-            // conflict can have other causes, so check.
-            Err(error) if error.kind() == ErrorClass::Conflict => {
-                let found: Option<Value> = self.management.get(kind, None, name).await?;
-                found.map(|_| ()).ok_or(error)
-            }
-            Err(error) => Err(error),
-            Ok(_) => Ok(()),
-        }
-    }
-
-    async fn ensure_cluster(&self, region: &Region) -> Result<()> {
-        let object = json!({
-            "apiVersion": CLUSTERS.api_version(),
-            "kind": CLUSTERS.kind,
-            "metadata": { "name": region.name, "annotations": { ANNOTATION_REGION: region.name } },
-            "spec": { "networkPeer": true },
-        });
-        self.ensure(&CLUSTERS, &region.name, &object).await
-    }
-
     /// Obtains an enrolment token for an agent that has no certificate yet.
     async fn ensure_enrolment_token(&self, region: &Region) -> Result<()> {
         let layout = &self.installation.layout;
@@ -339,11 +312,15 @@ impl<'a> Launcher<'a> {
             return Ok(());
         }
         let provider = templates::node_provider()?;
-        self.ensure(&NODE_PROVIDERS, objects::name(&provider), &provider)
-            .await?;
+        objects::ensure(&self.management, &NODE_PROVIDERS, objects::name(&provider), &provider).await?;
         for template in templates::built_in()? {
-            self.ensure(&VIRTUAL_CLUSTER_TEMPLATES, objects::name(&template), &template)
-                .await?;
+            objects::ensure(
+                &self.management,
+                &VIRTUAL_CLUSTER_TEMPLATES,
+                objects::name(&template),
+                &template,
+            )
+            .await?;
         }
         templates::allow_in_project(&self.management, DEFAULT_PROJECT).await?;
         files::write(&marker, b"", files::PRIVATE)
@@ -445,7 +422,7 @@ impl<'a> Launcher<'a> {
                 "allowedTemplates": [AllowedTemplate::new("*")],
             },
         });
-        self.ensure(&PROJECTS, DEFAULT_PROJECT, &object).await
+        objects::ensure(&self.management, &PROJECTS, DEFAULT_PROJECT, &object).await
     }
 }
 

@@ -177,3 +177,45 @@ async fn outgoing_connection_ends_when_the_peer_has_another_key_than_the_member(
         rejected.status(pb::StatusRequest {}).await.unwrap_err();
     }
 }
+
+#[tokio::test]
+async fn relay_connection_fails_once_its_peer_is_blocked_or_not_a_member() {
+    use std::io::ErrorKind;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let keys = PeerKeys::new(MemberKeys::default());
+    let accept_only = |names: &[&str]| {
+        keys.set(MemberKeys {
+            unpinned: names.iter().map(|name| (*name).to_owned()).collect(),
+            ..MemberKeys::default()
+        });
+    };
+    accept_only(&["s1", "s2"]);
+    let cluster = Cluster::start(2, false, pinned(&keys)).await;
+    let (first, second) = (&cluster.processes[&1].node, &cluster.processes[&2].node);
+    let mut accepted = first.accept_relays();
+    let mut outgoing = second.connect_relay("s1").await.unwrap();
+    outgoing.write_all(b"abc").await.unwrap();
+    outgoing.flush().await.unwrap();
+    let mut incoming = accepted.recv().await.unwrap();
+    assert_eq!(incoming.name(), "s2");
+    assert_eq!(incoming.read_u8().await.unwrap(), b'a');
+
+    first.block_peers(["s2".to_owned()].into());
+    assert_eq!(
+        incoming.read_u8().await.unwrap_err().kind(),
+        ErrorKind::ConnectionAborted
+    );
+    first.connect_relay("s2").await.unwrap_err();
+    first.block_peers(BTreeSet::new());
+
+    accept_only(&["s1"]);
+    assert_eq!(
+        incoming.read_u8().await.unwrap_err().kind(),
+        ErrorKind::PermissionDenied
+    );
+    let mut rejected = second.connect_relay("s1").await.unwrap();
+    tokio::select! {
+        closed = rejected.read_u8() => assert!(closed.is_err()),
+        _stream = accepted.recv() => panic!("a former member may relay"),
+    }
+}

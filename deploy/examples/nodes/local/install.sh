@@ -21,7 +21,8 @@ add_program() {
   local root=$1 program=$2 path=$3 libraries library
   install -D "$program" "$root$path"
   # ldd fails for a static program.
-  libraries=$(LD_LIBRARY_PATH=$(echo "$unpacked"/usr/lib/*-linux-gnu) ldd "$program" 2>/dev/null) || return 0
+  libraries=$(LD_LIBRARY_PATH=$(printf %s: "$unpacked"{,/usr}/lib/*-linux-gnu)/usr/lib ldd "$program" 2>/dev/null) ||
+    return 0
   if grep 'not found' <<<"$libraries" >&2; then exit 1; fi
   for library in $(awk '$2 == "=>" { print $3 }' <<<"$libraries"); do install -D -t "$root/usr/lib" "$library"; done
   for library in $(awk '$1 ~ /^\// { print $1 }' <<<"$libraries"); do install -D "$library" "$root$library"; done
@@ -54,7 +55,8 @@ image() {
 }
 
 (cd "$work" && apt-get download containerd runc containernetworking-plugins busybox-static nftables libnftables1 \
-  libnftnl11 libmnl0 libjansson4 libxtables12 libedit2 libgmp10)
+  libnftnl11 libmnl0 libjansson4 libxtables12 libedit2 libgmp10 dnsmasq-base libdbus-1-3 libnetfilter-conntrack3 \
+  libnfnetlink0)
 for package in "$work"/*.deb; do dpkg-deb --extract "$package" "$unpacked"; done
 program() { find "$unpacked" -type f -path "*bin/$1" | grep .; }
 
@@ -79,3 +81,7 @@ install -D /dev/stdin "$root/etc/protocols" <<<$'icmp 1\ntcp 6\nudp 17\nsctp 132
 install -D /dev/stdin "$root/usr/local/bin/kube-proxy" \
   <<<$'#!/bin/sh\nexec /bin/kube-proxy "$@" --conntrack-max-per-core=0'
 image kube-proxy '["/usr/local/bin/kube-proxy"]'
+
+add_program "$work/dnsmasq" "$(program dnsmasq)" /bin/dnsmasq
+install -D /dev/stdin "$work/dnsmasq/etc/passwd" <<<'nobody:x:65534:65534::/:'
+image dnsmasq '["dnsmasq","--no-daemon"]'

@@ -68,7 +68,8 @@ start() {
   if [ ! -d "$dir" ] || is_stopped; then
     stop
     mkdir -p "$state"
-    mkdir -m 700 "$dir" "$dir/lib" "$dir/log"
+    mkdir -m 700 "$dir" "$dir/log"
+    mkdir -m 755 "$dir/lib"
     printf '%s\n' "$user_data" >"$dir/user-data"
     # The node gets a session and an environment of its own, so it outlives OpenTofu and sees none of its secrets.
     (

@@ -53,6 +53,8 @@ const UNREDACTED_PARAMS: &[&str] = &[
     "timestamps",
     "tty",
     "watch",
+    "step",
+    "generation",
 ];
 
 /// Event fields that do not come from the request's [`AuditContext`].
@@ -379,6 +381,8 @@ mod tests {
             redacted("/x?limit=5&command=psql&command=-pc4n4ry&token"),
             "/x?limit=5&command=...&command=...&token=..."
         );
+        let rotation = "/keyring?step=retire&generation=2&force=true";
+        assert_eq!(redacted(rotation), rotation);
         assert!(redacted(&format!("/{}", "a".repeat(5000))).as_str().unwrap().len() <= MAX_URI);
     }
 

@@ -177,13 +177,16 @@ pub(crate) async fn kubeconfig(
     let (ttl, server) = parse_kubeconfig_spec(&tenant, address, &request["spec"])?;
     let key = tenant.create_key(context, caller, ("kubeconfig", ttl, &[])).await?;
     let name = format!("hanse_{}_{}", tenant.project, tenant.name);
+    let mut cluster = json!({ "server": server });
+    // Without a CA, kubectl verifies a public certificate against the system trust store.
+    let url = server.parse::<http::Uri>();
+    if !url.is_ok_and(|url| url.host().is_some_and(&*context.public_names)) {
+        cluster["certificate-authority-data"] = STANDARD.encode(context.ca_pem.as_bytes()).into();
+    }
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
-        "clusters": [{ "name": name, "cluster": {
-            "server": server,
-            "certificate-authority-data": STANDARD.encode(context.ca_pem.as_bytes()),
-        }}],
+        "clusters": [{ "name": name, "cluster": cluster }],
         "users": [{ "name": name, "user": { "token": key } }],
         "contexts": [{ "name": name, "context": { "cluster": name, "user": name } }],
         "current-context": name,

@@ -292,7 +292,7 @@ impl<'a> Transition<'a> {
                 if self.has_lasted(REGISTERED, JOIN_TIMEOUT) {
                     let message = format!(
                         "the node did not join within {} minutes; check that the machine runs its user data, and that \
-                         it can reach the servers' tunnel port",
+                         it can reach the servers' tunnel or gateway port",
                         JOIN_TIMEOUT.as_secs() / 60
                     );
                     self.fail(REGISTERED, "NotJoined", &message);

@@ -138,7 +138,7 @@ impl Issuer {
             secret_sha256: sha256_hex(secret.as_bytes()),
             sealed_secret: self.seal(JOIN_SECRET, uid, &secret)?,
             sealed_bootstrap_token: self.seal(BOOTSTRAP_TOKEN, uid, &new_bootstrap_token(&*self.rng))?,
-            servers: tunnel_addresses(objects).await?,
+            servers: enrolment_addresses(objects).await?,
             expires: now.plus(lifetime),
             ..NodeCredentialSpec::default()
         };
@@ -228,12 +228,14 @@ fn new_bootstrap_token(rng: &dyn Rng) -> String {
     token
 }
 
-async fn tunnel_addresses(objects: &Objects) -> Result<Vec<String>, CredentialError> {
+/// Returns each server's tunnel address, followed by its gateway's URL for machines whose UDP is blocked.
+async fn enrolment_addresses(objects: &Objects) -> Result<Vec<String>, CredentialError> {
     let mut addresses = Vec::new();
     for stored in objects.list(&SERVERS, None, Page::default()).await?.items {
         let server: Server = serde_json::from_slice(&stored.value)?;
         if !server.spec.tunnel.is_empty() && addresses.len() < MAX_SERVERS {
             addresses.push(server.spec.tunnel);
+            addresses.extend(Some(server.spec.gateway).filter(|url| !url.is_empty()));
         }
     }
     if addresses.is_empty() {

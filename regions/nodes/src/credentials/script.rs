@@ -10,7 +10,7 @@ const PREAMBLE: &str = r#"#!/bin/sh
 #   - kubelet on PATH, no newer than the tenant cluster's Kubernetes version;
 #   - containerd, running, with runc and the CNI plugins;
 #   - ip, from iproute2, on PATH;
-#   - outbound UDP to the servers in the last line. It needs no inbound port.
+#   - outbound UDP or TCP to the servers in the last line. It needs no inbound port.
 # This script contains a one-time token. Do not print it, and do not run it with `sh -x`.
 set -eu
 PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -27,7 +27,7 @@ done
 pub struct Join {
     /// The one-time token.
     pub token: EnrolmentToken,
-    /// Tunnel addresses of the servers, as `host:port`.
+    /// Addresses of the servers: the `host:port` of a tunnel, or the URL of a gateway.
     pub servers: Vec<String>,
     /// Time at which the token expires.
     pub expires: Timestamp,

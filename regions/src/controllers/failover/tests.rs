@@ -24,9 +24,6 @@ use crate::upgrades::{CONFIGURATION_APPLIED, UPGRADING};
 /// Returns three regions with a ready tenant cluster `demo` in `region`, and its UID. `ap-1` has the fleet lease.
 async fn tenant_in(region: &str) -> (Simulation, String) {
     let sim = Simulation::three_regions().await;
-    for agent in sim.agents.values() {
-        agent.versions.lock().push("1.36.3".into());
-    }
     sim.create_vci("demo", Some(region)).await;
     sim.run_until_quiet().await;
     assert_eq!(sim.lease(&Scope::Fleet).await.0, "ap-1");

@@ -121,6 +121,16 @@ export interface components {
             };
             /** @description Observed state of a connected cluster. */
             status?: {
+                /** @description Upgrade that the platform has requested from the agent, until it is complete. */
+                agentUpgrade?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which the upgrade was requested.
+                     */
+                    startTime?: string;
+                    /** @description Version to upgrade to. */
+                    version?: string;
+                };
                 /** @description Version of the agent's binary, as last reported. */
                 agentVersion?: string;
                 /** @description Conditions that describe the current state. */

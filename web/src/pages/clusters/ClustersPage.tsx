@@ -1,10 +1,11 @@
 import { Text } from '@mantine/core';
-import { Plus, Server } from 'lucide-react';
+import { Plus, Server, TriangleAlert } from 'lucide-react';
 import { useMemo } from 'react';
 import { useList } from '@/api/live';
 import { CLUSTERS, objectKey, TENANTS, type Cluster } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
+import { Badge } from '@/components/Badge';
 import { FormDrawer } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
 import { Page } from '@/components/Page';
@@ -33,6 +34,17 @@ function Versions({ cluster: { status } }: { cluster: Cluster }) {
   );
 }
 
+/** The agent's version, as a warning if it is not that of the servers. */
+function AgentVersion({ cluster: { status } }: { cluster: Cluster }) {
+  const condition = status?.conditions?.find(({ type }) => type === 'AgentUpToDate');
+  if (condition?.status !== 'False') return status?.agentVersion;
+  return (
+    <Badge tone="warning" icon={TriangleAlert} hint={condition.message}>
+      {status?.agentVersion}
+    </Badge>
+  );
+}
+
 /** Returns the columns. `counts` is unset while the tenant clusters are unknown. */
 function columnsWith(counts: Map<string, number> | undefined): Column<Cluster>[] {
   return [
@@ -54,7 +66,14 @@ function columnsWith(counts: Map<string, number> | undefined): Column<Cluster>[]
       value: ({ status }) => status?.defaultKubernetesVersion,
       cell: (cluster) => cluster.status?.defaultKubernetesVersion && <Versions cluster={cluster} />,
     },
-    { id: 'agent', header: 'Agent', width: 72, facet: true, value: ({ status }) => status?.agentVersion },
+    {
+      id: 'agent',
+      header: 'Agent',
+      width: 96,
+      facet: true,
+      value: ({ status }) => status?.agentVersion,
+      cell: (cluster) => cluster.status?.agentVersion && <AgentVersion cluster={cluster} />,
+    },
     {
       id: 'tenants',
       header: 'Tenants',

@@ -1,18 +1,16 @@
 import { Button, Group, Modal, Stack } from '@mantine/core';
 import { CircleDashed } from 'lucide-react';
 import { useState } from 'react';
-import { useList } from '@/api/live';
-import { CLUSTERS, SERVERS, type Cluster } from '@/api/resources';
+import { CLUSTERS, type Cluster } from '@/api/resources';
 import { CodeBlock } from '@/components/CodeBlock';
-import { Loading, Notice } from '@/components/states';
+import { Notice } from '@/components/states';
 import { command } from '@/lib/format';
-import { agentConfig, clusterState, connectedSince, tokenFile } from './cluster';
+import { clusterState, connectedSince, joinCommand } from './cluster';
 import { OneTimeToken, Step, Steps } from './steps';
 
 /** The steps that enrol a cluster's agent. Pass the live cluster: the dialog says when the agent has connected. */
 export function EnrolDialog({ cluster, onClose }: { cluster: Cluster; onClose: () => void }) {
   const { name } = cluster.metadata;
-  const servers = useList(SERVERS);
   const [before] = useState(cluster);
   const since = connectedSince(cluster);
   const hasConnected = since !== undefined && since !== connectedSince(before);
@@ -30,7 +28,7 @@ export function EnrolDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
           <Notice tone="warning">This cluster already has an agent. Enrolling a new agent replaces it.</Notice>
         )}
         <Steps>
-          <Step title="Create an enrolment token" description={`Save it on the host as ${tokenFile(cluster)}.`}>
+          <Step title="Create an enrolment token" description={`Save it on the host as ${name}.token, with mode 0600.`}>
             <OneTimeToken
               label="enrolment token"
               action={{ verb: 'create', resource: CLUSTERS, name, subresource: 'enrolmenttoken' }}
@@ -39,17 +37,13 @@ export function EnrolDialog({ cluster, onClose }: { cluster: Cluster; onClose: (
             />
           </Step>
           <Step
-            title="Write agent.toml"
-            description="Copy the installation's CA certificate to ca_file. The directory kube_tools holds kube-apiserver, kube-controller-manager, kube-scheduler and kwok."
+            title="Join from the host"
+            description="The directory --kube-tools holds kube-apiserver, kube-controller-manager, kube-scheduler and kwok."
           >
-            {servers.loading ? (
-              <Loading />
-            ) : (
-              <CodeBlock label="agent.toml" code={agentConfig(cluster, servers.items)} maxHeight={222} />
-            )}
+            <CodeBlock label="join command" code={joinCommand(cluster, window.location.origin)} />
           </Step>
-          <Step title="Start the agent" description="It dials out to the servers over UDP, and needs no inbound port.">
-            <CodeBlock label="start command" code="hanse agent --config agent.toml" />
+          <Step title="Start the agent" description="It dials out to the servers, and needs no inbound port.">
+            <CodeBlock label="start command" code="systemctl enable --now hanse-agent" />
           </Step>
         </Steps>
         <Group justify="end" wrap="nowrap">

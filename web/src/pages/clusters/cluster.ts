@@ -1,10 +1,9 @@
-import type { Cluster, Server, Tenant } from '@/api/resources';
+import type { Cluster, Tenant } from '@/api/resources';
 import type { Tone } from '@/components/Badge';
+import { command } from '@/lib/format';
 import { hostOf } from '@/lib/tenant';
 
 export const REGION_ANNOTATION = 'hanse.dev/region';
-/** Most servers in a generated `agent.toml`. The agent learns the others from the first one that responds. */
-const MAX_INITIAL_SERVERS = 3;
 
 export type ClusterState = 'Connected' | 'Not enrolled' | 'Offline' | 'Revoked';
 
@@ -48,40 +47,11 @@ export function countTenants(tenants: readonly Tenant[]): Map<string, number> {
   return counts;
 }
 
-/** Returns the path at which the agent's host keeps the enrolment token. */
-export function tokenFile({ metadata }: Cluster): string {
-  return `/etc/hanse/${metadata.name}.token`;
-}
-
-/** Returns the `agent.toml` of a cluster. It prefers servers that respond, and then those of the cluster's region. */
-export function agentConfig(cluster: Cluster, servers: readonly Server[]): string {
+/** Returns the command that enrols a cluster's agent with the installation at `url`. */
+export function joinCommand(cluster: Cluster, url: string): string {
   const region = regionOf(cluster);
-  const rank = ({ spec, status }: Server) => (status?.online ? 0 : 2) + (spec?.region === region ? 0 : 1);
-  const initial = servers
-    .toSorted((a, b) => rank(a) - rank(b))
-    .slice(0, MAX_INITIAL_SERVERS)
-    .map(({ metadata, spec }) => ({ name: metadata.name, region: spec?.region, address: spec?.tunnel }));
-  if (initial.length === 0) initial.push({ name: 'SERVER', region: 'REGION', address: 'IP:8445' });
-  const settings = {
-    cluster: cluster.metadata.name,
-    region,
-    data_dir: '/var/lib/hanse-agent',
-    ca_file: '/etc/hanse/ca.pem',
-    enrolment_token_file: tokenFile(cluster),
-    kube_tools: '/opt/hanse/kube-tools',
-  };
-  return [toToml(settings), ...initial.map((server) => `[[server]]\n${toToml(server)}${addressNote(server)}`)].join(
-    '\n\n',
-  );
-}
-
-function addressNote({ address = '' }: { address?: string }): string {
-  return /^([\d.]+|\[.+\]):\d+$/.test(address) ? '' : '  # Use the IP address: agents do not resolve names.';
-}
-
-/** Formats string settings. A JSON string is also a TOML string. */
-function toToml(settings: Record<string, string | undefined>): string {
-  return Object.entries(settings)
-    .flatMap(([key, value]) => (value === undefined ? [] : `${key} = ${JSON.stringify(value)}`))
-    .join('\n');
+  return [
+    command('hanse', 'agent', 'join', url, '--token-file', `${cluster.metadata.name}.token`),
+    command(...(region ? ['--region', region] : []), '--kube-tools', '/opt/hanse/kube-tools'),
+  ].join(' \\\n  ');
 }

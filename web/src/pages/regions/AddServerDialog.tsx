@@ -9,13 +9,12 @@ import type { RegionsSummary } from './health';
 const DNS_LABEL = /^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/;
 
 function joinCommand({ servers }: RegionsSummary, region: string): string {
-  const endpoint = servers.find(({ state }) => state !== 'Offline')?.server.spec?.tunnel ?? 'ENDPOINT';
+  const url = servers.find(({ state }) => state !== 'Offline')?.server.spec?.gateway ?? 'URL';
   const names = Array.from({ length: servers.length + 1 }, (_, index) => `${region}-${index + 1}`);
   const name = names.find((candidate) => !servers.some((server) => server.name === candidate));
   return [
-    command('hanse', 'server', 'join', endpoint, '--name', name, '--address', 'HOST'),
-    command('--token-file', `${region}.token`, '--dir', '/var/lib/hanse'),
-    '--ca-key ca-key.pem --seal-key seal.key',
+    command('hanse', 'server', 'join', url, '--token-file', `${region}.token`),
+    command('--name', name, '--address', 'HOST'),
   ].join(' \\\n  ');
 }
 
@@ -49,12 +48,12 @@ export function AddServerDialog({ summary, onClose }: { summary: RegionsSummary;
         </Step>
         <Step
           title="Join from the new machine"
-          description="Securely copy the token there, with the CA key and the seal key of a running server (tls.ca_key and tls.seal_key in its configuration). Replace HOST with the address of the new machine."
+          description="Securely copy the token there: it gives full control of the installation. Replace HOST with the address of the new machine."
         >
           <CodeBlock label="join command" code={joinCommand(summary, region)} />
         </Step>
         <Step title="Start the server" description="It appears on this page, and votes once it has caught up.">
-          <CodeBlock label="start command" code="hanse server --config /var/lib/hanse/server.toml" />
+          <CodeBlock label="start command" code="systemctl enable --now hanse-server" />
         </Step>
       </Steps>
       <Group justify="end" mt="md">

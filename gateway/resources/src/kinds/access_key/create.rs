@@ -480,9 +480,11 @@ pub(crate) async fn create_enrolment_token(
 
 /// Creates a one-time token with which a server joins `region`, which may be a new region. The request must already be
 /// authorized.
+///
+/// The token yields the installation's keys, which outlast any credential. So a temporary key cannot create one.
 pub(crate) async fn create_join_token(
     context: &Context,
-    principal: &Principal,
+    caller: &Identity,
     region: &str,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
@@ -495,6 +497,13 @@ pub(crate) async fn create_join_token(
         ));
     }
     let one_time = OneTimeToken::new(context, "JoinToken", region, request)?;
+    let now = context.backend.clock.wall();
+    if caller.impersonation.is_some() || !(caller.is_recent_login(now) || caller.is_permanent(now)) {
+        let message = "a joining server receives the installation's keys, so a join token needs a recent login or an \
+                       access key that does not expire, without impersonation; log in again";
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
+    }
+    let parent = caller.derive_key(Purpose::Session, None, now)?.parent;
     let token = JoinToken {
         api_version: JOIN_TOKENS.api_version(),
         kind: JOIN_TOKENS.kind.into(),
@@ -504,6 +513,7 @@ pub(crate) async fn create_join_token(
             secret_sha256: one_time.secret_sha256,
             expires: one_time.expires,
             used: None,
+            parent,
         },
         status: (),
     };
@@ -513,7 +523,7 @@ pub(crate) async fn create_join_token(
     };
     commit_new(&context.backend, op, "jointokens", &one_time.id).await?;
     tracing::info!(
-        user = principal.user,
+        user = caller.principal.user,
         region,
         token_id = one_time.id,
         "created join token"

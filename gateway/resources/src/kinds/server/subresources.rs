@@ -11,6 +11,7 @@ use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::{get_typed, stored_json};
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
 use hanse_apiserver::request_info::RequestInfo;
+use hanse_auth::authn::Identity;
 use hanse_auth::authn::service_account::ANNOTATION_ROTATE_KEYS;
 use hanse_auth::authz::is_admin;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Page};
@@ -31,7 +32,7 @@ pub(crate) fn handles(info: &RequestInfo) -> bool {
 /// Handles the request. It is for administrators only, because control over membership gives control over everything.
 pub(crate) async fn serve(
     context: &Context,
-    principal: &Principal,
+    (principal, caller): (&Principal, &Identity),
     info: &RequestInfo,
     request: &Value,
 ) -> Result<Value, Box<Status>> {
@@ -47,7 +48,7 @@ pub(crate) async fn serve(
     }
     match info.subresource.as_str() {
         "keyrotation" => rotate_keys(context, principal, &info.name).await,
-        "jointoken" => create_join_token(context, principal, &info.name, request).await,
+        "jointoken" => create_join_token(context, caller, &info.name, request).await,
         _ => update_peer_address(context, principal, &info.name, request).await,
     }
 }

@@ -1,9 +1,5 @@
 //! Measures the latency of exchanges between a hub and an agent over QUIC on loopback. The agent echoes each request
 //! body.
-//!
-//! ```text
-//! cargo xtask bench tunnel [--exchanges N] [--parallel N] [--bytes N]
-//! ```
 
 use anyhow::{Result, ensure};
 use async_trait::async_trait;
@@ -25,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// Options of the benchmark.
 #[derive(clap::Args)]
-pub struct Options {
+pub(super) struct Options {
     /// Number of exchanges
     #[arg(long, default_value = "20000")]
     exchanges: NonZeroUsize,
@@ -135,7 +131,7 @@ fn start() -> Result<(Hub, Dialer)> {
 ///
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main]
-pub async fn run(options: Options) -> Result<()> {
+pub(super) async fn run(options: Options) -> Result<()> {
     let (count, parallel, bytes) = (options.exchanges.get(), options.parallel.get(), options.bytes);
     let (hub, _dialer) = start()?;
     let mut changes = hub.changes();

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: builds the optimized binary, optionally with profile-guided optimization (PGO).
+//! `cargo xtask dist`: builds the optimized binary, optionally with profile-guided optimization (PGO), and packages it.
 //!
 //! A profile matches only the exact dependencies and compiler that recorded it, so each PGO build records its own.
 
@@ -12,6 +12,13 @@ use crate::bench::{self, Benchmark};
 use crate::cargo::{self, Profile};
 use crate::step::Step;
 use crate::{tools, web};
+
+mod archive;
+mod image;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const CHARTS: [&str; 2] = ["hanse", "hanse-agent"];
+const UNITS: [&str; 2] = ["hanse-server.service", "hanse-agent.service"];
 
 /// Workloads that record the profile, with their arguments and weights.
 ///
@@ -33,23 +40,66 @@ pub(crate) struct Options {
     /// Record a profile under load and optimize with it. This takes about an hour on two cores
     #[arg(long)]
     pgo: bool,
+    /// Package this build of the checkout, such as target/debug/hanse, instead of building one
+    #[arg(long, value_name = "FILE", conflicts_with = "pgo")]
+    binary: Option<PathBuf>,
 }
 
-/// Builds `target/dist/hanse`.
+/// Builds the files of a release into `target/dist`.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    tools::ensure_build_dependencies()?;
-    web::build()?;
     let target = cargo::target_dir()?;
-    let binary = if options.pgo {
-        build_with_pgo(&target.join("pgo"))?
+    let binary = if let Some(binary) = &options.binary {
+        binary.clone()
     } else {
-        cargo::build_binary("hanse", Profile::Release)?
+        tools::ensure_build_dependencies()?;
+        web::build()?;
+        if options.pgo {
+            build_with_pgo(&target.join("pgo"))?
+        } else {
+            cargo::build_binary("hanse", Profile::Release)?
+        }
     };
     let dist = target.join("dist");
-    fs::create_dir_all(&dist).with_context(|| format!("create {}", dist.display()))?;
-    fs::copy(&binary, dist.join("hanse")).with_context(|| format!("copy the binary to {}", dist.display()))?;
-    println!("{}", dist.join("hanse").display());
+    for file in package(&binary, &dist)? {
+        println!("{}", dist.join(file).display());
+    }
     Ok(())
+}
+
+/// Packages the unoptimized binary into the directory `dist` next to it, where the end-to-end tests look.
+pub(crate) fn package_dev() -> Result<()> {
+    let binary = cargo::build_binary("hanse", Profile::Dev)?;
+    package(&binary, &binary.with_file_name("dist")).map(drop)
+}
+
+/// Replaces `dist` with the binary, the image, the charts, the systemd units and their checksums. Returns their names.
+fn package(binary: &Path, dist: &Path) -> Result<Vec<String>> {
+    let step = Step::start("packages", "writing the image and the charts");
+    let (out, deploy) = (dist.with_extension("part"), cargo::root().join("deploy"));
+    let scratch = out.join("scratch");
+    tools::cache::remove_dir(&out)?;
+    fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
+    fs::copy(binary, out.join("hanse")).with_context(|| format!("copy {}", binary.display()))?;
+    let image = format!("hanse-{VERSION}.oci.tar");
+    image::write(&out.join("hanse"), VERSION, &scratch, &out.join(&image)).context("write the image")?;
+    tools::cache::remove_dir(&scratch)?;
+    let mut files = vec!["hanse".to_owned(), image];
+    for chart in CHARTS {
+        let file = format!("{chart}-{VERSION}.tgz");
+        step.run(archive::tar(&deploy.join("charts"), &out.join(&file)).args(["--gzip", "--dereference", chart]))?;
+        files.push(file);
+    }
+    for unit in UNITS {
+        fs::copy(deploy.join("systemd").join(unit), out.join(unit)).with_context(|| format!("copy {unit}"))?;
+        files.push(unit.to_owned());
+    }
+    let checksums = archive::stdout(Command::new("sha256sum").args(&files).current_dir(&out))?;
+    fs::write(out.join("SHA256SUMS"), checksums).context("write the checksums")?;
+    files.push("SHA256SUMS".to_owned());
+    tools::cache::remove_dir(dist)?;
+    fs::rename(&out, dist).with_context(|| format!("create {}", dist.display()))?;
+    step.finish("written");
+    Ok(files)
 }
 
 fn build_with_pgo(work_dir: &Path) -> Result<PathBuf> {
@@ -123,4 +173,22 @@ fn llvm_profdata() -> Result<PathBuf> {
     }
     ensure!(program.is_file(), "{} does not exist", program.display());
     Ok(program)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packages_are_reproducible() {
+        let dist = std::env::temp_dir().join(format!("hanse-dist-{}", std::process::id()));
+        let checksums = || {
+            package(Path::new("/usr/bin/true"), &dist).unwrap();
+            fs::read_to_string(dist.join("SHA256SUMS")).unwrap()
+        };
+        let first = checksums();
+        assert_eq!(first, checksums());
+        assert_eq!(first.lines().count() + 1, fs::read_dir(&dist).unwrap().count());
+        fs::remove_dir_all(dist).unwrap();
+    }
 }

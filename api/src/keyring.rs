@@ -1,0 +1,122 @@
+//! Messages of the gateway's `/keyring` endpoint, which rotates the CA and adds encryption keys. None has a secret.
+
+use crate::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// Path of the endpoint. `GET` returns a [`KeyringStatus`]. `POST` with `?step=NAME&generation=N` takes a
+/// [`KeyringStep`], and `&force=true` lets it leave agents and nodes behind.
+pub const KEYRING_PATH: &str = "/keyring";
+
+/// A change of the keyring that an administrator requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyringStep {
+    /// Creates a CA that is trusted but does not sign yet.
+    AddCa,
+    /// Makes the new CA sign all certificates.
+    Reissue,
+    /// Stops trusting the previous CA.
+    RetireCa,
+    /// Creates an encryption key, which becomes active once every server has it.
+    AddEncryptionKey,
+}
+
+impl KeyringStep {
+    /// Returns the value of the `step` parameter.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::AddCa => "add",
+            Self::Reissue => "reissue",
+            Self::RetireCa => "retire",
+            Self::AddEncryptionKey => "add-encryption-key",
+        }
+    }
+
+    /// Returns the step with this name.
+    pub fn parse(name: &str) -> Option<Self> {
+        let all = [Self::AddCa, Self::Reissue, Self::RetireCa, Self::AddEncryptionKey];
+        all.into_iter().find(|step| step.name() == name)
+    }
+}
+
+/// What a CA or an encryption key is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyRole {
+    /// It verifies or decrypts, and will become active.
+    Next,
+    /// It also signs or encrypts.
+    Active,
+    /// It was active, and still verifies or decrypts.
+    Previous,
+}
+
+/// A CA or an encryption key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyInfo {
+    /// SHA-256 of the CA's certificate, or the ID of the encryption key, in hex.
+    pub id: String,
+    /// What it is used for.
+    pub role: KeyRole,
+    /// Expiry of the CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+}
+
+/// How far a server has followed the latest change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServerKeyState {
+    /// It uses the keyring.
+    Current,
+    /// It has stored the keyring and uses its encryption keys, but has not loaded its CAs.
+    RestartRequired,
+    /// It has another keyring than the server that responded.
+    OutOfSync,
+    /// It is offline or starting, or its version cannot rotate keys.
+    Unknown,
+}
+
+/// One server in a [`KeyringStatus`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerKeyStatus {
+    /// Name of the server.
+    pub name: String,
+    /// Its state.
+    pub state: ServerKeyState,
+}
+
+/// The installation's keys, and the progress of a rotation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyringStatus {
+    /// Number that increases with every change.
+    pub generation: u64,
+    /// The trusted CAs.
+    pub authorities: Vec<KeyInfo>,
+    /// Their certificates, in PEM.
+    pub ca_bundle: String,
+    /// The encryption keys, newest first.
+    pub encryption_keys: Vec<KeyInfo>,
+    /// All members.
+    pub servers: Vec<ServerKeyStatus>,
+    /// Clusters whose agents are offline or have not confirmed the latest step of a CA rotation.
+    pub pending_agents: Vec<String>,
+    /// Node claims, as `namespace/name`, whose nodes are offline or have not confirmed that step.
+    pub pending_nodes: Vec<String>,
+}
+
+impl KeyringStatus {
+    /// Returns the step with which a rotation of the CA begins or continues.
+    pub fn next_ca_step(&self) -> KeyringStep {
+        let has = |role| self.authorities.iter().any(|ca| ca.role == role);
+        match (has(KeyRole::Next), has(KeyRole::Previous)) {
+            (true, _) => KeyringStep::Reissue,
+            (false, true) => KeyringStep::RetireCa,
+            (false, false) => KeyringStep::AddCa,
+        }
+    }
+
+    /// Returns the names of the servers in `state`.
+    pub fn servers_in(&self, state: ServerKeyState) -> Vec<&str> {
+        let matching = self.servers.iter().filter(|server| server.state == state);
+        matching.map(|server| server.name.as_str()).collect()
+    }
+}

@@ -1,0 +1,220 @@
+//! Empty Linux machines in the lab's regions, for tests of the installation guide.
+//!
+//! A machine is a container that runs the host's systemd on a copy-on-write view of the host's files. It is reachable
+//! as `NAME.example.com`. Its processes and mounts end with the thread that started it.
+
+use super::namespace::{self, Namespace};
+use super::relay::Relay;
+use super::{Fault, network, tools};
+use crate::command::checked_stdout;
+use anyhow::{Context as _, Result, ensure};
+use hanse_runtime::rng::{Rng as _, SystemRng};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// Name of the machine outside all regions. It reaches the others without delay, like a global load balancer.
+pub const GLOBAL: &str = "hanse";
+
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Time limit of a script, and of waiting for a condition.
+const TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Running machines. Dropping the value removes them.
+#[derive(Debug)]
+pub struct Machines {
+    id: String,
+    dir: TempDir,
+    /// The cgroup that contains one for each machine.
+    cgroup: PathBuf,
+    namespaces: Vec<Namespace>,
+    /// The parent process of each machine's systemd.
+    running: BTreeMap<String, Child>,
+    relay: Option<Relay>,
+}
+
+impl Machines {
+    /// Boots [`GLOBAL`] and `machines`, which are pairs of a name and a region. Every machine has `files`, which are
+    /// pairs of a path on the host and a path on the machine.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the host cannot run a lab, lacks overlayfs or cgroup v2, or a machine does not boot.
+    pub fn boot(machines: &[(&str, &str)], files: &[(PathBuf, String)]) -> Result<Self> {
+        tools::preflight()?;
+        let id = format!("hanse-machines-{}", &SystemRng.uuid()[..8]);
+        let mut this = Self {
+            dir: TempDir::with_prefix(&id)?,
+            cgroup: own_cgroup()?.join(&id),
+            id,
+            namespaces: Vec::new(),
+            running: BTreeMap::new(),
+            relay: None,
+        };
+        fs::create_dir(&this.cgroup).context("create a cgroup")?;
+        fs::create_dir(this.dir.path().join("layers"))?;
+        let hub = this.create_namespace(GLOBAL)?;
+        network::assign(&hub, &[network::HUB_ADDRESS])?;
+        let mut hosts = format!("127.0.0.1 localhost\n{} {GLOBAL}.example.com\n", network::HUB_ADDRESS);
+        for (number, (name, region)) in (1..).zip(machines) {
+            let address = network::address(network::region_index(region)?, number);
+            network::attach(&hub, name, &this.create_namespace(name)?, &[address])?;
+            hosts.push_str(&format!("{address} {name}.example.com\n"));
+        }
+        fs::write(this.dir.path().join("hosts"), hosts)?;
+        this.relay = Some(Relay::start(&hub, 0)?);
+        for name in machines.iter().map(|(name, _)| *name).chain([GLOBAL]) {
+            this.boot_one(name, files).with_context(|| format!("boot {name}"))?;
+        }
+        Ok(this)
+    }
+
+    fn namespace(&self, name: &str) -> Namespace {
+        Namespace(format!("{}-{name}", self.id))
+    }
+
+    fn create_namespace(&mut self, name: &str) -> Result<Namespace> {
+        let namespace = self.namespace(name);
+        self.namespaces.push(namespace.clone());
+        namespace.create()?;
+        Ok(namespace)
+    }
+
+    fn boot_one(&mut self, name: &str, files: &[(PathBuf, String)]) -> Result<()> {
+        const LAUNCH: &str = r#"mkdir "$0"; echo $$ > "$0/cgroup.procs"
+            exec setpriv --pdeathsig KILL unshare --mount --pid --uts --ipc --cgroup --kill-child sh -ec "$@""#;
+        let mut command = self.namespace(name).command(Path::new("sh"));
+        command
+            .env("PATH", PATH)
+            .args(["-ec", LAUNCH])
+            .arg(self.cgroup.join(name));
+        command
+            .args([include_str!("boot.sh"), "boot"])
+            .arg(self.dir.path())
+            .arg(name);
+        for (source, target) in files {
+            command.arg(source).arg(target);
+        }
+        let child = self.running.entry(name.to_owned()).or_insert(command.spawn()?);
+        // Until systemd has moved itself, the machine's root may still be the host's, so no script may run there.
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.cgroup.join(name).join("init.scope").exists() {
+            ensure!(
+                child.try_wait()?.is_none() && Instant::now() < deadline,
+                "systemd did not start"
+            );
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        self.wait_until(name, "systemctl is-active systemd-journald")?;
+        // systemd has made all of 127.0.0.0/8 local again.
+        self.namespace(name).ip("address delete 127.0.0.1/8 dev lo")
+    }
+
+    /// Builds a command that runs `script` as root on the machine `name`, and stops at the first failure.
+    fn shell(&self, name: &str, script: &str) -> Result<Command> {
+        let parent = self
+            .running
+            .get(name)
+            .with_context(|| format!("there is no machine {name}"))?
+            .id();
+        let mut command = tools::command("nsenter");
+        command.env_clear().env("PATH", PATH).env("HOME", "/root");
+        command.args([
+            format!("--target={parent}"),
+            format!("--pid=/proc/{parent}/ns/pid_for_children"),
+        ]);
+        command.args(["--mount", "--net", "--uts", "--ipc", "env", "--chdir=/root", "timeout"]);
+        command.arg(TIMEOUT.as_secs().to_string()).args(["bash", "-ec", script]);
+        Ok(command)
+    }
+
+    /// Runs `script` as root in `/root` of the machine `name`, and returns its standard output.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if any of its commands fails.
+    pub fn run(&self, name: &str, script: &str) -> Result<String> {
+        checked_stdout(&format!("{name}: {script}"), self.shell(name, script)?.output()?)
+    }
+
+    /// Runs `script` until it succeeds.
+    ///
+    /// # Errors
+    ///
+    /// Returns its last error after five minutes.
+    pub fn wait_until(&self, name: &str, script: &str) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            match self.run(name, script) {
+                Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                outcome => return outcome.map(drop),
+            }
+        }
+    }
+
+    /// Applies a fault of the network between the regions.
+    pub fn inject(&self, fault: &Fault) {
+        if let Some(relay) = &self.relay {
+            relay.add(fault);
+        }
+    }
+
+    /// Silently drops all UDP packets that the machine `name` sends, as a firewall would.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the kernel lacks policy routing.
+    pub fn block_udp(&self, name: &str) -> Result<()> {
+        let lines = [
+            "link add name drop arp off up type veth peer name dropped",
+            "link set dev dropped up",
+            "address add 192.0.2.1/32 dev drop",
+            "route add default dev drop table 100",
+            "rule add ipproto 17 table 100",
+        ];
+        lines.into_iter().try_for_each(|line| self.namespace(name).ip(line))
+    }
+
+    /// Cuts the power of the machine `name`. Its peers get no notice.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if its processes do not end.
+    pub fn power_off(&self, name: &str) -> Result<()> {
+        self.namespace(name).ip("route flush dev wan")?;
+        namespace::kill_all(&[self.namespace(name)])
+    }
+
+    fn remove(&mut self) -> Result<()> {
+        namespace::kill_all(&self.namespaces)?;
+        for child in self.running.values_mut() {
+            child.wait()?;
+        }
+        self.namespaces.iter().try_for_each(Namespace::delete)?;
+        tools::run(tools::command("find").arg(&self.cgroup).args(["-type", "d", "-delete"]))
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        if let Err(error) = self.remove() {
+            eprintln!("cannot remove {}: {error:#}", self.id);
+        }
+    }
+}
+
+/// Returns the directory of this process's cgroup in the unified hierarchy.
+fn own_cgroup() -> Result<PathBuf> {
+    let mut roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].into_iter().map(Path::new);
+    let root = roots.find(|root| root.join("cgroup.controllers").exists());
+    let cgroups = fs::read_to_string("/proc/self/cgroup")?;
+    let own = cgroups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let (root, own) = root
+        .zip(own)
+        .context("simulated machines need a mounted cgroup v2 hierarchy")?;
+    Ok(root.join(own))
+}

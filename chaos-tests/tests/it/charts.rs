@@ -1,0 +1,89 @@
+//! Renders the Helm charts. `e2e_install::kubernetes` runs them.
+
+use hanse_testkit::tool;
+use std::process::Command;
+
+const SERVER: &str = "hanse --set image.repository=image,externalURL=https://example.com,region=eu,addresses={a,b}";
+const AGENT: &str = "hanse-agent --set image.repository=image,url=https://example.com";
+
+/// Runs Helm in the directory of the charts. The error has all of its output.
+fn helm(args: &str) -> Result<String, String> {
+    let mut helm = Command::new(tool("helm"));
+    helm.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/charts"));
+    let output = helm.args(args.split(' ')).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    match output.status.success() {
+        true => Ok(text),
+        false => Err(text + &String::from_utf8_lossy(&output.stderr)),
+    }
+}
+
+#[test]
+fn charts_pass_lint_and_have_the_version_of_the_binary() {
+    for chart in [SERVER, AGENT] {
+        helm(&format!("lint --strict {chart}")).unwrap();
+        let metadata = helm(&format!("show chart {}", chart.split(' ').next().unwrap())).unwrap();
+        for key in ["version", "appVersion"] {
+            assert!(
+                metadata.contains(&format!("\n{key}: {}\n", env!("CARGO_PKG_VERSION"))),
+                "{metadata}"
+            );
+        }
+    }
+}
+
+#[test]
+fn manifests_are_deterministic_and_have_no_secrets_hooks_or_wildcards() {
+    for chart in [SERVER, AGENT] {
+        let render = || helm(&format!("template {chart}")).unwrap();
+        let manifests = render();
+        assert_eq!(manifests, render());
+        for forbidden in ["kind: Secret", "helm.sh/hook", "cluster-admin", "*"] {
+            assert!(!manifests.contains(forbidden), "{chart} has {forbidden}");
+        }
+    }
+}
+
+#[test]
+fn values_add_and_remove_what_they_describe() {
+    let digest = format!("image.digest=sha256:{}", "0".repeat(64));
+    for (chart, value, text, is_default) in [
+        (SERVER, "agent.enabled=false", "kind: Deployment", true),
+        (SERVER, "agent.enabled=false", "local-eu", true),
+        (SERVER, "agent.rbac.clusterAccess=true", "impersonate", false),
+        (SERVER, "podDisruptionBudget.enabled=false", "maxUnavailable: 1", true),
+        (SERVER, "affinity.nodeAffinity.a=b", "podAntiAffinity", true),
+        (SERVER, "maintenance=true", "livenessProbe", true),
+        (SERVER, "addresses={a,b,c}", "replicas: 3", false),
+        (SERVER, "externalURL=https://example.com:9443", "port: 9443", false),
+        (
+            SERVER,
+            "serverService.annotations.name=dns-{{.address}}",
+            "dns-b",
+            false,
+        ),
+        (AGENT, "autoUpgrade=false", "deployments", true),
+        (AGENT, &digest, "deployments", true),
+    ] {
+        let has_text = |args: &str| helm(&format!("template {args}")).unwrap().contains(text);
+        assert_eq!(has_text(chart), is_default, "{text}");
+        assert_eq!(has_text(&format!("{chart} --set {value}")), !is_default, "{value}");
+    }
+}
+
+#[test]
+fn invalid_values_are_rejected_by_name() {
+    for (chart, value, name) in [
+        (SERVER, "externalURL=http://example.com", "externalURL"),
+        (SERVER, "region=EU", "region"),
+        (SERVER, "addresses={a,a}", "addresses"),
+        (SERVER, "addresses={a:8443}", "addresses"),
+        (SERVER, "replicas=3", "replicas"),
+        (SERVER, "config.raft.initial_cluster_state=new", "initial_cluster_state"),
+        (AGENT, "url=", "url"),
+        (AGENT, "image.repository=", "repository"),
+    ] {
+        let error = helm(&format!("template {chart} --set {value}")).unwrap_err();
+        assert!(error.contains(name), "{value}: {error}");
+    }
+}

@@ -1,0 +1,141 @@
+//! Uses a tenant cluster whose agent can reach only one server, which is not the coordinator of its region.
+
+use anyhow::{Context as _, Result, ensure};
+use hanse_chaos_tests::Installation;
+use serde_json::Value;
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+const BLOCK: u8 = 187;
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// The regions whose servers no agent can reach, and the third byte of their addresses.
+const HIDDEN: [(&str, u8); 2] = [("eu", 1), ("us", 2)];
+
+/// Restarts the hidden servers with advertised ports on which nothing listens. Existing kubeconfigs keep working.
+fn hide_servers(installation: &Installation) -> Result<()> {
+    for (region, byte) in HIDDEN {
+        let file = installation.region_dir(region).join("server.toml");
+        let (mut config, ip) = (fs::read_to_string(&file)?, format!("127.{BLOCK}.{byte}.1"));
+        for key in ["gateway = \"https://", "tunnel = \""] {
+            config = config.replace(&format!("{key}{ip}:8"), &format!("{key}{ip}:9"));
+        }
+        fs::write(&file, config)?;
+        installation.process("server", region)?.kill()?;
+    }
+    installation.ensure_up()?;
+    // An agent keeps its open connections when an address changes, so it restarts once it has stored the new ones.
+    for region in ["eu", "us", "ap"] {
+        installation.wait_until("the new addresses", TIMEOUT, || {
+            let servers = fs::read_to_string(installation.region_dir(region).join("agent/servers.json"))?;
+            ensure!(servers.matches(":9445").count() == HIDDEN.len(), "{servers}");
+            Ok(())
+        })?;
+        installation.process("agent", region)?.kill()?;
+    }
+    installation.ensure_up()?;
+    HIDDEN
+        .iter()
+        .try_for_each(|(region, _)| wait_for_metric(installation, region, "hanse_relay_agents 3"))
+}
+
+/// Requests `path` from the hidden server of `region`.
+fn get(installation: &Installation, region: &str, path: &str) -> Result<String> {
+    let (_, byte) = HIDDEN.iter().find(|(name, _)| *name == region).unwrap();
+    let server = format!("--server=https://127.{BLOCK}.{byte}.1:8443");
+    installation.kubectl("hanse_management", &[&server, "get", "--raw", path])
+}
+
+/// Waits until the metrics of the server of `region` have a line that starts with `line`.
+fn wait_for_metric(installation: &Installation, region: &str, line: &str) -> Result<()> {
+    let waited = installation.wait_until(&format!("{line} in {region}"), TIMEOUT, || {
+        let metrics = get(installation, region, "/metrics")?;
+        let relay = Vec::from_iter(metrics.lines().filter(|line| line.starts_with("hanse_relay_")));
+        ensure!(relay.iter().any(|found| found.starts_with(line)), "{relay:?}");
+        Ok(())
+    });
+    waited.map(drop)
+}
+
+/// Returns the argument that sends kubectl to the tenant through the server with this address byte.
+fn through(byte: u8) -> String {
+    format!("--server=https://127.{BLOCK}.{byte}.1:8443/kubernetes/project/default/virtualcluster/shop")
+}
+
+fn check_requests(installation: &Installation, context: &str) -> Result<()> {
+    let (eu, us) = (through(1), through(2));
+    let watch = [&eu, "get", "pods", "--watch", "-o=name", "--request-timeout=120s"];
+    let mut watch = installation
+        .kubectl_command(context, &watch)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let mut events = BufReader::new(watch.stdout.take().context("kubectl has no output")?).lines();
+    // The first pod may be in the initial list. The second can only be an event.
+    for pod in ["p", "q"] {
+        installation.wait_until("a pod", TIMEOUT, || {
+            installation
+                .kubectl(context, &[&us, "run", pod, "--image=nginx"])
+                .map(drop)
+        })?;
+        ensure!(
+            events.any(|line| line.is_ok_and(|line| line == format!("pod/{pod}"))),
+            "the watch ended"
+        );
+    }
+    watch.kill()?;
+    watch.wait()?;
+    installation.kubectl(context, &[&us, "wait", "--for=condition=Ready", "pod/p"])?;
+    installation.kubectl(context, &[&us, "logs", "p"])?;
+    let output = installation.kubectl(context, &[&eu, "exec", "p", "--", "echo", "relayed"])?;
+    ensure!(output.trim() == "relayed", "{output}");
+    let logs = "/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances/shop/log?tailLines=1";
+    let logs = get(installation, "eu", &format!("/kubernetes/management{logs}"))?;
+    ensure!(!logs.is_empty(), "the control plane has no logs");
+    wait_for_metric(
+        installation,
+        "eu",
+        r#"hanse_relay_requests_total{kind="upgrade",result="relayed"}"#,
+    )
+}
+
+/// Isolates eu, whose server must lose its relays, and whose agent must no longer be relayed to.
+fn check_drill(installation: &Installation, context: &str) -> Result<()> {
+    std::thread::scope(|scope| {
+        let drill = scope.spawn(|| installation.hanse(&["drill", "region-loss", "--region=eu", "--for=12s"]));
+        wait_for_metric(installation, "eu", "hanse_relay_peers 0")?;
+        wait_for_metric(installation, "us", "hanse_relay_agents 2")?;
+        drill.join().unwrap()
+    })?;
+    let restored = installation.wait_until("the tenant through eu", TIMEOUT, || {
+        installation
+            .kubectl(context, &[&through(1), "get", "pod", "p"])
+            .map(drop)
+    });
+    restored.map(drop)
+}
+
+#[test]
+fn agent_of_one_server_is_served_through_all() -> Result<()> {
+    let mut installation = Installation::new(BLOCK)?;
+    installation.set_exec_on_host(true);
+    installation.ensure_up()?;
+    installation.hanse(&["connect", "--management"])?;
+    hide_servers(&installation)?;
+    let context = installation.create_tenant("shop", "us")?;
+    check_requests(&installation, &context)?;
+    check_drill(&installation, &context)?;
+
+    // The drill took longer than the wait before a failover.
+    let tenant: Value = serde_json::from_str(&installation.hanse(&["get", "shop", "-o", "json"])?)?;
+    let placement = &tenant["status"]["placement"];
+    ensure!(
+        placement["cluster"] == "us" && placement["history"][0].is_null(),
+        "{placement}"
+    );
+
+    wait_for_metric(&installation, "eu", "hanse_relay_agents 3")?;
+    installation.hanse(&["agent", "revoke", "ap"])?;
+    wait_for_metric(&installation, "eu", "hanse_relay_agents 2")?;
+    installation.finish()
+}

@@ -1,0 +1,82 @@
+//! Tests of the rules: each fault changes one fact of a healthy installation.
+
+use super::rules::evaluate;
+use hanse_api::Timestamp;
+use serde_json::{Value, json};
+
+fn healthy() -> Value {
+    let certificate = json!({"name": "x", "expires": "1971-01-01T00:00:00Z"});
+    let server = |name: &str| {
+        json!({
+            "name": name, "voter": true, "version": "1.4.0", "clockOffsetMs": 3, "differingSettings": [],
+            "raft": {}, "gateway": {}, "tunnel": {}, "roundTripsMs": {"a": 50, "b": 50, "c": 50},
+            "groups": {"management": {"leader": name == "a", "appliedIndex": 50_000}},
+            "health": {
+                "electionMs": 1000, "certificateLifetimeSeconds": 7_776_000, "fsyncP99Ms": 16.0,
+                "disk": {"freeBytes": 50_u64 << 30, "totalBytes": 100_u64 << 30},
+                "certificates": {"ca": certificate, "public": certificate, "agent": certificate},
+            },
+        })
+    };
+    let agent = json!({"cluster": "host", "online": true, "version": "1.4.0"});
+    json!({"observer": "a", "servers": [server("a"), server("b"), server("c")], "agents": [agent]})
+}
+
+#[test]
+fn each_fault_is_reported_by_its_check_with_a_remedy() {
+    let down = json!({"name": "b", "voter": true, "raft": {"error": "refused"}});
+    let first = healthy()["servers"][0].take();
+    let day = |date: &str| json!(format!("{date}T00:00:00Z"));
+    for (path, value, expected) in [
+        ("/observer", json!("b"), ""),
+        ("/servers", json!([first]), "quorum Warning"),
+        ("/servers", json!([first, down]), "quorum Failed, ports Failed"),
+        ("/servers/1", down, "quorum Warning, ports Failed"),
+        ("/servers/0/groups/management/leader", json!(false), "quorum Failed"),
+        ("voter", json!(false), "quorum Warning"),
+        ("groups/management/appliedIndex", json!(1), "quorum Warning"),
+        ("differingSettings", json!(["oidc"]), "configuration Warning"),
+        ("tunnel", json!({"error": "timed out"}), "ports Warning"),
+        ("health", json!(null), "ports Warning"),
+        (
+            "health/certificates/ca/expires",
+            day("1970-03-01"),
+            "certificates Warning",
+        ),
+        ("health/certificates/public/expires", day("1970-03-01"), ""),
+        (
+            "health/certificates/public/expires",
+            day("1970-01-01"),
+            "certificates Failed",
+        ),
+        (
+            "health/certificates/agent/expires",
+            day("1970-01-20"),
+            "certificates Warning",
+        ),
+        ("clockOffsetMs", json!(1500), "clock Warning"),
+        ("clockOffsetMs", json!(-60_000), "clock Failed"),
+        ("health/fsyncP99Ms", json!(32), "fsync Warning"),
+        ("health/fsyncP99Ms", json!(2048), "fsync Failed"),
+        ("health/disk/freeBytes", json!(5_u64 << 30), "disk Warning"),
+        ("health/disk/freeBytes", json!(1 << 20), "disk Failed"),
+        ("roundTripsMs/c", json!(150), "round-trip Warning"),
+        ("roundTripsMs/c", json!(600), "round-trip Failed"),
+        ("roundTripsMs", json!({"a": 50}), "round-trip Warning"),
+        ("version", json!("1.5.0"), "versions Warning, versions Warning"),
+        ("version", json!("1.6.0"), "versions Failed, versions Failed"),
+        ("/agents/0/version", json!("1.3.2"), "versions Warning"),
+        ("/agents/0/version", json!("1.5.0"), "versions Failed"),
+        ("/agents/0/online", json!(false), "agents Warning"),
+    ] {
+        let mut facts = healthy();
+        let prefix = if path.starts_with('/') { "" } else { "/servers/1/" };
+        *facts.pointer_mut(&format!("{prefix}{path}")).unwrap() = value.clone();
+        let mut findings = evaluate(&serde_json::from_value(facts).unwrap(), Timestamp::from_millis(1));
+        findings.retain(|finding| !finding.remedy.is_empty());
+        let found = findings
+            .iter()
+            .map(|finding| format!("{} {:?}", finding.check.name(), finding.status));
+        assert_eq!(Vec::from_iter(found).join(", "), expected, "{path} = {value}");
+    }
+}

@@ -1,0 +1,151 @@
+//! Turns the data of a stopped member into a cluster of one, after a majority was lost permanently.
+
+use super::restore::initial_records;
+use crate::codec::{self, AppliedState};
+use crate::error::ConsensusError;
+use crate::log::store::log_key;
+use crate::snapshot::spool::Spool;
+use crate::types::{ClusterMembership, Entry, GroupId, Member, NodeId, StoredMembership};
+use bytes::Bytes;
+use hanse_state::StoreError;
+use hanse_state::engine::{Cf, SharedEngine};
+use hanse_state::keys::{META_MARKER, meta_key, prefix_end};
+use hanse_state::mvcc::Machine;
+use openraft::EntryPayload;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The end of a group's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogEnd {
+    /// Index of the last entry.
+    pub index: u64,
+    /// The latest membership. Empty if the group has no data.
+    pub membership: ClusterMembership,
+}
+
+/// Reads the end of the log of `group`. Like a start of the server, this first completes an interrupted snapshot
+/// installation from `data_dir` ([`crate::NodeConfig::data_dir`]).
+///
+/// # Errors
+///
+/// Returns an error if the data cannot be read, or the installation fails.
+pub fn read_log_end(engine: &SharedEngine, data_dir: &Path, group: GroupId) -> Result<LogEnd, ConsensusError> {
+    let spool = Spool::new(data_dir, group);
+    if let Some(spooled) = spool.interrupted_install()? {
+        spool.install(spooled, engine)?;
+    }
+    let end = visit_unapplied(engine, group, |_, _| Ok(()))?;
+    Ok(LogEnd {
+        index: end.last.map_or(0, |last| last.index),
+        membership: ClusterMembership::from_raft(end.membership.membership()),
+    })
+}
+
+/// Applies the rest of the log of `group`, and makes `member` its only voter. Call [`read_log_end`] first. It is safe
+/// to repeat this after an interruption.
+///
+/// Entries that this member does not know to be committed are applied too, because the lost leader may have
+/// acknowledged them on the strength of this copy.
+///
+/// # Errors
+///
+/// Returns an error if the data cannot be read or written.
+pub fn force_single_voter(
+    engine: &SharedEngine,
+    group: GroupId,
+    (id, member): (NodeId, Member),
+) -> Result<(), ConsensusError> {
+    let machine = Machine::open(group, Arc::clone(engine))?;
+    let end = visit_unapplied(engine, group, |entry, applied| {
+        if let EntryPayload::Normal(proposal) = entry.payload {
+            machine.apply(
+                vec![codec::decode("command", proposal.command)?],
+                Some(applied.encode()),
+            )?;
+        }
+        Ok(())
+    })?;
+    let mut batch = initial_records(group, end.encode(), &BTreeMap::from([(id, member)]))?;
+    batch.delete_range(Cf::Log, group.prefix().to_vec(), prefix_end(&group.prefix()));
+    Ok(engine.write(batch, true).map_err(StoreError::from)?)
+}
+
+/// Calls `visit` with each entry that has not been applied, and with the state after it. Returns the final state.
+fn visit_unapplied(
+    engine: &SharedEngine,
+    group: GroupId,
+    mut visit: impl FnMut(Entry, &AppliedState) -> Result<(), ConsensusError>,
+) -> Result<AppliedState, ConsensusError> {
+    let get = |family, key: &[u8]| -> Result<Option<Bytes>, StoreError> { Ok(engine.get(family, key)?) };
+    let mut state = AppliedState::decode(get(Cf::Meta, &meta_key(group, META_MARKER))?)?;
+    while let Some(raw) = get(Cf::Log, &log_key(group, state.last.map_or(0, |last| last.index + 1)))? {
+        let entry = codec::entry_from_bytes(raw)?;
+        if Some(entry.log_id) < state.last {
+            // A snapshot from a later term has superseded the rest of the log.
+            break;
+        }
+        state.last = Some(entry.log_id);
+        if let EntryPayload::Membership(membership) = &entry.payload {
+            state.change_membership(StoredMembership::new(state.last, membership.clone()));
+        }
+        visit(entry, &state)?;
+    }
+    Ok(state)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{LogId, MemberInfo, Membership, Proposal, ProposalId, TypeConfig};
+    use hanse_state::KeySpace;
+    use hanse_state::engine::{MemoryEngine, WriteBatch};
+    use hanse_state::pb::{self, command::command::Op, request_op::Request};
+    use openraft::type_config::alias::CommittedLeaderIdOf;
+    use prost::Message as _;
+
+    #[test]
+    fn unapplied_entries_are_applied_once_and_the_other_members_are_removed() {
+        let (group, dir) = (GroupId::MANAGEMENT, tempfile::tempdir().unwrap());
+        let engine: SharedEngine = Arc::new(MemoryEngine::new());
+        let put = Request::RequestPut(pb::PutRequest {
+            key: "key".into(),
+            ..Default::default()
+        });
+        let txn = Op::Txn(pb::TxnRequest {
+            success: vec![pb::RequestOp { request: Some(put) }],
+            ..Default::default()
+        });
+        let members = BTreeMap::from([1, 2, 3].map(|id| (id, MemberInfo::default())));
+        let payloads = [
+            EntryPayload::Membership(Membership::new(vec![[1, 2, 3].into()], members).unwrap()),
+            EntryPayload::Normal(Proposal {
+                id: ProposalId { origin: 1, sequence: 1 },
+                command: Machine::command(0, &KeySpace::Registry, None, txn)
+                    .encode_to_vec()
+                    .into(),
+            }),
+        ];
+        let mut batch = WriteBatch::new();
+        for (index, payload) in (0..).zip(payloads) {
+            let log_id = LogId::new(CommittedLeaderIdOf::<TypeConfig>::new(1), index);
+            let entry = codec::entry_to_pb(&Entry { log_id, payload });
+            batch.put(Cf::Log, log_key(group, index), entry.encode_to_vec());
+        }
+        engine.write(batch, true).unwrap();
+        let machine = || Machine::open(group, Arc::clone(&engine)).unwrap();
+        let voters = || read_log_end(&engine, dir.path(), group).unwrap().membership.voters;
+        let before = machine().revision();
+        assert_eq!(voters(), [1, 2, 3].into());
+        assert_eq!(machine().revision(), before);
+        for _ in 0..2 {
+            force_single_voter(&engine, group, (2, Member::default())).unwrap();
+            assert_eq!((voters(), machine().revision()), ([2].into(), before + 1));
+            assert_eq!(
+                AppliedState::decode(machine().marker().unwrap()).unwrap().removed,
+                [1, 3].into()
+            );
+        }
+    }
+}

@@ -1,0 +1,173 @@
+{{/* Both charts use this file. In the chart hanse, it is a symbolic link. */}}
+
+{{/* The labels that select the pods of a component. Takes a list of the context and the component. */}}
+{{- define "hanse.selector" -}}
+app.kubernetes.io/name: hanse
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* The metadata of an object. Takes a list of the context, the component and the name. */}}
+{{- define "hanse.metadata" -}}
+name: {{ last . | quote }}
+namespace: {{ (first .).Release.Namespace | quote }}
+labels:
+  {{- include "hanse.selector" (initial .) | nindent 2 }}
+{{- end }}
+
+{{/* A ServiceAccount's binding to the Role of the same name. Takes the same list. */}}
+{{- define "hanse.roleBinding" -}}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "hanse.metadata" . | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ last . | quote }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ last . | quote }}, namespace: {{ (first .).Release.Namespace | quote }}}
+{{- end }}
+
+{{/* The fields that all pods have. Service links would set variables with the prefix HANSE_. */}}
+{{- define "hanse.pod" -}}
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" "affinity" }}
+{{- with $value }}
+{{ $key }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The fields that all containers have. */}}
+{{- define "hanse.container" -}}
+{{- $image := .Values.image -}}
+image: "{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}{{ with $image.digest }}@{{ . }}{{ end }}"
+imagePullPolicy: {{ $image.pullPolicy }}
+resources: {{ toJson .Values.resources }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- end }}
+
+{{/* The spec of a volume claim. */}}
+{{- define "hanse.claim" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .Values.persistence.size | quote }}}}
+{{- with .Values.persistence.storageClass }}
+storageClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/*
+All objects of an agent. Takes a dict with name, Release, Chart, and Values as in the chart hanse-agent. With
+waitForToken, the pod starts only when the Secret exists.
+*/}}
+{{- define "hanse.agent" -}}
+{{- $metadata := include "hanse.metadata" (list . "agent" .name) | nindent 2 }}
+{{- $selector := include "hanse.selector" (list . "agent") | fromYaml }}
+{{- $env := .Values.env }}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- $metadata }}
+{{- if .Values.rbac.clusterAccess }}
+{{- $clusterName := printf "hanse-agent:%s:%s" .Release.Namespace .name }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $clusterName }}
+  labels: {{ toJson $selector }}
+rules:
+  # Requests are forwarded as the user who made them.
+  - apiGroups: [""]
+    resources: [users, groups, serviceaccounts]
+    verbs: [impersonate]
+  - apiGroups: [authentication.k8s.io]
+    resources: [uids, userextras/original-user.hanse.dev]
+    verbs: [impersonate]
+  # The roles that ClusterAccess objects refer to.
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles]
+    verbs: [get, list, create, update, delete, bind, escalate]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterrolebindings]
+    verbs: [get, list, create, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $clusterName }}
+  labels: {{ toJson $selector }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $clusterName }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ quote .name }}, namespace: {{ quote .Release.Namespace }}}
+{{- end }}
+{{- if and .Values.autoUpgrade (not .Values.image.digest) }}
+{{- $env = append $env (dict "name" "HANSE_AGENT_WORKLOAD" "value" (print .Release.Namespace "/deployments/" .name)) }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- $metadata }}
+rules:
+  - apiGroups: [apps]
+    resources: [deployments]
+    resourceNames: [{{ quote .name }}]
+    verbs: [get, patch]
+---
+{{ include "hanse.roleBinding" (list . "agent" .name) }}
+{{- end }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {{- $metadata }}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+spec:
+  {{- include "hanse.claim" . | nindent 2 }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {{- $metadata }}
+spec:
+  # A connected cluster has one agent, which locks its volume.
+  replicas: 1
+  strategy: {type: Recreate}
+  # The agent has no port to probe. It exits if it cannot enrol or if one of its tasks fails.
+  minReadySeconds: 5
+  selector:
+    matchLabels: {{ toJson $selector }}
+  template:
+    metadata:
+      labels: {{ merge dict $selector .Values.podLabels | toJson }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      serviceAccountName: {{ quote .name }}
+      {{- include "hanse.pod" . | nindent 6 }}
+      containers:
+        - name: agent
+          {{- include "hanse.container" . | nindent 10 }}
+          args:
+            - agent
+            - join
+            - {{ .Values.url }}
+            - --token-file=/etc/hanse/enrolment/token
+            - --dir=/var/lib/hanse/agent
+            {{- with .Values.region }}
+            - --region={{ . }}
+            {{- end }}
+            - --in-cluster
+            - --start
+          {{- with $env }}
+          env: {{ toJson . }}
+          {{- end }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/hanse}
+            - {name: token, mountPath: /etc/hanse/enrolment, readOnly: true}
+      volumes:
+        - name: data
+          persistentVolumeClaim: {claimName: {{ quote .name }}}
+        - name: token
+          secret: {secretName: {{ quote .Values.tokenSecret }}, defaultMode: 0440, optional: {{ not .waitForToken }}}
+{{- end }}

@@ -1,0 +1,1 @@
+{{ include "hanse.agent" (dict "name" .Release.Name "Release" .Release "Chart" .Chart "Values" .Values) }}

@@ -1,0 +1,1 @@
+../../hanse-agent/templates/_shared.tpl

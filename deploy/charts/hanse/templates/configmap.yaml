@@ -1,0 +1,15 @@
+{{- $release := pick .Values "region" "initialRegion" "addresses" "externalURL" "config" }}
+{{- $_ := set $release "name" .Release.Name }}
+{{- $_ := set $release "joinURL" (.Values.join.url | default .Values.externalURL) }}
+{{- $_ := set $release "tokenSecret" .Values.join.tokenSecret }}
+{{- $_ := set $release "publicCertificate" (not (empty .Values.tls.existingSecret)) }}
+{{- if .Values.agent.enabled }}
+{{- $_ := set $release "localCluster" (.Values.agent.cluster | default (print "local-" .Values.region)) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "hanse.metadata" (list . "server" .Release.Name) | nindent 2 }}
+data:
+  release.json: |
+    {{- toPrettyJson $release | nindent 4 }}

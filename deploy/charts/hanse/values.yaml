@@ -1,0 +1,110 @@
+# Values that are the same in every region.
+
+# Required. URL at which clients and agents reach the servers of all regions, such as https://hanse.example.com.
+externalURL: ""
+# The one region whose first server creates the installation. All other servers join it.
+initialRegion: ""
+
+image:
+  # Required. The repository to which you have copied the image of `cargo xtask dist`.
+  repository: ""
+  # Defaults to the version of the chart.
+  tag: ""
+  # Pins the image, as in sha256:0123...
+  digest: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Settings of server.toml (docs/guides/configuration.md). A change restarts the servers.
+config:
+  log_format: json
+  gateway:
+    shutdown_delay_seconds: 10
+  raft:
+    # At least ten times the longest round trip between two servers.
+    election_ms: 1000
+
+tls:
+  # Secret of type kubernetes.io/tls with a public certificate for externalURL. Servers reload it when it changes.
+  existingSecret: ""
+
+# Values of this region.
+
+# Required. Name of the region. It cannot be changed.
+region: ""
+# Required. One DNS name or IPv4 address per server, at which other regions reach it. The first belongs to the server
+# REGION-1, which has the pod and the Service RELEASE-0. Append an entry to add a server; do not change existing ones.
+addresses: []
+
+join:
+  # Secret with the output of `hanse server token create` under the name of each server that joins, such as "us-1".
+  tokenSecret: hanse-join
+  # URL of a running server. Defaults to externalURL.
+  url: ""
+
+# Keeps the pods running without their servers, for commands that need a stopped server.
+maintenance: false
+
+# The Service for externalURL, on the port of that URL. It selects the servers that are ready.
+service:
+  type: LoadBalancer
+  annotations: {}
+  loadBalancerSourceRanges: []
+# The Service of each server, for its entry in addresses: TCP 8443, TCP 8444 and UDP 8445.
+serverService:
+  type: LoadBalancer
+  # Values are templates, in which .address and .index refer to the server.
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+# The volume of each server. `helm uninstall` keeps it.
+persistence:
+  size: 50Gi
+  storageClass: ""
+resources:
+  requests: {cpu: 500m, memory: 1Gi}
+podDisruptionBudget:
+  enabled: true
+  maxUnavailable: 1
+# Replaces the default, which requires a node per server of this release and prefers different zones.
+affinity: {}
+# For the files that config refers to. Mount Secrets with defaultMode 0440.
+extraVolumes: []
+extraVolumeMounts: []
+
+# The agent that makes this Kubernetes cluster a connected cluster.
+agent:
+  enabled: true
+  # Name of the connected cluster. Defaults to local-REGION.
+  cluster: ""
+  rbac:
+    # Lets users of Hanse reach this cluster. The agent then may impersonate users and bind ClusterRoles, which
+    # amounts to cluster-admin. If false, it gets no cluster-wide permission, and `hanse connect --cluster` is denied.
+    # It is off by default, because this cluster holds the CA key and the encryption keys.
+    clusterAccess: false
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 512Mi}
+  # The volume for the key of the agent. `helm uninstall` keeps it.
+  persistence:
+    size: 1Gi
+    storageClass: ""
+
+# Values of both the servers and the agent.
+
+# Further environment variables, such as HTTPS_PROXY or HANSE_LOG.
+env: []
+podAnnotations: {}
+podLabels: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+# On OpenShift, set the three IDs to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault

@@ -1,0 +1,194 @@
+//! The facts about an installation. Support bundles contain all of them, so no field may hold a secret.
+
+use hanse_api::Timestamp;
+use hanse_runtime::supervisor::error_chain;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The installation as one server sees it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct InstallationFacts {
+    /// Name of the server from whose host the others were contacted.
+    pub observer: String,
+    /// All members.
+    pub servers: Vec<ServerFacts>,
+    /// All connected clusters. Only a gateway reports them.
+    pub agents: Vec<AgentFacts>,
+    /// Errors that occurred while the facts were collected.
+    pub problems: Vec<Problem>,
+}
+
+/// The topic of a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Check {
+    /// The configuration file and the data directory.
+    Configuration,
+    /// Voters and leaders.
+    Quorum,
+    /// Reachability of the gateway, Raft and tunnel ports.
+    Ports,
+    /// Certificates and keys.
+    Certificates,
+    /// Clock skew.
+    Clock,
+    /// Latency of the disk.
+    Fsync,
+    /// Free disk space.
+    Disk,
+    /// Round-trip times between servers.
+    RoundTrip,
+    /// Version skew.
+    Versions,
+    /// Connections of agents.
+    Agents,
+}
+
+impl Check {
+    /// Returns the name that users see.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Configuration => "configuration",
+            Self::Quorum => "quorum",
+            Self::Ports => "ports",
+            Self::Certificates => "certificates",
+            Self::Clock => "clock",
+            Self::Fsync => "fsync",
+            Self::Disk => "disk",
+            Self::RoundTrip => "round-trip",
+            Self::Versions => "versions",
+            Self::Agents => "agents",
+        }
+    }
+}
+
+/// An operation that failed on the observer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Problem {
+    /// The check that it belongs to.
+    pub check: Check,
+    /// What failed.
+    pub message: String,
+    /// What to do about it.
+    pub remedy: String,
+}
+
+impl Problem {
+    /// Describes `error` with its causes.
+    pub fn new(check: Check, error: &(dyn std::error::Error + 'static), remedy: &str) -> Self {
+        Self {
+            check,
+            message: error_chain(error),
+            remedy: remedy.to_owned(),
+        }
+    }
+}
+
+/// One member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServerFacts {
+    /// Server name.
+    pub name: String,
+    /// False for a learner.
+    pub voter: bool,
+    /// Its Raft port.
+    pub raft: Port,
+    /// Its gateway, if it reported the address.
+    pub gateway: Option<Port>,
+    /// Its tunnel endpoint, if it reported the address.
+    pub tunnel: Option<Port>,
+    /// Version of its binary. Empty if it did not respond.
+    pub version: String,
+    /// Its state in each Raft group for which it has data, by group name.
+    pub groups: BTreeMap<String, GroupFacts>,
+    /// Milliseconds by which its clock is certainly ahead of the observer's. Negative if it is behind.
+    pub clock_offset_ms: Option<i64>,
+    /// Round-trip time in milliseconds to each server that responds to it.
+    pub round_trips_ms: BTreeMap<String, u64>,
+    /// Shared settings in which it differs from most servers.
+    pub differing_settings: Vec<String>,
+    /// What it reports about itself.
+    pub health: Option<Health>,
+}
+
+/// The result of contacting a port.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Port {
+    /// `host:port`.
+    pub address: String,
+    /// Why there was no response.
+    pub error: Option<String>,
+}
+
+/// A server's state in one Raft group.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GroupFacts {
+    /// True if it considers itself the leader.
+    pub leader: bool,
+    /// Its current term.
+    pub term: u64,
+    /// Index of the last entry in its log.
+    pub last_index: u64,
+    /// Index of the last entry that it has applied.
+    pub applied_index: u64,
+}
+
+/// What a server reports about itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Health {
+    /// `host:port` of its gateway.
+    pub gateway: String,
+    /// `host:port` of its tunnel endpoint.
+    pub tunnel: String,
+    /// Its `raft.election_ms`.
+    pub election_ms: u64,
+    /// Its `certificates.lifetime_seconds`.
+    pub certificate_lifetime_seconds: u64,
+    /// Selected other settings, by dotted key.
+    pub settings: BTreeMap<String, Value>,
+    /// Kernel release, architecture and number of CPUs.
+    pub system: String,
+    /// Milliseconds within which 99 % of its recent syncs completed.
+    pub fsync_p99_ms: Option<f64>,
+    /// The file system of its data directory.
+    pub disk: Option<DiskSpace>,
+    /// For each role (`ca`, `server`, `public`, `agent`), the certificate that expires first.
+    pub certificates: BTreeMap<String, Certificate>,
+}
+
+/// The size of a file system.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskSpace {
+    /// Available bytes.
+    pub free_bytes: u64,
+    /// All bytes.
+    pub total_bytes: u64,
+}
+
+/// The expiry of a certificate.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Certificate {
+    /// Name of its holder.
+    pub name: String,
+    /// Time at which it expires.
+    pub expires: Timestamp,
+}
+
+/// The agent of one connected cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentFacts {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// True if the agent is connected.
+    pub online: bool,
+    /// The version that it last reported.
+    pub version: String,
+}

@@ -1,0 +1,188 @@
+//! Collects facts on a server's host, with the server's key in place of a login. It works whether or not the server
+//! runs, and it neither opens the store nor leaves a file behind.
+
+use super::facts::{Certificate, Check, Health, InstallationFacts, Problem};
+use super::{health, servers};
+use crate::config::ServerConfig;
+use crate::error::ServerError;
+use crate::files;
+use crate::keyring::Keyring;
+use crate::member_keys::MemberKeySync;
+use crate::public_certificate;
+use crate::recovery::{self, server_config};
+use hanse_consensus::probe::Prober;
+use hanse_consensus::{ConsensusError, Member, NodeId, Settings, TlsPem};
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::pki::{cert_expiry, load_certs};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::net::{TcpListener, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+/// Number of syncs with which the disk of a stopped server is measured, and the time after which that ends early.
+const SYNC_TEST: (usize, Duration) = (100, Duration::from_secs(2));
+const FIX_FILE: &str = "Correct the file, and run this command as the user that runs the server.";
+
+/// Returns a prober with the server's credentials, and the members that the server last knew.
+pub(crate) fn peer_access(
+    config: &ServerConfig,
+    clock: &SharedClock,
+) -> Result<(Prober, BTreeMap<NodeId, Member>), ServerError> {
+    let (keyring, members) = (Keyring::load(&config.tls)?, MemberKeySync::open(config)?);
+    let own = keyring.server_pair(&config.tls, clock.wall())?;
+    let pem = TlsPem {
+        ca: keyring.ca_pem(),
+        cert: own.cert,
+        key: own.key,
+    };
+    let settings = Settings {
+        peer_keys: Some(members.peer_keys()),
+        ..Settings::default()
+    };
+    let prober = Prober::new(&config.name, &pem, &settings, clock);
+    let prober = prober.map_err(|error| ServerError::component("loading the server's certificate", error))?;
+    Ok((
+        prober,
+        members.known_members().unwrap_or_else(|| config.initial_members()),
+    ))
+}
+
+/// Collects the facts from the host of the server that is configured at `path`. Errors are among these facts.
+pub async fn collect(path: &Path, clock: &SharedClock) -> InstallationFacts {
+    let mut facts = InstallationFacts::default();
+    let Ok(mut config) = hanse_runtime::config::load::<ServerConfig>(path) else {
+        // The error may quote the file, which must not reach a support bundle.
+        facts.problems.push(Problem {
+            check: Check::Configuration,
+            message: format!("{} is unreadable or invalid", path.display()),
+            remedy: format!("Run `hanse config check {}` to see why.", path.display()),
+        });
+        return facts;
+    };
+    facts.observer.clone_from(&config.name);
+    match files::check_recovery_complete(&config.data_dir).and_then(|()| recovery::read_record(&config.data_dir)) {
+        Ok(Some(record)) => config = server_config::with_rejoin_record(config, &record),
+        Ok(None) => {}
+        Err(error) => facts
+            .problems
+            .push(Problem::new(Check::Configuration, &error, "Then start the server.")),
+    }
+    if let Err(error) = probe_members(&config, clock, &mut facts).await {
+        facts.problems.push(Problem::new(Check::Certificates, &error, FIX_FILE));
+    }
+    let own = facts.servers.iter_mut().find(|server| server.name == config.name);
+    if let Some(own) = own.filter(|own| own.raft.error.is_some()) {
+        own.health = Some(inspect_host(&config, clock, &mut facts.problems));
+    }
+    facts
+}
+
+async fn probe_members(
+    config: &ServerConfig,
+    clock: &SharedClock,
+    facts: &mut InstallationFacts,
+) -> Result<(), ServerError> {
+    let (prober, mut members) = peer_access(config, clock)?;
+    let mut probes = prober.probe(&members).await;
+    if probes
+        .values()
+        .flatten()
+        .any(|response| response.removed.contains(&config.id))
+    {
+        let (error, remedy) = (
+            ConsensusError::Removed { id: config.id },
+            "Empty its directory, and run `hanse server join`.",
+        );
+        facts.problems.push(Problem::new(Check::Quorum, &error, remedy));
+        return Ok(());
+    }
+    if let Some(latest) = servers::latest_membership(&probes).filter(|latest| !latest.members.keys().eq(members.keys()))
+    {
+        let current = latest.members.iter();
+        members = current
+            .map(|(id, info)| (*id, members.get(id).unwrap_or(&info.member).clone()))
+            .collect();
+        probes = prober.probe(&members).await;
+    }
+    facts.servers = servers::describe(&members, &probes, clock).await;
+    Ok(())
+}
+
+/// Measures what a running server would report, and looks for reasons why it does not start.
+fn inspect_host(config: &ServerConfig, clock: &SharedClock, problems: &mut Vec<Problem>) -> Health {
+    let mut health = health::from_config(config);
+    let bind_tcp = |key, address| (key, address, TcpListener::bind(address).err());
+    let mut binds = vec![
+        bind_tcp("gateway.listen", config.gateway.listen),
+        bind_tcp("raft.listen", config.raft.listen),
+        (
+            "tunnel.listen",
+            config.tunnel.listen,
+            UdpSocket::bind(config.tunnel.listen).err(),
+        ),
+    ];
+    binds.extend(
+        config
+            .store
+            .as_ref()
+            .map(|store| bind_tcp("store.listen", store.listen)),
+    );
+    for (key, address, error) in binds {
+        problems.extend(error.map(|error| Problem {
+            check: Check::Ports,
+            message: format!("cannot listen on {address} ({key}): {error}"),
+            remedy: format!("Unless this server itself has the port (see `ss -tulpn`), free it or change {key}."),
+        }));
+    }
+    match measure_fsync(&config.data_dir, clock) {
+        Ok(time) => health.fsync_p99_ms = Some(time.as_secs_f64() * 1000.0),
+        Err(error) => problems.push(Problem {
+            check: Check::Disk,
+            message: format!("cannot write to {}: {error}", config.data_dir.display()),
+            remedy: "Check that the volume is mounted, writable and owned by the server's user.".to_owned(),
+        }),
+    }
+    if let Err(error) = read_expiries(config, &mut health) {
+        problems.push(Problem::new(Check::Certificates, error.as_ref(), FIX_FILE));
+    }
+    health
+}
+
+/// Reads when the CA and the public certificate expire. The server renews its own certificate when it starts.
+fn read_expiries(config: &ServerConfig, health: &mut Health) -> Result<(), BoxError> {
+    let mut add = |role: &str, name: &str, expires| {
+        health.certificates.insert(
+            role.to_owned(),
+            Certificate {
+                name: name.to_owned(),
+                expires,
+            },
+        );
+    };
+    if let Some(ca) = load_certs(&Keyring::load(&config.tls)?.ca_pem())?.first() {
+        add("ca", "installation", cert_expiry(ca)?);
+    }
+    if let (Some(cert), Some(key)) = (&config.tls.public_cert, &config.tls.public_key) {
+        add("public", &config.name, public_certificate::inspect(cert, key)?.expires);
+    }
+    Ok(())
+}
+
+/// Returns the duration of the second slowest of a series of small synchronous writes in `dir`.
+fn measure_fsync(dir: &Path, clock: &SharedClock) -> io::Result<Duration> {
+    let path = dir.join(format!("fsync-test-{}", std::process::id()));
+    let mut file = File::create_new(&path)?;
+    fs::remove_file(&path)?;
+    let (mut times, deadline) = (Vec::new(), clock.mono() + SYNC_TEST.1);
+    while times.len() < SYNC_TEST.0 && clock.mono() < deadline {
+        let start = clock.mono();
+        file.write_all(&[1; 4096])?;
+        file.sync_data()?;
+        times.push(clock.mono().saturating_sub(start));
+    }
+    times.sort();
+    Ok(times.get(times.len().saturating_sub(2)).copied().unwrap_or_default())
+}

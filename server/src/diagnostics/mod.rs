@@ -1,0 +1,42 @@
+//! Collects the facts that `hanse doctor` evaluates (`docs/design/0053-diagnostics-and-recovery.md`).
+//!
+//! - [`facts`] defines them.
+//! - `health` is what each server reports about itself over the Raft port.
+//! - `servers` combines these reports, and `ports` tests the addresses in them.
+//! - [`local`] does the same from a server's files, without its gateway.
+
+pub mod facts;
+pub(crate) mod health;
+pub mod local;
+mod ports;
+mod servers;
+
+use crate::agent_sync::{decode, list_local};
+use facts::{AgentFacts, Check, InstallationFacts, Problem};
+use hanse_api::kinds::CLUSTERS;
+use hanse_api::resources::Cluster;
+use hanse_consensus::Node;
+use hanse_runtime::clock::SharedClock;
+use hanse_state::objects::Objects;
+
+/// Collects the facts as a running server sees them.
+pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock) -> InstallationFacts {
+    let members = node.members();
+    let mut facts = InstallationFacts {
+        observer: members.get(&node.id()).map(|own| own.name.clone()).unwrap_or_default(),
+        servers: servers::describe(&members, &node.probe().await, clock).await,
+        ..InstallationFacts::default()
+    };
+    let agent = |cluster: Cluster| AgentFacts {
+        cluster: cluster.metadata.name,
+        online: cluster.status.online,
+        version: cluster.status.agent_version,
+    };
+    match list_local(objects, &CLUSTERS).await {
+        Ok(list) => facts.agents = list.items.iter().filter_map(decode).map(agent).collect(),
+        Err(error) => facts
+            .problems
+            .push(Problem::new(Check::Agents, &error, "Read this server's log.")),
+    }
+    facts
+}

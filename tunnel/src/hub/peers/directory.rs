@@ -1,0 +1,237 @@
+//! Which other server holds which agent, and when each agent was last heard. It performs no I/O.
+//!
+//! All times are on this server's monotonic clock.
+
+use prost::Message;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Silence of a server or of an agent after which no new request is relayed to it.
+const SILENT_AFTER: Duration = Duration::from_secs(3);
+/// Time that the agents of a draining server get to connect to another. Their requests wait for that long.
+const HANDOVER_TIME: Duration = Duration::from_secs(5);
+
+/// The connections of one agent with the announcing server.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Presence {
+    /// Hash of the agent's public key.
+    #[prost(string, tag = "1")]
+    pub(super) key: String,
+    /// Protocol level of its control connection, or `None` if it has only a store connection.
+    #[prost(uint32, optional, tag = "2")]
+    pub(super) level: Option<u32>,
+    /// True if its store connection received data during the last interval.
+    #[prost(bool, tag = "3")]
+    pub(super) is_heard: bool,
+}
+
+/// The agents of one server, by cluster.
+pub(super) type Agents = BTreeMap<String, Presence>;
+
+/// The changes since the previous announcement on the same connection. It is empty while the agents are idle.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Announcement {
+    #[prost(btree_map = "string, message", tag = "1")]
+    changed: BTreeMap<String, Presence>,
+    #[prost(string, repeated, tag = "2")]
+    removed: Vec<String>,
+    /// True if the server accepts no more requests, because it is shutting down.
+    #[prost(bool, tag = "3")]
+    is_draining: bool,
+}
+
+impl Announcement {
+    /// Returns the announcement that turns `old` into `new`.
+    pub(super) fn between(old: &Agents, new: &Agents, is_draining: bool) -> Self {
+        let changed = new.iter().filter(|(cluster, agent)| old.get(*cluster) != Some(*agent));
+        Self {
+            changed: changed
+                .map(|(cluster, agent)| (cluster.clone(), agent.clone()))
+                .collect(),
+            removed: old
+                .keys()
+                .filter(|cluster| !new.contains_key(*cluster))
+                .cloned()
+                .collect(),
+            is_draining,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Peer {
+    agents: Agents,
+    announced_at: Duration,
+    is_draining: bool,
+}
+
+impl Peer {
+    fn is_serving(&self, now: Duration) -> bool {
+        !self.is_draining && now.saturating_sub(self.announced_at) < SILENT_AFTER
+    }
+}
+
+/// What this server knows about the agents of the others.
+#[derive(Default)]
+pub(super) struct Directory {
+    peers: BTreeMap<String, Peer>,
+    /// Time at which any server last heard each agent.
+    heard_at: BTreeMap<String, Duration>,
+    /// The previous sample of this server's own store connections.
+    received: BTreeMap<String, u64>,
+    /// Deadline of each agent whose server has begun to drain.
+    handovers: BTreeMap<String, Duration>,
+}
+
+impl Directory {
+    /// Applies an announcement of `server`, and returns the number of agents that it now has.
+    pub(super) fn apply(&mut self, server: &str, announcement: Announcement, now: Duration) -> usize {
+        let peer = self.peers.entry(server.to_owned()).or_default();
+        self.handovers.retain(|_, deadline| now < *deadline);
+        if announcement.is_draining && !peer.is_draining {
+            let clusters = peer.agents.keys();
+            self.handovers
+                .extend(clusters.map(|cluster| (cluster.clone(), now + HANDOVER_TIME)));
+        }
+        (peer.announced_at, peer.is_draining) = (now, announcement.is_draining);
+        for cluster in &announcement.removed {
+            peer.agents.remove(cluster);
+        }
+        peer.agents.extend(announcement.changed);
+        let heard = peer.agents.iter().filter(|(_, agent)| agent.is_heard);
+        self.heard_at.extend(heard.map(|(cluster, _)| (cluster.clone(), now)));
+        peer.agents.len()
+    }
+
+    /// Forgets the agents of `server`.
+    pub(super) fn remove(&mut self, server: &str) {
+        self.peers.remove(server);
+    }
+
+    /// Returns the servers that accept relayed requests.
+    pub(super) fn servers(&self, now: Duration) -> impl Iterator<Item = &String> {
+        self.peers
+            .iter()
+            .filter(move |(_, peer)| peer.is_serving(now))
+            .map(|(name, _)| name)
+    }
+
+    /// Returns the servers to which a request for `cluster` can be relayed.
+    pub(super) fn holders(&self, cluster: &str, now: Duration) -> Vec<(&String, &Presence)> {
+        // The sessions of a dead agent linger. A request that is sent into one has an unknown outcome.
+        if self
+            .heard_at
+            .get(cluster)
+            .is_some_and(|at| now.saturating_sub(*at) >= SILENT_AFTER)
+        {
+            return Vec::new();
+        }
+        let serving = self.peers.iter().filter(|(_, peer)| peer.is_serving(now));
+        let holders = serving.filter_map(|(name, peer)| Some((name, peer.agents.get(cluster)?)));
+        holders.filter(|(_, agent)| agent.level.is_some()).collect()
+    }
+
+    /// Returns each control connection that another server has announced, with its cluster.
+    pub(super) fn sessions(&self) -> impl Iterator<Item = (&String, &Presence)> {
+        self.peers
+            .values()
+            .flat_map(|peer| &peer.agents)
+            .filter(|(_, agent)| agent.level.is_some())
+    }
+
+    /// Returns true if the agent of `cluster` is expected at another server soon.
+    pub(super) fn is_in_handover(&self, cluster: &str, now: Duration) -> bool {
+        self.handovers.get(cluster).is_some_and(|deadline| now < *deadline)
+    }
+
+    /// Takes a sample of the datagrams `received` on this server's store connections. Returns a number for each agent
+    /// that changes when any server hears it, but not when one of its connections ends.
+    pub(super) fn activity(&mut self, received: BTreeMap<String, u64>, now: Duration) -> BTreeMap<String, u64> {
+        let heard = received
+            .iter()
+            .filter(|(cluster, count)| self.received.get(*cluster) != Some(*count));
+        self.heard_at.extend(heard.map(|(cluster, _)| (cluster.clone(), now)));
+        self.heard_at.retain(|cluster, _| {
+            received.contains_key(cluster) || self.peers.values().any(|peer| peer.agents.contains_key(cluster))
+        });
+        self.received = received;
+        let micros = |at: &Duration| u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
+        self.heard_at
+            .iter()
+            .map(|(cluster, at)| (cluster.clone(), micros(at)))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn eu(level: Option<u32>, is_heard: bool) -> Agents {
+        let key = "key".to_owned();
+        [("eu".to_owned(), Presence { key, level, is_heard })].into()
+    }
+
+    fn first(agents: &Agents) -> Announcement {
+        Announcement::between(&Agents::new(), agents, false)
+    }
+
+    fn holders(directory: &Directory, now: Duration) -> Vec<&str> {
+        directory
+            .holders("eu", now)
+            .into_iter()
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    #[test]
+    fn idle_agents_stay_alive_with_empty_announcements() {
+        let (mut directory, agents) = (Directory::default(), eu(Some(4), true));
+        directory.apply("s2", first(&agents), SECOND);
+        let before = directory.activity(BTreeMap::new(), SECOND);
+        let idle = Announcement::between(&agents, &agents, false);
+        assert_eq!(idle.encoded_len(), 0);
+        directory.apply("s2", idle, 9 * SECOND);
+        assert_ne!(directory.activity(BTreeMap::new(), 9 * SECOND), before);
+        assert_eq!(holders(&directory, 9 * SECOND), ["s2"]);
+        directory.apply("s2", Announcement::between(&agents, &Agents::new(), false), 9 * SECOND);
+        assert!(directory.activity(BTreeMap::new(), 9 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn end_of_a_connection_is_not_activity() {
+        let mut directory = Directory::default();
+        directory.apply("s2", first(&eu(Some(4), false)), SECOND);
+        directory.apply("s3", first(&eu(Some(4), true)), SECOND);
+        let before = directory.activity([("eu".to_owned(), 7)].into(), 2 * SECOND);
+        directory.remove("s3");
+        directory.apply("s2", Announcement::default(), 8 * SECOND);
+        assert_eq!(directory.activity(BTreeMap::new(), 8 * SECOND), before);
+        assert!(holders(&directory, 8 * SECOND).is_empty());
+    }
+
+    #[test]
+    fn requests_need_a_control_connection_on_a_server_that_still_announces() {
+        let mut directory = Directory::default();
+        directory.apply("s2", first(&eu(Some(4), false)), SECOND);
+        directory.apply("s3", first(&eu(None, true)), 2 * SECOND);
+        assert_eq!(holders(&directory, 2 * SECOND), ["s2"]);
+        assert!(holders(&directory, SECOND + SILENT_AFTER).is_empty());
+    }
+
+    #[test]
+    fn agents_of_a_draining_server_are_awaited_for_a_bounded_time() {
+        let (mut directory, agents) = (Directory::default(), eu(Some(4), true));
+        directory.apply("s2", first(&agents), SECOND);
+        assert!(!directory.is_in_handover("eu", SECOND));
+        for now in [SECOND, 2 * SECOND] {
+            directory.apply("s2", Announcement::between(&agents, &agents, true), now);
+            assert!(holders(&directory, now).is_empty());
+        }
+        directory.remove("s2");
+        assert!(directory.is_in_handover("eu", 3 * SECOND));
+        assert!(!directory.is_in_handover("eu", SECOND + HANDOVER_TIME));
+    }
+}

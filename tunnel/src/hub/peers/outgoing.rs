@@ -1,0 +1,145 @@
+//! Chooses the server through which an agent or a node is reached, and sends requests to it.
+
+use super::Route;
+use super::directory::Presence;
+use crate::error::{DialError, TunnelError};
+use crate::exchange::client;
+use crate::frame::Kind;
+use crate::hub::{Hub, PRIORITY_INTERACTIVE};
+use crate::interface::{Body, TunnelIo, UpgradeOutcome};
+use crate::quic::Conn;
+use crate::relay;
+use crate::wire::{self, DialHead, RequestHead};
+use bytes::BytesMut;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Interval at which a waiting request looks for an agent that is changing servers.
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The way to one agent through another server.
+pub(in crate::hub) struct Relay<'a> {
+    hub: &'a Hub,
+    cluster: &'a str,
+    conn: Conn,
+    /// Protocol level of the agent.
+    pub(in crate::hub) level: u32,
+}
+
+impl Hub {
+    /// Returns true if this server would accept the agent itself. The other server may not have applied a revocation or
+    /// a drill yet.
+    fn accepts(&self, cluster: &str, agent: &Presence) -> bool {
+        self.inner.accepts_key(cluster, &agent.key) && !self.inner.blocked.read().contains(cluster)
+    }
+
+    /// Returns the clusters whose agents have a session with another server.
+    pub(in crate::hub) fn remote_agents(&self) -> BTreeSet<String> {
+        let directory = self.inner.peers.directory.read();
+        let accepted = directory
+            .sessions()
+            .filter(|(cluster, agent)| self.accepts(cluster, agent));
+        accepted.map(|(cluster, _)| cluster.clone()).collect()
+    }
+
+    /// Returns the way through the nearest other server that holds the agent of `cluster`.
+    pub(in crate::hub) fn nearest_relay<'a>(&'a self, cluster: &'a str) -> Option<Relay<'a>> {
+        let (directory, links) = (self.inner.peers.directory.read(), self.inner.peers.links.read());
+        let holders = directory.holders(cluster, self.inner.deps.clock.mono()).into_iter();
+        let accepted = holders.filter(|(_, agent)| self.accepts(cluster, agent));
+        let linked = accepted.filter_map(|(server, agent)| Some((links.get(server)?.clone(), agent.level?)));
+        let (conn, level) = linked.min_by_key(|(conn, _)| conn.rtt())?;
+        Some(Relay {
+            hub: self,
+            cluster,
+            conn,
+            level,
+        })
+    }
+
+    /// Returns the relay for a request, or `None` if the agent is connected to this server or to none. If the agent's
+    /// server is shutting down, this waits for the agent to connect to another.
+    pub(in crate::hub) async fn relay_for<'a>(&'a self, cluster: &'a str) -> Option<Relay<'a>> {
+        let clock = &self.inner.deps.clock;
+        while matches!(self.session(cluster), Err(TunnelError::NotConnected { .. })) {
+            let relay = self.nearest_relay(cluster);
+            if relay.is_some() || !self.inner.peers.directory.read().is_in_handover(cluster, clock.mono()) {
+                return relay;
+            }
+            clock.sleep(HANDOVER_POLL_INTERVAL).await;
+        }
+        None
+    }
+
+    /// Asks the other servers, nearest first, for a connection from the node in `head`. Returns `None` if none of them
+    /// holds that node. Nodes are not announced, because they are many and are rarely dialled.
+    pub(in crate::hub) async fn dial_from_remote_node(&self, head: &DialHead) -> Option<Result<TunnelIo, DialError>> {
+        let (peers, clock) = (&self.inner.peers, &*self.inner.deps.clock);
+        let mut links: Vec<Conn> = {
+            let (directory, links) = (peers.directory.read(), peers.links.read());
+            directory
+                .servers(clock.mono())
+                .filter_map(|server| links.get(server).cloned())
+                .collect()
+        };
+        links.sort_by_cached_key(Conn::rtt);
+        let deadline = clock.mono() + relay::SERVER_TIMEOUT;
+        for conn in links {
+            let limit = (deadline.checked_sub(clock.mono())?, clock);
+            let outcome = async { relay::dial_after(route("", false)?, &conn, head, limit).await }.await;
+            if !outcome.as_ref().is_err_and(DialError::retryable) {
+                return Some(peers.count("to_node", outcome));
+            }
+        }
+        None
+    }
+}
+
+/// Returns the first frame of a relayed stream.
+fn route(cluster: &str, is_interactive: bool) -> Result<BytesMut, TunnelError> {
+    let (mut frame, cluster) = (BytesMut::new(), cluster.to_owned());
+    wire::put(
+        Kind::Route,
+        &Route {
+            cluster,
+            is_interactive,
+        },
+        &mut frame,
+    )?;
+    Ok(frame)
+}
+
+impl Relay<'_> {
+    /// Relays a request. The other server probes the agent while it waits.
+    pub(in crate::hub) async fn request(
+        self,
+        head: RequestHead,
+        body: Body,
+    ) -> Result<http::Response<Body>, TunnelError> {
+        let exchange = async {
+            let mut frames = route(self.cluster, false)?;
+            head.put(&mut frames)?;
+            let streams = self.hub.open(&self.conn, 0).await?;
+            client::call(streams, self.conn.peer(), frames, body, &self.hub.inner.deps.supervisor).await
+        };
+        self.hub.inner.peers.count("request", exchange.await)
+    }
+
+    /// Relays a protocol upgrade.
+    pub(in crate::hub) async fn upgrade(self, head: RequestHead) -> Result<UpgradeOutcome, TunnelError> {
+        let exchange = async {
+            let mut frames = route(self.cluster, true)?;
+            RequestHead { upgrade: true, ..head }.put(&mut frames)?;
+            let streams = self.hub.open(&self.conn, PRIORITY_INTERACTIVE).await?;
+            client::upgrade(streams, self.conn.peer(), frames).await
+        };
+        self.hub.inner.peers.count("upgrade", exchange.await)
+    }
+
+    /// Relays a node's connection to its API server.
+    pub(in crate::hub) async fn dial(self, head: &DialHead) -> Result<TunnelIo, DialError> {
+        let limit = (relay::SERVER_TIMEOUT, &*self.hub.inner.deps.clock);
+        let outcome = relay::dial_after(route(self.cluster, false)?, &self.conn, head, limit).await;
+        self.hub.inner.peers.count("from_node", outcome)
+    }
+}

@@ -1,0 +1,32 @@
+//! Archives and checksums, made with GNU tar and sha256sum.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+/// Returns a command that archives entries of `dir`. The result does not depend on the user, the umask or the time.
+pub(super) fn tar(dir: &Path, archive: &Path) -> Command {
+    let mut tar = Command::new("tar");
+    tar.args(["--create", "--sort=name", "--mtime=@0", "--mode=u+w,go=rX"]);
+    tar.args(["--owner=0", "--group=0", "--numeric-owner"]);
+    tar.arg("--file").arg(archive).arg("--directory").arg(dir);
+    tar
+}
+
+/// Returns the SHA-256 of a file, in hex.
+pub(super) fn sha256(file: &Path) -> Result<String> {
+    let line = stdout(Command::new("sha256sum").arg("--zero").arg(file))?;
+    Ok(line.get(..64).context("sha256sum printed no checksum")?.to_owned())
+}
+
+/// Runs a command, and returns its standard output.
+pub(super) fn stdout(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("run {command:?}"))?;
+    ensure!(
+        output.status.success(),
+        "{command:?} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
