@@ -52,6 +52,8 @@ fn clippy() -> Result<()> {
 fn deny() -> Result<()> {
     let mut deny = Command::new(tools::programs::cargo_deny()?);
     let step = Step::start("dependencies", "");
+    // cargo-deny also reads the crates of other platforms, which a build does not download.
+    step.run(cargo::command().arg("fetch").args(cargo::locked()))?;
     deny.current_dir(cargo::root());
     deny.args(["--offline", "--all-features", "check", "--hide-inclusion-graph"]);
     step.run(deny.args(["bans", "licenses", "sources"]))?;
