@@ -159,7 +159,7 @@ pub struct JoinTokenSpec {
     /// Set once the token is used. Only the same key may use it again, for the same server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<JoinTokenUse>,
-    /// The access key that created the token, unless that was a recent login. Revoking the key revokes the token.
+    /// The login or access key that created the token. The token is valid only while that is an administrator's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parent: Option<super::KeyReference>,
 }
