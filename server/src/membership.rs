@@ -1,7 +1,7 @@
 //! Keeps the Server objects in line with the Raft membership, and logs the progress of a joining server.
 
 use hanse_api::kinds::SERVERS;
-use hanse_api::resources::{MemberRole, Server};
+use hanse_api::resources::{GroupProgress, MemberRole, Server};
 use hanse_consensus::membership::replace::successor;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, GroupId, MembershipChange, MembershipRejection, Node, NodeId,
@@ -24,13 +24,23 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the role of a server in the membership.
-pub(crate) fn member_role(membership: &ClusterMembership, id: NodeId) -> MemberRole {
+fn member_role(membership: &ClusterMembership, id: NodeId) -> MemberRole {
     match membership.members.get(&id) {
         _ if membership.voters.contains(&id) => MemberRole::Voter,
         Some(info) if info.promoting => MemberRole::Promoting,
         Some(_) => MemberRole::Learner,
         None => MemberRole::None,
     }
+}
+
+/// Returns the role to show for a server. The management group promotes it first, but an operator can rely on its vote
+/// only when it is a learner in none of its `groups`.
+pub(crate) fn reported_role(membership: &ClusterMembership, id: NodeId, groups: &[GroupProgress]) -> MemberRole {
+    let role = member_role(membership, id);
+    if role == MemberRole::Voter && groups.iter().any(|group| group.role == "Learner") {
+        return MemberRole::Promoting;
+    }
+    role
 }
 
 /// Removes a server from all groups, and then deletes its Server object.
@@ -195,6 +205,7 @@ pub(crate) async fn log_join_progress(node: Node, clock: SharedClock, stop: Canc
             continue;
         }
         match role {
+            MemberRole::Voter if !node.is_voter(node.id()) => continue,
             MemberRole::Voter => {
                 tracing::info!(voters, revision, "this server is a voter");
                 return Ok(());
@@ -243,6 +254,13 @@ mod tests {
                 MemberRole::None
             ]
         );
+        for (in_tenant_group, expected) in [("Learner", MemberRole::Promoting), ("Follower", MemberRole::Voter)] {
+            let groups = ["Follower", in_tenant_group].map(|role| GroupProgress {
+                role: role.to_owned(),
+                ..GroupProgress::default()
+            });
+            assert_eq!(reported_role(&membership, 1, &groups), expected);
+        }
     }
 
     #[test]

@@ -248,7 +248,7 @@ fn with_live_status(mut server: Server, live: &[MemberStatus], membership: &Clus
     let member = live.iter().find(|member| member.id == server.spec.id);
     server.status = member.map_or_else(ServerStatus::default, |member| ServerStatus {
         online: member.online,
-        role: membership::member_role(membership, member.id),
+        role: membership::reported_role(membership, member.id, &member.groups),
         address: member.address.clone(),
         version: member.version.clone(),
         groups: member.groups.clone(),

@@ -12,7 +12,7 @@ use crate::error::ConsensusError;
 use crate::group::Group;
 use crate::membership::cluster_view::{ClusterView, build_view};
 use crate::membership::replace::{RejoinCandidate, replace, successor};
-use crate::membership::steps::{MembershipStep, next_step};
+use crate::membership::steps::{MembershipStep, has_converged, next_step};
 use crate::membership::validation::{MAX_PROMOTION_LAG, ObservedState, reconcile, validate_change};
 use crate::read::read_index::Reader;
 use crate::replica::Replica;
@@ -87,6 +87,17 @@ enum MembershipRequest<'a> {
 }
 
 impl MembershipRequest<'_> {
+    /// Returns the member that the request removes.
+    fn removed_member(&self) -> Option<NodeId> {
+        match self {
+            Self::Change {
+                change: MembershipChange::Remove(id),
+                ..
+            } => Some(*id),
+            Self::Change { .. } | Self::Rejoin(_) => None,
+        }
+    }
+
     fn decide(
         &self,
         current: &ClusterMembership,
@@ -342,7 +353,7 @@ impl MembershipManager {
         let Ok(_guard) = timeout(management.clock().as_ref(), remaining, self.change_lock.lock()).await else {
             return Err(retryable("another membership change is in progress"));
         };
-        self.wait_for_convergence(deadline).await?;
+        self.wait_for_convergence(request.removed_member(), deadline).await?;
         // Confirm leadership and apply all committed entries first. A deposed or newly elected leader could otherwise
         // decide on stale state, and for example reuse an ID that was just removed.
         let is_leader = timeout(
@@ -362,7 +373,7 @@ impl MembershipManager {
         self.drive_to(&desired, &live, deadline)
             .await
             .map_err(MembershipError::mark_maybe_applied)?;
-        self.wait_for_convergence(deadline)
+        self.wait_for_convergence(None, deadline)
             .await
             .map_err(MembershipError::mark_maybe_applied)
     }
@@ -442,7 +453,8 @@ impl MembershipManager {
     }
 
     /// Waits until the management group has no change in progress and all other groups have the same members.
-    async fn wait_for_convergence(&self, deadline: Duration) -> Result<(), MembershipError> {
+    /// `leaving` is a member that is about to be removed.
+    async fn wait_for_convergence(&self, leaving: Option<NodeId>, deadline: Duration) -> Result<(), MembershipError> {
         loop {
             if !self.management.is_leader() {
                 return Err(retryable("this server is not the leader"));
@@ -453,7 +465,7 @@ impl MembershipManager {
                     .await?;
                 Some(self.management.id)
             } else {
-                self.lagging_group(&current).await
+                self.lagging_group(&current, leaving).await
             };
             let Some(group) = lagging_group else { return Ok(()) };
             if self.management.clock().mono() >= deadline {
@@ -466,7 +478,7 @@ impl MembershipManager {
     }
 
     /// Returns a group that has no leader or whose members differ from `desired`.
-    async fn lagging_group(&self, desired: &ClusterMembership) -> Option<GroupId> {
+    async fn lagging_group(&self, desired: &ClusterMembership, leaving: Option<NodeId>) -> Option<GroupId> {
         let view = self.fetch_view().await;
         let others = self
             .local_status
@@ -476,7 +488,8 @@ impl MembershipManager {
         let has = |id: &GroupId| {
             let membership = view.groups.get(id).and_then(|status| status.membership.clone());
             let membership = membership.and_then(|record| codec::membership_from_pb(record).ok());
-            membership.is_some_and(|membership| ClusterMembership::from_raft(&membership).has_same_members(desired))
+            membership
+                .is_some_and(|membership| has_converged(ClusterMembership::from_raft(&membership), desired, leaving))
         };
         others.copied().find(|id| !has(id))
     }

@@ -87,10 +87,38 @@ pub(crate) fn next_step(
     (!gone.is_empty()).then_some(MembershipStep::RemoveLearners(gone))
 }
 
+/// Returns true if `group` has the `desired` members, so that the next change can start.
+///
+/// A member that is `leaving` need not have been promoted yet. If it has died, it never will be, and its removal leaves
+/// the voters of `group` as they are.
+pub(crate) fn has_converged(
+    mut group: ClusterMembership,
+    desired: &ClusterMembership,
+    leaving: Option<NodeId>,
+) -> bool {
+    group.voters.extend(leaving.filter(|id| desired.voters.contains(id)));
+    group.has_same_members(desired)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::membership::validation::tests::{member, membership};
+
+    #[test]
+    fn unfinished_promotion_allows_only_the_removal_of_that_member() {
+        let (learner, voter) = (membership(&[1, 2], &[3], &[]), membership(&[1, 2, 3], &[], &[]));
+        for (leaving, expected) in [(None, false), (Some(2), false), (Some(3), true)] {
+            assert_eq!(has_converged(learner.clone(), &voter, leaving), expected, "{leaving:?}");
+            assert!(has_converged(voter.clone(), &voter, leaving));
+            assert!(has_converged(learner.clone(), &learner, leaving));
+        }
+        let joint = ClusterMembership {
+            joint: true,
+            ..voter.clone()
+        };
+        assert!(!has_converged(joint, &voter, Some(3)));
+    }
 
     #[test]
     fn any_membership_is_reached_in_a_few_steps() {

@@ -429,6 +429,17 @@ impl Node {
             .map_or_else(ClusterMembership::default, |replica| replica.group.membership().0)
     }
 
+    /// Returns true if the local logs of all groups show that the promotion of `id` is complete. Only then can the
+    /// member make up for the loss of another one.
+    pub fn is_voter(&self, id: NodeId) -> bool {
+        self.inner.replicas.values().all(|replica| {
+            let metrics = replica.group.raft.metrics();
+            let observed = metrics.borrow_watched();
+            let configs = observed.membership_config.membership().get_joint_config();
+            !configs.is_empty() && configs.iter().all(|voters| voters.contains(&id))
+        })
+    }
+
     /// Returns the names of the servers that are in the latest or the applied membership of any group. A server that
     /// is being removed is listed until no group can need it.
     pub fn member_names(&self) -> BTreeSet<String> {

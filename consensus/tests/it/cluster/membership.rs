@@ -38,7 +38,9 @@ pub(crate) async fn wait_for_voters(cluster: &Cluster, at: NodeId, expected: &[N
     let expected: BTreeSet<NodeId> = expected.iter().copied().collect();
     wait_for("the voters", || {
         let current = membership(cluster, at);
-        (current.voters == expected && !current.joint).then_some(())
+        // The management group promotes a member before the others do.
+        let is_voter = |id: &NodeId| cluster.processes[&at].node.is_voter(*id);
+        (current.voters == expected && !current.joint && expected.iter().all(is_voter)).then_some(())
     })
     .await;
 }
