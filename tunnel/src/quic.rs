@@ -257,16 +257,19 @@ async fn close_endpoint(endpoint: &quinn::Endpoint, code: Code, reason: &str, cl
 pub(crate) struct IncomingConn(quinn::Incoming);
 
 impl IncomingConn {
-    /// Applies admission control, based on the number of handshakes in progress. Returns `None` if the connection was
-    /// refused, or was sent a Retry to validate its address.
-    pub(crate) fn apply_admission_control(self, in_progress: usize, settings: &Settings) -> Option<Self> {
-        if in_progress >= settings.handshakes_max {
-            self.0.refuse();
-            return None;
-        }
+    pub(crate) fn remote(&self) -> SocketAddr {
+        decode_remote(self.0.remote_address()).1
+    }
+
+    pub(crate) fn refuse(self) {
+        self.0.refuse();
+    }
+
+    /// Sends a Retry and returns `None` if validation is `required` and the client has not proved its address yet.
+    pub(crate) fn validate_address_if(self, required: bool) -> Option<Self> {
         let is_validated =
             self.0.remote_address_validated() || decode_remote(self.0.remote_address()).0 == Transport::Tcp;
-        if in_progress >= settings.retry_above && !is_validated && self.0.may_retry() {
+        if required && !is_validated && self.0.may_retry() {
             if let Err(error) = self.0.retry() {
                 error.into_incoming().refuse();
             }
@@ -277,7 +280,7 @@ impl IncomingConn {
 
     /// Completes the handshake. Closes the connection if the peer may not use the protocol that it requested.
     pub(crate) async fn handshake(self) -> Result<(Conn, Protocol, Option<String>), TunnelError> {
-        let remote = decode_remote(self.0.remote_address()).1;
+        let remote = self.remote();
         let connection = self
             .0
             .await

@@ -81,9 +81,9 @@ pub struct Settings {
     pub sessions_max: usize,
     /// Number of handshakes in progress above which new clients must first validate their address (QUIC Retry).
     pub retry_above: usize,
-    /// Maximum number of handshakes in progress.
+    /// Maximum number of handshakes in progress. One address can use half of them.
     pub handshakes_max: usize,
-    /// Maximum number of enrolments in progress.
+    /// Maximum number of enrolments in progress. One address can use half of them.
     pub enrolments_max: usize,
 }
 
@@ -119,8 +119,8 @@ impl Default for Settings {
             exchanges_max: 200_000,
             sessions_max: 16_384,
             retry_above: 50,
-            handshakes_max: 200,
-            enrolments_max: 16,
+            handshakes_max: 400,
+            enrolments_max: 32,
         }
     }
 }

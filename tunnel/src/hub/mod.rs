@@ -8,6 +8,7 @@ mod nodes;
 mod peers;
 mod renewal;
 mod session;
+mod slots;
 mod tcp;
 
 pub use isolation::BlockedAgents;
@@ -34,11 +35,12 @@ use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use parking_lot::RwLock;
 use session::Session;
+use slots::{Slot, Slots};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -132,8 +134,8 @@ struct Inner {
     members: watch::Sender<Option<Bytes>>,
     changes: watch::Sender<u64>,
     next_session: AtomicU64,
-    handshakes: AtomicUsize,
-    enrolments: AtomicUsize,
+    handshakes: Slots,
+    enrolments: Slots,
     draining: CancellationToken,
     exchanges: TaskTracker,
 }
@@ -182,7 +184,6 @@ impl Hub {
         let inner = Arc::new(Inner {
             name,
             version: config.version,
-            settings: config.settings,
             deps,
             listener,
             cpu_isolation: config.cpu_isolation,
@@ -196,8 +197,9 @@ impl Hub {
             members: watch::Sender::new(None),
             changes: watch::Sender::new(0),
             next_session: AtomicU64::new(1),
-            handshakes: AtomicUsize::new(0),
-            enrolments: AtomicUsize::new(0),
+            handshakes: Slots::new(config.settings.handshakes_max),
+            enrolments: Slots::new(config.settings.enrolments_max),
+            settings: config.settings,
             draining: CancellationToken::new(),
             exchanges: TaskTracker::new(),
         });
@@ -421,22 +423,6 @@ impl AgentHub for Hub {
     }
 }
 
-/// Increments a counter until this guard is dropped.
-struct CounterGuard<'a>(&'a AtomicUsize);
-
-impl<'a> CounterGuard<'a> {
-    fn new(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for CounterGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 impl Inner {
     /// Returns the number of datagrams that each store connection has received, by cluster.
     fn datagrams_received(&self) -> BTreeMap<String, u64> {
@@ -468,26 +454,28 @@ impl Inner {
                 // The listener was closed by an explicit drain.
                 return Ok(());
             };
-            let in_progress = self.handshakes.load(Ordering::Relaxed);
-            let Some(incoming) = incoming.apply_admission_control(in_progress, &self.settings) else {
+            let Some(slot) = self.handshakes.try_acquire(incoming.remote().ip()) else {
+                incoming.refuse();
+                continue;
+            };
+            let is_busy = self.handshakes.in_use() > self.settings.retry_above;
+            let Some(incoming) = incoming.validate_address_if(is_busy) else {
                 continue;
             };
             let hub = Arc::clone(&self);
             self.deps
                 .supervisor
                 .spawn(TaskKind::Session, "tunnel session", async move {
-                    hub.serve_connection(incoming).await;
+                    hub.serve_connection(incoming, slot).await;
                     Ok(())
                 });
         }
     }
 
-    async fn serve_connection(self: Arc<Self>, incoming: IncomingConn) {
+    async fn serve_connection(self: Arc<Self>, incoming: IncomingConn, slot: Slot) {
         let clock = Arc::clone(&self.deps.clock);
-        let handshake = {
-            let _counted = CounterGuard::new(&self.handshakes);
-            timeout(&*clock, self.settings.handshake_timeout, incoming.handshake()).await
-        };
+        let handshake = timeout(&*clock, self.settings.handshake_timeout, incoming.handshake()).await;
+        drop(slot);
         let outcome = match handshake {
             Ok(Ok((conn, protocol, name))) => tokio::select! {
                 outcome = self.serve_protocol(conn.clone(), protocol, name) => outcome,
@@ -520,13 +508,12 @@ impl Inner {
     }
 
     async fn enrol(&self, conn: Conn) -> Result<(), TunnelError> {
-        let counted = CounterGuard::new(&self.enrolments);
-        if counted.0.load(Ordering::Relaxed) > self.settings.enrolments_max {
+        let Some(_slot) = self.enrolments.try_acquire(conn.remote().ip()) else {
             conn.close(Code::Busy, "too many enrolments at once; try again");
             return Err(TunnelError::Busy {
                 peer: format!("server {}", self.name),
             });
-        }
+        };
         let limit = (self.settings.handshake_timeout, &self.deps.clock);
         let nodes = self.nodes.events.get().map(|events| &**events as &dyn NodeEnrolments);
         let outcome = crate::enrol::serve(&conn, (&*self.events, nodes), limit).await;
