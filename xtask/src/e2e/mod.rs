@@ -1,4 +1,4 @@
-//! `cargo xtask e2e`: slow suites that run third-party programs against Hanse.
+//! `cargo xtask e2e`: suites that are too slow for `cargo xtask test`.
 //!
 //! A Rust test belongs to a suite if it is in a module named `e2e_<suite>`. `cargo xtask test` compiles such tests but
 //! does not run them.
@@ -35,6 +35,8 @@ enum Suite {
     Checkers,
     /// The commands of the installation guides, and upgrades under load. Needs root
     Install,
+    /// Losses of servers and agents, backups, membership changes, key rotation and node pools
+    Operations,
 }
 
 /// Runs the selected suites in order, and stops at the first that fails.
@@ -56,6 +58,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 tools::programs::vcluster()?;
                 run_module("e2e_vcluster", name)?;
             }
+            Suite::Operations => run_module("e2e_operations", name)?,
             Suite::Etcd => etcd::run(name)?,
             Suite::Soak => {
                 tools::programs::informer()?;
