@@ -4,11 +4,14 @@
 
 FROM docker.io/library/rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends npm
+# xtask builds helm from its pinned Go module.
+COPY --from=docker.io/library/golang:1.26-bookworm /usr/local/go /usr/local/go
+ENV PATH=/usr/local/go/bin:$PATH
 WORKDIR /src
 COPY . .
-RUN cargo xtask dist && strip --strip-debug target/dist/hanse
+RUN cargo xtask dist && strip --strip-debug target/dist/hanse && cp ~/.cache/hanse/tools/bin/helm target/dist/
 
 FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /src/target/dist/hanse /usr/local/bin/hanse
+COPY --from=build /src/target/dist/hanse /src/target/dist/helm /usr/local/bin/
 USER 65532:65532
 ENTRYPOINT ["/usr/local/bin/hanse"]

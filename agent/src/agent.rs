@@ -4,7 +4,9 @@ use crate::api_proxy::{ApiProxy, Targets, status_response};
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::executor::{Executor, IntentInbox, IntentPosition};
+use crate::external::ExternalTenants;
 use crate::files;
+use crate::helm::{Helm, find_program};
 use crate::intent_store::IntentStore;
 use crate::isolation::{self, Isolation};
 use crate::paths::Layout;
@@ -13,6 +15,7 @@ use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
 use crate::re_enrolment::ReEnrolment;
 use crate::runtime::TenantRuntime;
 use crate::runtime::disabled::DisabledRuntime;
+use crate::runtime::helm::HelmRuntime;
 use crate::runtime::process::{ProcessRuntime, Releases};
 use crate::self_upgrade::SelfUpgrade;
 use crate::server_list::KnownServers;
@@ -22,7 +25,7 @@ use crate::tools::{KubeTools, ToolSearch, has_portworx_plugin};
 use crate::{cluster_api, egress, identity, node_relay};
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::intent::AgentReport;
+use hanse_api::intent::{AgentReport, Runtime};
 use hanse_api::kubernetes_version::Version;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::rng::SharedRng;
@@ -108,6 +111,7 @@ pub struct Agent {
     inbox: Arc<IntentInbox>,
     host: Arc<Host>,
     runtime: Arc<dyn TenantRuntime>,
+    external: ExternalTenants,
     uplink: Arc<DeferredUplink>,
     servers: Arc<KnownServers>,
     // Held for the lifetime of the agent.
@@ -209,7 +213,7 @@ impl Agent {
     pub async fn run(config: AgentConfig, deps: Deps) -> Result<(), AgentError> {
         raise_open_file_limit();
         // Check everything local before using the network.
-        let tools = match config.is_in_cluster() {
+        let tools = match config.is_in_cluster() || config.helm.is_some() {
             true => Vec::new(),
             false => ToolSearch::from_env(config.kube_tools.clone()).find_all(&config.additional_kube_tools)?,
         };
@@ -306,45 +310,19 @@ impl Agent {
         ca: &CertificateDer<'_>,
         (lock, servers): (File, Arc<KnownServers>),
     ) -> Result<Arc<Self>, AgentError> {
-        let isolation = Isolation::open(config, &*deps.clock).await?;
-        let layout = isolation.layout().clone();
-        for dir in [layout.sockets(), layout.tenants()] {
-            files::private_dir(&dir)?;
-        }
-        let intent_store = IntentStore::open(layout.intent_store(), &config.cluster)?;
-        let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
+        let intent_store = IntentStore::open(Layout::new(&config.data_dir).intent_store(), &config.cluster)?;
         let uplink = Arc::new(DeferredUplink::default());
-        let targets = Arc::new(Targets::default());
-        let (info, releases) = load_releases(config, &isolation, tools, &*deps.clock).await?;
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let host = Arc::new(Host {
-            info,
-            isolation,
-            ports,
-            egress: Arc::new(egress::Policy {
-                allow: config.egress.allow.clone(),
-                tenant_ports: config.ports.first..=config.ports.last,
-                cluster_networks: CLUSTER_NETWORKS.to_vec(),
-            }),
-            real_nodes: egress::NodeRegistry::default(),
-            uplink: uplink.clone(),
-            targets: targets.clone(),
-            status_cache: StatusCache::default(),
-            certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
-            role_definitions: watch::Sender::default(),
-            cluster_roles: watch::Sender::default(),
-            self_upgrade: SelfUpgrade::from_env(&deps.version)?,
-            clock: deps.clock.clone(),
-            rng: deps.rng.clone(),
-            supervisor: deps.supervisor.clone(),
-            startup_permits: Arc::new(Semaphore::new(cpus)),
-        });
+        let (host, releases) = open_host(config, deps, tools, uplink.clone()).await?;
         let inbox = Arc::new(IntentInbox::default());
-        let runtime: Arc<dyn TenantRuntime> = match releases {
-            Some(releases) => Arc::new(ProcessRuntime::new(host.clone(), releases)),
-            None => Arc::new(DisabledRuntime(host.clone())),
-        };
-        let executor = Executor::new(host.clone(), runtime.clone(), intent_store, inbox.clone());
+        let runtime = choose_runtime(config, host.clone(), releases)?;
+        let external = ExternalTenants::start(&host, config.helm.is_some());
+        let executor = Executor::new(
+            host.clone(),
+            runtime.clone(),
+            external.clone(),
+            intent_store,
+            inbox.clone(),
+        );
         let position = executor.position();
         deps.supervisor.spawn(
             TaskKind::Controller,
@@ -354,18 +332,22 @@ impl Agent {
         let verifier = Verifier::new(ca).map_err(AgentError::Tunnel)?;
         let kubernetes = config.kubernetes.as_ref();
         let cluster_api = kubernetes.map(|kubernetes| cluster_api::start(kubernetes, &config.cluster, &host));
-        let proxy = ApiProxy::new(&config.cluster, verifier, targets, deps.clock.clone()).with_cluster_api(cluster_api);
+        let proxy = ApiProxy::new(&config.cluster, verifier, host.targets.clone(), deps.clock.clone())
+            .with_cluster_api(cluster_api);
         let agent = Arc::new(Self {
             proxy,
             inbox,
             host,
             runtime,
+            external,
             uplink,
             servers,
             _lock: lock,
         });
         agent.spawn_reports(config.cluster.clone(), deps.version.clone(), position);
         agent.spawn_rotation();
+        crate::apps::start(&agent.host, config.kubernetes.is_some());
+        crate::spaces::start(&config.cluster, &agent.host);
         Ok(agent)
     }
 
@@ -384,6 +366,7 @@ impl Agent {
 
     fn spawn_reports(&self, cluster: String, version: String, mut position: watch::Receiver<IntentPosition>) {
         let (host, uplink) = (self.host.clone(), self.uplink.clone());
+        let external = self.external.clone();
         let versions = self.runtime.versions();
         let available: Vec<String> = versions
             .iter()
@@ -391,6 +374,7 @@ impl Agent {
             .map(Version::to_string)
             .collect();
         let default = versions.map(|all| all.default.to_string()).unwrap_or_default();
+        let chart_version = self.runtime.default_chart_version().map(str::to_owned);
         self.host.supervisor.spawn(TaskKind::BestEffort, "reports", async move {
             let shutdown = host.supervisor.shutdown_token();
             let mut changes = host.status_cache.changes();
@@ -402,12 +386,16 @@ impl Agent {
                     version: version.clone(),
                     can_upgrade: host.self_upgrade.is_enabled(),
                     upgrade_error: host.self_upgrade.error(),
+                    runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
+                    default_chart_version: chart_version.clone().unwrap_or_default(),
                     kubernetes_versions: available.clone(),
                     default_kubernetes_version: default.clone(),
                     intent_epoch,
                     intent_revision,
                     observed_at: host.clock.wall(),
                     tenants: host.status_cache.all(),
+                    spaces: host.status_cache.spaces(),
+                    registrations: external.registrations(),
                 };
                 uplink.report(Bytes::from(serde_json::to_vec(&report)?));
                 host.clock.sleep(MIN_REPORT_INTERVAL).await;
@@ -437,6 +425,66 @@ impl Agent {
                 }
             });
     }
+}
+
+/// Prepares the data directory, and returns the state that tenants share and the installed Kubernetes versions.
+async fn open_host(
+    config: &AgentConfig,
+    deps: &Deps,
+    tools: Vec<KubeTools>,
+    uplink: Arc<dyn Uplink>,
+) -> Result<(Arc<Host>, Option<Releases>), AgentError> {
+    let isolation = Isolation::open(config, &*deps.clock).await?;
+    let layout = isolation.layout().clone();
+    for dir in [layout.sockets(), layout.tenants()] {
+        files::private_dir(&dir)?;
+    }
+    let ports = PortAllocator::open(layout.ports(), config.listen_address, config.ports)?;
+    let (info, releases) = load_releases(config, &isolation, tools, &*deps.clock).await?;
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let host = Arc::new(Host {
+        info,
+        isolation,
+        ports,
+        egress: Arc::new(egress::Policy {
+            allow: config.egress.allow.clone(),
+            tenant_ports: config.ports.first..=config.ports.last,
+            cluster_networks: CLUSTER_NETWORKS.to_vec(),
+        }),
+        helm: Arc::new(Helm::new(
+            find_program(),
+            config.data_dir.join("helm-runs"),
+            deps.clock.clone(),
+        )),
+        real_nodes: egress::NodeRegistry::default(),
+        uplink,
+        targets: Arc::new(Targets::default()),
+        status_cache: StatusCache::default(),
+        certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
+        role_definitions: watch::Sender::default(),
+        cluster_roles: watch::Sender::default(),
+        app_tasks: watch::Sender::default(),
+        spaces: watch::Sender::default(),
+        cluster_access: tokio::sync::SetOnce::new(),
+        self_upgrade: SelfUpgrade::from_env(&deps.version)?,
+        clock: deps.clock.clone(),
+        rng: deps.rng.clone(),
+        supervisor: deps.supervisor.clone(),
+        startup_permits: Arc::new(Semaphore::new(cpus)),
+    });
+    Ok((host, releases))
+}
+
+fn choose_runtime(
+    config: &AgentConfig,
+    host: Arc<Host>,
+    releases: Option<Releases>,
+) -> Result<Arc<dyn TenantRuntime>, AgentError> {
+    Ok(match (&config.helm, releases) {
+        (Some(settings), _) => Arc::new(HelmRuntime::new(host, config, settings)?),
+        (None, Some(releases)) => Arc::new(ProcessRuntime::new(host, releases)),
+        (None, None) => Arc::new(DisabledRuntime(host)),
+    })
 }
 
 /// Makes the programs of each Kubernetes version available to tenants, and finds out their versions. Returns the host

@@ -1,6 +1,10 @@
 //! The agent's configuration file, `agent.toml`. Unknown keys are errors, and all validation errors are reported
 //! together.
 
+mod helm;
+
+pub use helm::HelmConfig;
+
 use crate::egress::EgressConfig;
 use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
 use hanse_api::kubernetes_version::MAX_VERSIONS;
@@ -57,6 +61,9 @@ pub struct AgentConfig {
     /// Access to the connected cluster's own Kubernetes API, if it has one.
     #[serde(default)]
     pub kubernetes: Option<KubernetesConfig>,
+    /// Runs tenants as vClusters in the connected cluster, instead of as processes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub helm: Option<HelmConfig>,
     /// Lifetime in seconds of the certificates that the agent issues for tenant control planes.
     #[serde(default = "default_certificate_lifetime")]
     pub tenant_certificate_lifetime_seconds: u64,
@@ -87,6 +94,9 @@ pub struct KubernetesConfig {
     /// Context to use. Defaults to the kubeconfig's current context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
+    /// Service in the agent's namespace that leads to port 8443 of its pod. vClusters reach their store through it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_service: Option<String>,
 }
 
 impl KubernetesConfig {
@@ -290,6 +300,10 @@ impl Validate for AgentConfig {
             "ports.last",
             "must be greater than ports.first by at least 2",
         );
+        if let Some(helm) = &self.helm {
+            errors.require(self.kubernetes.is_some(), "helm", "needs the section [kubernetes]");
+            helm.validate(errors);
+        }
         self.isolation.validate(&self.simulation, errors);
         self.validate_servers(errors);
     }

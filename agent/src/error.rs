@@ -9,6 +9,9 @@ use std::path::PathBuf;
 /// Error returned by agent operations.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
+    /// The UID of the pod's Kubernetes cluster could not be read.
+    #[error("cannot identify the Kubernetes cluster: {0}; check that the pod can reach the Kubernetes API")]
+    UnknownCluster(String),
     /// A file system operation failed.
     #[error("cannot {what} {path}; check its owner, its mode and the free space")]
     File {
@@ -181,6 +184,24 @@ pub enum AgentError {
         /// The time that was allowed.
         limit: std::time::Duration,
     },
+    /// A request to the connected cluster's own API server failed.
+    #[error("the API server of the connected cluster did not {what}")]
+    HostApi {
+        /// The operation that failed, as a verb phrase.
+        what: String,
+        /// The underlying error.
+        #[source]
+        source: Box<kube::Error>,
+    },
+    /// A call by the agent to a tenant's key space failed.
+    #[error("cannot prepare the stored state of tenant {tenant}")]
+    Store {
+        /// Tenant ID.
+        tenant: String,
+        /// The underlying error.
+        #[source]
+        source: hanse_runtime::BoxError,
+    },
     /// A request by the agent to a tenant's API server failed.
     #[error("the API server of tenant {tenant} did not {what}")]
     Kube {
@@ -199,7 +220,8 @@ impl AgentError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::File { .. } | Self::Kube { .. } | Self::Bind { .. } | Self::PortsExhausted { .. } => true,
-            Self::Timeout { .. } => true,
+            Self::Timeout { .. } | Self::HostApi { .. } | Self::Store { .. } => true,
+            Self::UnknownCluster(_) => true,
             Self::UidsExhausted { .. } | Self::ProcessesRemain { .. } => true,
             Self::UnsafeDirectory { .. } | Self::NoCgroups(_) | Self::IsolationRequired { .. } => false,
             Self::Process { source, .. } => source.retryable(),
@@ -214,6 +236,13 @@ impl AgentError {
             | Self::NoKeys { .. }
             | Self::InvalidTenantId { .. }
             | Self::Malformed { .. } => false,
+        }
+    }
+
+    pub(crate) fn host_api(what: String) -> impl FnOnce(kube::Error) -> Self {
+        move |source| Self::HostApi {
+            what,
+            source: Box::new(source),
         }
     }
 

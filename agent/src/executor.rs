@@ -1,6 +1,7 @@
 //! Applies intents: has the runtime run one worker per tenant, and sends it the tenant's desired state.
 
 use crate::error::AgentError;
+use crate::external::ExternalTenants;
 use crate::intent_store::{AcceptOutcome, IntentStore};
 use crate::runtime::TenantRuntime;
 use crate::tenant::Host;
@@ -55,6 +56,7 @@ pub type IntentPosition = (i64, i64);
 pub struct Executor {
     host: Arc<Host>,
     runtime: Arc<dyn TenantRuntime>,
+    external: ExternalTenants,
     intent_store: IntentStore,
     inbox: Arc<IntentInbox>,
     workers: BTreeMap<String, watch::Sender<Option<TenantIntent>>>,
@@ -66,12 +68,14 @@ impl Executor {
     pub fn new(
         host: Arc<Host>,
         runtime: Arc<dyn TenantRuntime>,
+        external: ExternalTenants,
         intent_store: IntentStore,
         inbox: Arc<IntentInbox>,
     ) -> Self {
         Self {
             host,
             runtime,
+            external,
             intent_store,
             inbox,
             workers: BTreeMap::new(),
@@ -157,6 +161,8 @@ impl Executor {
             }
             changed
         });
+        self.host.app_tasks.send_replace(intent.apps.clone());
+        self.host.spaces.send_replace(intent.spaces.clone());
         self.host.self_upgrade.request(&intent.agent_version);
         self.host.cluster_roles.send_if_modified(|current| {
             let changed = *current != intent.cluster_roles;
@@ -197,13 +203,17 @@ impl Executor {
         let (sender, receiver) = watch::channel(desired.cloned());
         match check_tenant(tenant) {
             Ok(()) => {
-                let runtime = self.runtime.clone();
+                let (runtime, external) = (self.runtime.clone(), self.external.clone());
+                let is_external = desired.is_some_and(|intent| intent.external.is_some());
                 self.workers.insert(tenant.to_owned(), sender);
                 let (set_desired, tenant) = (exited_tx.clone(), tenant.to_owned());
                 self.host
                     .supervisor
                     .spawn(TaskKind::Session, format!("tenant {tenant}"), async move {
-                        runtime.run(&tenant, receiver).await;
+                        match is_external {
+                            true => external.run(&tenant, receiver).await,
+                            false => runtime.run(&tenant, receiver).await,
+                        }
                         // The executor exits before its workers only when the agent shuts down.
                         let _executor_gone = set_desired.send(tenant).await.is_err();
                         Ok(())

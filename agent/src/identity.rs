@@ -8,16 +8,22 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
 use crate::paths::Layout;
-use hanse_runtime::clock::SharedClock;
+use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki;
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::assertion::Verifier;
 use hanse_tunnel::ca_bundle;
-use hanse_tunnel::enrol::{EnrolmentToken, enrol};
+use hanse_tunnel::enrol::{EnrolmentToken, enrol_in_cluster};
 use hanse_tunnel::settings::Settings;
 use hanse_tunnel::{Credentials, Dialer, EnrolledAgent, Identity, TunnelError};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::{Api, Client, Config};
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
+
+/// Time limit for reading the UID of the Kubernetes cluster.
+const UID_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Loads the agent's credentials. If there is no certificate yet, enrols with one of `servers` first.
 ///
@@ -37,8 +43,15 @@ pub async fn load_or_enrol(
         Some(cert) => String::from_utf8_lossy(&cert).into_owned(),
         None => {
             let token = read_token(config, &layout)?;
-            let enrolled =
-                request_enrolment(&token, &load_or_generate_key(&layout.key())?, servers, settings, clock).await?;
+            let enrolled = request_enrolment(
+                config,
+                &token,
+                &load_or_generate_key(&layout.key())?,
+                servers,
+                settings,
+                clock,
+            )
+            .await?;
             check_cluster(&enrolled.cluster, config)?;
             files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
             tracing::info!(cluster = enrolled.cluster, "enrolled the agent");
@@ -74,7 +87,7 @@ pub async fn load_or_enrol(
 }
 
 /// Enrols at `url` before there is a configuration, and stores the key and certificate in `data_dir`. It may be retried
-/// with the same token.
+/// with the same token. `in_cluster` says that the agent runs in a pod.
 ///
 /// # Errors
 ///
@@ -83,15 +96,36 @@ pub async fn enrol_at(
     url: &str,
     token: &str,
     data_dir: &Path,
+    in_cluster: bool,
     clock: &SharedClock,
 ) -> Result<EnrolledAgent, AgentError> {
     let layout = Layout::new(data_dir);
     let token = EnrolmentToken::parse(token).map_err(AgentError::Enrolment)?;
     let key = load_or_generate_key(&layout.key())?;
-    let enrolled = enrol(url, &token, &key, &Settings::default(), clock).await;
+    let uid = kubernetes_uid(in_cluster, clock).await?;
+    let enrolled = enrol_in_cluster(url, &token, &key, uid.as_deref(), &Settings::default(), clock).await;
     let enrolled = enrolled.map_err(AgentError::Enrolment)?;
     files::write_atomic(&layout.cert(), enrolled.cert_pem.as_bytes())?;
     Ok(enrolled)
+}
+
+/// Returns the UID of the namespace `kube-system`, which identifies the cluster of an agent in a pod. Returns `None` if
+/// the agent may not read it, because such an agent cannot run anything in the cluster either.
+async fn kubernetes_uid(in_cluster: bool, clock: &SharedClock) -> Result<Option<String>, AgentError> {
+    if !in_cluster {
+        return Ok(None);
+    }
+    let failed = |error: &(dyn std::error::Error + 'static)| AgentError::UnknownCluster(error_chain(error));
+    // kube uses the process-wide default provider. Installing it again has no effect.
+    let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
+    let config = Config::incluster().map_err(|error| failed(&error))?;
+    let namespaces = Api::<Namespace>::all(Client::try_from(config).map_err(|error| failed(&error))?);
+    let response = timeout(&**clock, UID_TIMEOUT, Box::pin(namespaces.get("kube-system"))).await;
+    match response.map_err(|elapsed| failed(&elapsed))? {
+        Ok(namespace) => Ok(namespace.metadata.uid),
+        Err(kube::Error::Api(status)) if status.code == 403 => Ok(None),
+        Err(error) => Err(failed(&error)),
+    }
 }
 
 fn check_cluster(actual: &str, config: &AgentConfig) -> Result<(), AgentError> {
@@ -126,7 +160,7 @@ pub async fn re_enrol(
 ) -> Result<Credentials, AgentError> {
     let layout = Layout::new(&config.data_dir);
     let key = load_or_generate_key(&layout.next_key())?;
-    let enrolled = request_enrolment(token, &key, servers, settings, clock).await?;
+    let enrolled = request_enrolment(config, token, &key, servers, settings, clock).await?;
     check_cluster(&enrolled.cluster, config)?;
     let credentials =
         Credentials::from_pem(&enrolled.cert_pem, &key, &read(&config.ca_file)?).map_err(AgentError::Tunnel)?;
@@ -192,6 +226,7 @@ fn load_or_generate_key(path: &Path) -> Result<String, AgentError> {
 }
 
 async fn request_enrolment(
+    config: &AgentConfig,
     token: &EnrolmentToken,
     key: &str,
     servers: &[String],
@@ -201,8 +236,9 @@ async fn request_enrolment(
     let mut last_error = TunnelError::NotConnected {
         peer: "any server".into(),
     };
+    let uid = kubernetes_uid(config.is_in_cluster(), clock).await?;
     for server in servers {
-        match enrol(server, token, key, settings, clock).await {
+        match enrol_in_cluster(server, token, key, uid.as_deref(), settings, clock).await {
             Ok(enrolled) => {
                 // The CA may have been rotated since `ca_file` was written.
                 let cert_pem = ca_bundle::attach(&enrolled.cert_pem, &enrolled.ca_pem);

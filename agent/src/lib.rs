@@ -7,24 +7,33 @@
 //! - [`self_upgrade`]: changes the image of an agent in a pod when the servers ask for it.
 //! - [`intent_store`], [`executor`]: the latest intent, and its distribution to one worker per tenant.
 //! - [`runtime`]: the ways to run a tenant's control plane. The `process` runtime executes the pure plans of [`plan`].
+//! - [`helm`]: the client for the `helm` program, and chart downloads; `apps`: installs apps with it.
+//! - [`external`]: access to vClusters that were installed by other means.
 //! - [`tenant`]: the files, probes and reconcilers of one tenant.
 //! - [`process`], [`ports`], [`tools`]: child processes that outlive the agent, their ports and their binaries.
 //! - [`isolation`]: the user, cgroup and directories that separate a tenant from the host and from other tenants.
-//! - [`store_socket`]: the etcd endpoint of a tenant's kube-apiserver.
+//! - [`store_socket`], [`store_service`]: the etcd endpoint of a tenant's kube-apiserver, in a process or in a pod.
+//! - [`vcluster_state`]: the Secrets, values and stored objects with which a vCluster can start on any cluster.
 //! - [`egress`]: the proxy that restricts where a tenant's kube-apiserver connects.
 //! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
+//! - [`host_namespace`]: the namespaces that the agent owns in the connected cluster.
+//! - `spaces`: the roles, quotas, sleep and contents of the namespaces of spaces.
 //! - [`node_relay`]: connections between a tenant's API server and its real nodes.
 //! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 
 mod agent;
 pub mod api_proxy;
+pub mod apps;
 pub mod cluster_api;
 pub mod config;
 pub mod egress;
 pub mod error;
 pub mod executor;
+pub mod external;
 pub mod files;
+pub mod helm;
+pub mod host_namespace;
 pub mod identity;
 pub mod intent_store;
 pub mod isolation;
@@ -38,9 +47,12 @@ pub mod runtime;
 pub mod self_upgrade;
 pub mod server_list;
 mod simulated_pods;
+mod spaces;
+pub mod store_service;
 pub mod store_socket;
 pub mod tenant;
 pub mod tools;
+pub mod vcluster_state;
 
 pub use agent::{Agent, Deps, stop_all};
 pub use config::{AgentConfig, IsolationConfig, PortRange, ServerEntry, SimulationConfig};

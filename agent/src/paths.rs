@@ -143,6 +143,11 @@ impl Layout {
         self.root.join("agent.key.new")
     }
 
+    /// Directory of the records of the `helm` runtime, one for each tenant.
+    pub fn releases(&self) -> PathBuf {
+        self.root.join("releases")
+    }
+
     /// The server list.
     pub fn servers(&self) -> PathBuf {
         self.root.join("servers.json")

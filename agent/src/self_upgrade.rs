@@ -18,6 +18,8 @@ use tokio::sync::watch;
 const WORKLOAD_VARIABLE: &str = "HANSE_AGENT_WORKLOAD";
 /// Name of the agent's container.
 const CONTAINER: &str = "agent";
+/// Name of that container after `vcluster platform add cluster`.
+const VCLUSTER_CLI_CONTAINER: &str = "manager";
 /// Label of the workload with the last version that the agent set. Unlike an annotation, it survives `kubectl rollout
 /// undo`, so the agent never repeats an upgrade that an administrator or a GitOps tool has reverted.
 const LABEL_UPGRADED_TO: &str = "hanse.dev/upgraded-to";
@@ -157,7 +159,8 @@ fn plan(workload: &DynamicObject, version: &str) -> Result<Option<Value>, Upgrad
     }
     let pod = &workload.data["spec"]["template"]["spec"];
     let containers = |list: &str| pod[list].as_array().map(Vec::as_slice).unwrap_or_default().iter();
-    let own = containers("containers").find(|container| container["name"] == CONTAINER);
+    let named = |name: &str| containers("containers").find(|container| container["name"] == name);
+    let own = named(CONTAINER).or_else(|| named(VCLUSTER_CLI_CONTAINER));
     let image = own
         .and_then(|own| own["image"].as_str())
         .ok_or(UpgradeError::NoContainer)?;

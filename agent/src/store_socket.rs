@@ -17,7 +17,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
-use tokio::net::{UnixListener, UnixStream};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of connections per tenant. kube-apiserver opens about 130, and more if there are many custom resource
@@ -68,11 +70,12 @@ const FENCED_MARKER: &str = "fenced";
 #[derive(Debug)]
 pub struct StoreSocket {
     path: PathBuf,
-    shared: Arc<Shared>,
+    forwarder: Arc<Forwarder>,
     stop: CancellationToken,
 }
 
-struct Shared {
+/// Forwards the store calls of one tenant, from its socket or from the store Service.
+pub(crate) struct Forwarder {
     tenant: String,
     epoch: AtomicU64,
     fenced: AtomicBool,
@@ -81,9 +84,9 @@ struct Shared {
     supervisor: Supervisor,
 }
 
-impl std::fmt::Debug for Shared {
+impl std::fmt::Debug for Forwarder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared")
+        f.debug_struct("Forwarder")
             .field("tenant", &self.tenant)
             .field("epoch", &self.epoch)
             .finish_non_exhaustive()
@@ -104,14 +107,7 @@ impl StoreSocket {
         supervisor: &Supervisor,
     ) -> Result<Self, AgentError> {
         let listener = listen(&path)?;
-        let shared = Arc::new(Shared {
-            tenant: tenant.to_owned(),
-            epoch: AtomicU64::new(epoch),
-            fenced: AtomicBool::new(false),
-            connections: AtomicUsize::new(0),
-            uplink,
-            supervisor: supervisor.clone(),
-        });
+        let forwarder = Forwarder::new(tenant, epoch, uplink, supervisor);
         let stop = CancellationToken::new();
         // Not a critical task: if it fails, only this tenant loses its store.
         supervisor.spawn(
@@ -119,33 +115,33 @@ impl StoreSocket {
             format!("store socket of {tenant}"),
             accept(
                 listener,
-                shared.clone(),
+                forwarder.clone(),
                 stop.clone(),
                 supervisor.shutdown_token().phase(TaskKind::Session.phase()),
             ),
         );
-        Ok(Self { path, shared, stop })
+        Ok(Self { path, forwarder, stop })
     }
 
     /// Returns the host epoch that is sent with each call.
     pub fn epoch(&self) -> u64 {
-        self.shared.epoch.load(Ordering::Acquire)
+        self.forwarder.epoch.load(Ordering::Acquire)
     }
 
     /// Sets the host epoch for subsequent calls.
     pub fn set_epoch(&self, epoch: u64) {
-        self.shared.epoch.store(epoch, Ordering::Release);
-        self.shared.fenced.store(false, Ordering::Release);
+        self.forwarder.epoch.store(epoch, Ordering::Release);
+        self.forwarder.fenced.store(false, Ordering::Release);
     }
 
     /// Returns true if the store has rejected this host's epoch, because another host has taken over the tenant.
     pub fn fenced(&self) -> bool {
-        self.shared.fenced.load(Ordering::Acquire)
+        self.forwarder.fenced()
     }
 
     /// Returns the number of open connections.
     pub fn connections(&self) -> usize {
-        self.shared.connections.load(Ordering::Acquire)
+        self.forwarder.connections.load(Ordering::Acquire)
     }
 }
 
@@ -183,7 +179,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, AgentError> {
 
 async fn accept(
     listener: UnixListener,
-    shared: Arc<Shared>,
+    forwarder: Arc<Forwarder>,
     stop: CancellationToken,
     shutdown: CancellationToken,
 ) -> Result<(), hanse_runtime::BoxError> {
@@ -193,37 +189,24 @@ async fn accept(
             () = shutdown.cancelled() => return Ok(()),
             accepted = listener.accept() => accepted?.0,
         };
-        if shared.connections.load(Ordering::Acquire) >= MAX_CONNECTIONS {
-            tracing::warn!(
-                tenant = shared.tenant,
-                "rejected a store connection: the limit of {MAX_CONNECTIONS} was reached"
-            );
-            continue;
-        }
-        let name = format!("store connection of {}", shared.tenant);
-        let (shared, stop, shutdown) = (shared.clone(), stop.clone(), shutdown.clone());
-        let supervisor = shared.supervisor.clone();
-        supervisor.spawn(TaskKind::Session, name, async move {
+        let Some(connection) = forwarder.admit() else { continue };
+        let name = format!("store connection of {}", forwarder.tenant);
+        let (stop, shutdown) = (stop.clone(), shutdown.clone());
+        forwarder.supervisor.spawn(TaskKind::Session, name, async move {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = shutdown.cancelled() => {}
-                () = serve(stream, shared) => {}
+                () = connection.serve(stream, None) => {}
             }
             Ok(())
         });
     }
 }
 
-struct ConnectionGuard(Arc<Shared>);
+/// A connection that counts against the limit of its tenant.
+pub(crate) struct Connection(Arc<Forwarder>);
 
-impl ConnectionGuard {
-    fn new(shared: Arc<Shared>) -> Self {
-        shared.connections.fetch_add(1, Ordering::AcqRel);
-        Self(shared)
-    }
-}
-
-impl Drop for ConnectionGuard {
+impl Drop for Connection {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::AcqRel);
     }
@@ -246,44 +229,49 @@ where
     }
 }
 
-async fn serve(stream: UnixStream, shared: Arc<Shared>) {
-    let guard = ConnectionGuard::new(shared.clone());
-    let tasks = SupervisedExecutor(shared.supervisor.clone());
-    let mut http = hyper::server::conn::http2::Builder::new(tasks);
-    http.max_concurrent_streams(MAX_STREAMS)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_header_list_size(MAX_HEADER_BYTES)
-        .max_send_buf_size(SEND_BUFFER)
-        // An API server resets many streams at once when it or its clients exit. That is not an attack.
-        .max_pending_accept_reset_streams(MAX_STREAMS as usize)
-        .auto_date_header(false);
-    let service = service_fn(move |request| {
-        let shared = shared.clone();
-        async move { Ok::<_, Infallible>(forward_call(&shared, request).await) }
-    });
-    if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
-        // Disconnects are routine, and clients log the ones that matter.
-        tracing::debug!(tenant = guard.0.tenant, error = %error, "a store connection ended");
+impl Connection {
+    /// Forwards the calls on `stream` until it closes, or ignores the ping that follows `keep_alive` of silence.
+    pub(crate) async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, keep_alive: Option<Duration>) {
+        let forwarder = self.0.clone();
+        let tasks = SupervisedExecutor(forwarder.supervisor.clone());
+        let mut http = hyper::server::conn::http2::Builder::new(tasks);
+        http.max_concurrent_streams(MAX_STREAMS)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_header_list_size(MAX_HEADER_BYTES)
+            .max_send_buf_size(SEND_BUFFER)
+            // An API server resets many streams at once when it or its clients exit. That is not an attack.
+            .max_pending_accept_reset_streams(MAX_STREAMS as usize)
+            .timer(TokioTimer::new())
+            .keep_alive_interval(keep_alive)
+            .auto_date_header(false);
+        let service = service_fn(move |request| {
+            let forwarder = forwarder.clone();
+            async move { Ok::<_, Infallible>(forward_call(&forwarder, request).await) }
+        });
+        if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
+            // Disconnects are routine, and clients log the ones that matter.
+            tracing::debug!(tenant = self.0.tenant, error = %error, "a store connection ended");
+        }
     }
 }
 
-async fn forward_call(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<GrpcBody> {
+async fn forward_call(forwarder: &Arc<Forwarder>, request: Request<Incoming>) -> Response<GrpcBody> {
     if request.method() != Method::POST {
         return status_only(UNIMPLEMENTED, "only gRPC calls are served here");
     }
     let (parts, body) = request.into_parts();
     let head = StoreHead {
-        tenant: shared.tenant.clone(),
-        epoch: shared.epoch.load(Ordering::Acquire),
+        tenant: forwarder.tenant.clone(),
+        epoch: forwarder.epoch.load(Ordering::Acquire),
         path: parts.uri.path().to_owned(),
         headers: forwarded_metadata(&parts.headers),
         needs_leader: false,
     };
     let body: Body = body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync();
-    match shared.uplink.store_call(head, body).await {
+    match forwarder.uplink.store_call(head, body).await {
         Ok(mut response) => match take_refusal(&mut response) {
-            None => forward_response(shared, response),
+            None => forward_response(forwarder, response),
             Some(error) => error_response(&error),
         },
         Err(error) => error_response(&error),
@@ -296,13 +284,13 @@ fn error_response(error: &TunnelError) -> Response<GrpcBody> {
     status_only(code, message)
 }
 
-fn forward_response(shared: &Arc<Shared>, response: Response<Body>) -> Response<GrpcBody> {
+fn forward_response(forwarder: &Arc<Forwarder>, response: Response<Body>) -> Response<GrpcBody> {
     let (mut parts, body) = response.into_parts();
     if parts.status != StatusCode::OK && !parts.headers.contains_key(GRPC_STATUS) {
         return status_only(UNAVAILABLE, "the store responded without a gRPC status");
     }
     parts.version = http::Version::HTTP_2;
-    shared.update_fenced(&parts.headers);
+    forwarder.update_fenced(&parts.headers);
     // A status in the headers is valid only if they end the stream (gRPC "Trailers-Only"). The tunnel signals the end
     // later, so end the body here.
     let ended = parts.headers.contains_key(GRPC_STATUS);
@@ -310,12 +298,41 @@ fn forward_response(shared: &Arc<Shared>, response: Response<Body>) -> Response<
         parts,
         GrpcBody {
             inner: (!ended).then_some(body),
-            shared: Some(shared.clone()),
+            forwarder: Some(forwarder.clone()),
         },
     )
 }
 
-impl Shared {
+impl Forwarder {
+    pub(crate) fn new(tenant: &str, epoch: u64, uplink: Arc<dyn Uplink>, supervisor: &Supervisor) -> Arc<Self> {
+        Arc::new(Self {
+            tenant: tenant.to_owned(),
+            epoch: AtomicU64::new(epoch),
+            fenced: AtomicBool::new(false),
+            connections: AtomicUsize::new(0),
+            uplink,
+            supervisor: supervisor.clone(),
+        })
+    }
+
+    /// Counts a new connection, or returns `None` if the tenant has too many.
+    pub(crate) fn admit(self: &Arc<Self>) -> Option<Connection> {
+        let open = self.connections.fetch_add(1, Ordering::AcqRel);
+        let connection = Connection(self.clone());
+        if open >= MAX_CONNECTIONS {
+            tracing::warn!(
+                tenant = self.tenant,
+                "rejected a store connection: the limit of {MAX_CONNECTIONS} was reached"
+            );
+            return None;
+        }
+        Some(connection)
+    }
+
+    pub(crate) fn fenced(&self) -> bool {
+        self.fenced.load(Ordering::Acquire)
+    }
+
     fn update_fenced(&self, headers: &HeaderMap) {
         let Some(code) = headers.get(GRPC_STATUS) else { return };
         if code.as_bytes() == OK {
@@ -356,7 +373,7 @@ fn status_headers(code: u32, message: &'static str) -> HeaderMap {
 fn status_only(code: u32, message: &'static str) -> Response<GrpcBody> {
     let mut response = Response::new(GrpcBody {
         inner: None,
-        shared: None,
+        forwarder: None,
     });
     response
         .headers_mut()
@@ -369,7 +386,7 @@ fn status_only(code: u32, message: &'static str) -> Response<GrpcBody> {
 struct GrpcBody {
     /// `None` once the status has been sent.
     inner: Option<Body>,
-    shared: Option<Arc<Shared>>,
+    forwarder: Option<Arc<Forwarder>>,
 }
 
 impl http_body::Body for GrpcBody {
@@ -384,8 +401,8 @@ impl http_body::Body for GrpcBody {
         let (code, message) = match frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
-                    if let Some(shared) = &self.shared {
-                        shared.update_fenced(trailers);
+                    if let Some(forwarder) = &self.forwarder {
+                        forwarder.update_fenced(trailers);
                     }
                     self.inner = None;
                 }

@@ -1,6 +1,10 @@
 //! Desired state that a coordinator sends to an agent, and the observed state that the agent reports back. Both are
 //! sent as JSON on the control stream.
 
+mod helm;
+mod registration;
+mod space;
+
 use crate::access::PolicyRule;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -8,6 +12,9 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use hanse_meta::KeyPair;
+pub use helm::{BackingStore, ChartRef, HelmConfig, HelmIntent, Runtime};
+pub use registration::{ExternalRelease, Registration, TokenProof};
+pub use space::{MAX_SPACES, SpaceIntent, SpaceReport, SpaceState};
 
 /// Desired state of one connected cluster at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +28,12 @@ pub struct Intent {
     pub revision: i64,
     /// Tenant clusters to run. Any tenant that is not listed is stopped and its files are removed.
     pub tenants: Vec<TenantIntent>,
+    /// Spaces to maintain. The namespace of a space that is not listed is left as it is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spaces: Vec<SpaceIntent>,
+    /// The attempts to deploy or uninstall apps that the agent is to make now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub apps: Vec<AppTask>,
     /// Definitions of the roles that tenants refer to, for those that a platform administrator has defined.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub roles: BTreeMap<String, TenantRole>,
@@ -30,6 +43,18 @@ pub struct Intent {
     /// Version that the agent is asked to upgrade itself to, if any.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
+}
+
+/// A reference to the `status.operation` of an `AppInstance`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppTask {
+    /// Namespace of the instance.
+    pub namespace: String,
+    /// Name of the instance.
+    pub name: String,
+    /// ID of the operation.
+    pub id: String,
 }
 
 /// A ClusterRole to create in tenant clusters and connected clusters.
@@ -78,6 +103,12 @@ pub struct TenantIntent {
     /// Digest of the objects to apply inside the tenant cluster. The agent fetches them with a store call.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub objects_digest: String,
+    /// Release to run, under the `helm` runtime. The version and settings above are then empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub helm: Option<Box<HelmIntent>>,
+    /// The vCluster of an external tenant cluster. The agent then only connects to it and binds the roles.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<Box<ExternalRelease>>,
     /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pki: Option<TenantPki>,
@@ -86,11 +117,22 @@ pub struct TenantIntent {
 impl TenantIntent {
     /// Returns a short digest of the version and the settings of the control plane. Reports refer to them by it.
     pub fn config_digest(&self) -> String {
-        let config = serde_json::json!([self.kubernetes_version, self.control_plane]);
-        let mut digest = format!("{:x}", Sha256::digest(config.to_string()));
-        digest.truncate(CONFIG_DIGEST_LENGTH);
-        digest
+        match &self.helm {
+            Some(helm) => helm.config.digest(),
+            None => short_digest(&serde_json::json!([self.kubernetes_version, self.control_plane])),
+        }
     }
+
+    /// Returns true if the tenant is listed only so that its host keeps its release and its volumes.
+    pub fn is_sleeping(&self) -> bool {
+        self.helm.as_ref().is_some_and(|helm| helm.sleeping)
+    }
+}
+
+fn short_digest(config: &serde_json::Value) -> String {
+    let mut digest = format!("{:x}", Sha256::digest(config.to_string()));
+    digest.truncate(CONFIG_DIGEST_LENGTH);
+    digest
 }
 
 /// The version and settings with which a control plane last ran.
@@ -166,6 +208,12 @@ pub struct AgentReport {
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
+    /// Runtime of the agent.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub runtime: Runtime,
+    /// Version of the vCluster chart for tenant clusters that request none, under the `helm` runtime.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_chart_version: String,
     /// Kubernetes versions that the agent can run.
     pub kubernetes_versions: Vec<String>,
     /// Kubernetes version of tenant clusters that request none.
@@ -178,6 +226,12 @@ pub struct AgentReport {
     pub observed_at: Timestamp,
     /// One entry per tenant on the host.
     pub tenants: Vec<TenantReport>,
+    /// The vClusters that have a registration token, and that the agent does not serve yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub registrations: Vec<Registration>,
+    /// The spaces of the intent that the agent has worked on. `None` if it cannot manage spaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spaces: Option<Vec<SpaceReport>>,
 }
 
 /// Lifecycle state of a tenant control plane.
@@ -192,6 +246,8 @@ pub enum TenantState {
     Unhealthy,
     /// Being stopped.
     Stopping,
+    /// The release is scaled to zero, as [`HelmIntent::sleeping`] requests.
+    Sleeping,
     /// The control plane cannot run. The message gives the reason.
     Failed,
 }

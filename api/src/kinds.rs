@@ -30,6 +30,14 @@ pub const CLUSTERS: KindName = loft("Cluster", "clusters", false);
 pub const VIRTUAL_CLUSTER_INSTANCES: KindName = loft("VirtualClusterInstance", "virtualclusterinstances", true);
 /// Templates of tenant clusters.
 pub const VIRTUAL_CLUSTER_TEMPLATES: KindName = loft("VirtualClusterTemplate", "virtualclustertemplates", false);
+/// Spaces: managed namespaces in connected clusters.
+pub const SPACE_INSTANCES: KindName = loft("SpaceInstance", "spaceinstances", true);
+/// Templates of spaces.
+pub const SPACE_TEMPLATES: KindName = loft("SpaceTemplate", "spacetemplates", false);
+/// The catalog of Helm charts and manifests.
+pub const APPS: KindName = loft("App", "apps", false);
+/// Installed apps.
+pub const APP_INSTANCES: KindName = loft("AppInstance", "appinstances", true);
 /// Secrets of a project.
 pub const PROJECT_SECRETS: KindName = loft("ProjectSecret", "projectsecrets", true);
 /// Secrets of the installation, in [`PLATFORM_NAMESPACE`].
@@ -172,6 +180,8 @@ pub const ANNOTATION_STORE_KEYS: &str = "hanse.dev/store-keys";
 pub const ANNOTATION_STORE_WRITES: &str = "hanse.dev/store-writes-per-second";
 /// VirtualClusterInstance annotation: the requested Kubernetes version, if its definition does not set one.
 pub const ANNOTATION_KUBERNETES_VERSION: &str = "hanse.dev/kubernetes-version";
+/// VirtualClusterInstance annotation: the requested version of the vCluster chart, if its definition does not set one.
+pub const ANNOTATION_CHART_VERSION: &str = "hanse.dev/chart-version";
 /// VirtualClusterInstance annotation: seconds after a manual sleep for which clients that had a watch open cannot wake
 /// it.
 pub const ANNOTATION_IGNORE_WATCHERS: &str = "hanse.dev/ignore-watchers-seconds";
@@ -181,6 +191,8 @@ pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
 /// Finalizer that keeps a tenant cluster's object until its processes are stopped and its key space is fenced.
 pub const FINALIZER_TENANT: &str = "hanse.dev/tenant";
+/// Finalizer that keeps a space's object until its namespace is gone.
+pub const FINALIZER_SPACE: &str = "hanse.dev/space";
 /// Finalizer that keeps a project until its contents are deleted.
 pub const FINALIZER_CONTENTS: &str = "hanse.dev/contents";
 /// Tenant cluster or project annotation: `true` prevents deletion of the object and of the project that contains it.

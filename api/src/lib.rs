@@ -10,18 +10,23 @@
 //! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
 //! - [`sleep`], [`kubernetes_version`], [`version_skew`]: rules for sleep and for upgrades.
+//! - [`space`]: validation, quotas and identities of spaces.
 //! - [`deletion`]: rules for automatic deletion, deletion protection and restores.
+//! - [`external`]: tenant clusters that were installed by other means.
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
 //! - [`keyring`]: the status and the steps of a rotation of the CA or the encryption key.
 //! - [`quorum`]: whether the installation can do without a region.
 //! - [`nodes`]: node pools, and what servers and agents exchange about them.
+//! - [`apps`]: the validation of apps, and what servers and agents exchange about them.
 //! - [`ownership`], [`placement`]: rules for cascading deletion and for choosing a connected cluster.
 //! - [`intent`], [`secret_sync`], [`server_list`]: messages between servers and agents.
 //! - [`meta`], [`status`], [`time`], [`name`], [`audit`]: basic types, re-exported from `hanse-meta`.
 
 pub mod access;
+pub mod apps;
 pub mod deletion;
 mod duration;
+pub mod external;
 pub mod intent;
 pub mod json;
 pub mod keyring;
@@ -39,8 +44,10 @@ pub mod resources;
 pub mod secret_sync;
 pub mod server_list;
 pub mod sleep;
+pub mod space;
 pub mod stored;
 pub mod tenant_config;
 pub mod version_skew;
+mod yaml;
 
 pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};

@@ -2,12 +2,20 @@
 //!
 //! The controllers and the gateway both decide with these functions, so a dry run predicts what a controller does.
 
+mod runtime;
+
+pub use runtime::runtime_problem;
+
+use crate::intent::{BackingStore, Runtime};
 use crate::kinds::ANNOTATION_REGION;
 use crate::kubernetes_version::{self, Version};
 use crate::meta::ObjectMeta;
 use crate::resources::placement_policy::{self, DEFAULT_FAILOVER_AFTER_SECONDS, PlacementPolicySpec};
 use crate::resources::{Cluster, Project, VirtualClusterInstance};
 use std::time::Duration;
+
+/// Reason of the `Relocated` condition if a failover or a drain leaves a vCluster where its volumes are.
+pub const HAS_VOLUMES: &str = "HasVolumes";
 
 /// The combined placement policies of a tenant cluster and its project.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +26,12 @@ pub struct Rules {
     pub preferred_regions: Vec<String>,
     /// Time for which the host must be unreachable before a failover. `None` disables failover.
     pub failover_after: Option<Duration>,
+    /// True if a policy sets that time.
+    pub has_explicit_wait: bool,
+    /// True if a failover or a drain may delete the volumes of a vCluster.
+    pub discard_volumes: bool,
+    /// Place of the state of a new tenant cluster under the `helm` runtime, if a policy sets it.
+    pub backing_store: Option<BackingStore>,
 }
 
 impl Default for Rules {
@@ -26,11 +40,22 @@ impl Default for Rules {
             allowed_regions: None,
             preferred_regions: Vec::new(),
             failover_after: Some(Duration::from_secs(DEFAULT_FAILOVER_AFTER_SECONDS.into())),
+            has_explicit_wait: false,
+            discard_volumes: false,
+            backing_store: None,
         }
     }
 }
 
 impl Rules {
+    /// Returns the time for which a host with `runtime` must be unreachable, or `None` if failover is disabled.
+    pub fn failover_wait(&self, runtime: Runtime) -> Option<Duration> {
+        let helm_default = Duration::from_secs(placement_policy::DEFAULT_HELM_FAILOVER_AFTER_SECONDS.into());
+        let uses_it = runtime == Runtime::Helm && !self.has_explicit_wait;
+        self.failover_after
+            .map(|wait| if uses_it { helm_default } else { wait })
+    }
+
     /// Returns true if the control plane may run in `region`.
     pub fn allows_region(&self, region: &str) -> bool {
         let allowed = self.allowed_regions.as_ref();
@@ -40,8 +65,8 @@ impl Rules {
 
 /// Returns the rules that the annotations of a project and a tenant cluster select. `lookup` finds a policy by name.
 ///
-/// The tenant's policy can only narrow the project's allowed regions. Each other field that it sets replaces the
-/// project's.
+/// The tenant's policy can only narrow the project's allowed regions, and cannot override its backing store. Each other
+/// field that it sets replaces the project's.
 ///
 /// # Errors
 ///
@@ -76,6 +101,9 @@ pub fn rules(
         if !policy.preferred_regions.is_empty() {
             rules.preferred_regions = policy.preferred_regions;
         }
+        rules.backing_store = rules.backing_store.or(policy.backing_store);
+        rules.has_explicit_wait |= policy.failover.after_seconds.is_some();
+        rules.discard_volumes = policy.discard_volumes.unwrap_or(rules.discard_volumes);
         is_enabled = policy.failover.enabled.unwrap_or(is_enabled);
         seconds = policy.failover.after_seconds.unwrap_or(seconds);
     }
@@ -101,6 +129,8 @@ pub struct HostFacts<'a> {
     pub revoked: bool,
     /// Kubernetes version that the tenant needs, from [`required_version`].
     pub version: Option<&'a str>,
+    /// Reason and remedy from [`runtime_problem`].
+    pub runtime_problem: Option<(&'static str, &'static str)>,
     /// Number of tenant clusters that count against the capacity.
     pub tenants: usize,
     /// Maximum number of tenant clusters. It is `usize::MAX` for a sleeping tenant, which needs no capacity.
@@ -128,10 +158,12 @@ pub struct Candidate {
     pub region_allowed: bool,
     /// Position of its region among the preferred regions, or `usize::MAX`.
     pub preference: usize,
-    /// True if its agent has reported any Kubernetes version. An agent in a pod has none.
+    /// True if its agent has reported any Kubernetes version.
     pub runs_tenants: bool,
     /// True if it has the requested Kubernetes version.
     pub has_version: bool,
+    /// Reason why its runtime cannot take the tenant, and the remedy.
+    pub runtime_problem: Option<(&'static str, &'static str)>,
     /// Number of tenant clusters that it hosts.
     pub tenants: usize,
     /// Maximum number of tenant clusters that it may host.
@@ -159,6 +191,7 @@ impl Candidate {
             preference: preference.unwrap_or(usize::MAX),
             runs_tenants: !cluster.status.kubernetes_versions.is_empty(),
             has_version: facts.version.is_none_or(has_version),
+            runtime_problem: facts.runtime_problem,
             tenants: facts.tenants,
             capacity: facts.capacity,
             region,
@@ -167,6 +200,9 @@ impl Candidate {
 
     /// Returns the reason why the cluster cannot take the tenant, and the remedy.
     fn problem(&self) -> Option<(&'static str, &'static str)> {
+        if self.allowed && self.runtime_problem.is_some() {
+            return self.runtime_problem;
+        }
         let checks = [
             (
                 !self.allowed,
@@ -199,7 +235,7 @@ impl Candidate {
     }
 
     const fn is_open(&self) -> bool {
-        self.allowed && self.region_allowed && !self.unusable && !self.draining
+        self.allowed && self.region_allowed && !self.unusable && !self.draining && self.runtime_problem.is_none()
     }
 
     const fn is_eligible(&self) -> bool {
@@ -307,6 +343,7 @@ mod tests {
             preference: usize::MAX,
             runs_tenants: true,
             has_version: true,
+            runtime_problem: None,
             tenants,
             capacity: 100,
         }
@@ -337,6 +374,9 @@ mod tests {
             allowed_regions: Some(vec!["eu".into()]),
             preferred_regions: vec!["us".into()],
             failover_after: Some(Duration::from_secs(30)),
+            has_explicit_wait: true,
+            discard_volumes: false,
+            backing_store: None,
         };
         assert_eq!(rules_of("west", "east"), Ok(narrowed));
         let manual = rules_of("west", "manual").unwrap();

@@ -12,6 +12,8 @@ use std::fmt;
 pub const FOLLOW_SECRETS_PATH: &str = "/hanse.dev.ProjectSecrets/Follow";
 /// Label on a Secret in a tenant cluster that names the project secret to copy values from.
 pub const LABEL_PROJECT_SECRET: &str = "loft.sh/project-secret-name";
+/// Label on a Secret in a space that names the shared secret to copy values from.
+pub const LABEL_SHARED_SECRET: &str = "loft.sh/sharedsecret-name";
 /// Maximum number of distinct project secrets per tenant cluster.
 pub const MAX_REQUESTED_SECRETS: usize = 100;
 /// Maximum request size in bytes, enough for [`MAX_REQUESTED_SECRETS`] names.
@@ -24,6 +26,9 @@ pub const MAX_LINE_BYTES: usize = 4 << 20;
 pub struct SecretSyncRequest {
     /// Names of secrets in the tenant cluster's project.
     pub secrets: BTreeSet<String>,
+    /// True if the names are those of shared secrets instead. Only a space may request them.
+    #[serde(default)]
+    pub shared: bool,
 }
 
 /// Current state of one project secret.

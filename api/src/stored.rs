@@ -6,9 +6,9 @@ use crate::json::{self, Error};
 use crate::kinds::{self, KindName};
 use crate::meta::ObjectMeta;
 use crate::resources::{
-    AccessKey, Cluster, ClusterAccess, ClusterRoleTemplate, Drill, GpuReservation, Identity, IdentityProvider,
-    NodeClaim, NodeProfile, NodeProvider, OidcClient, PlacementPolicy, Project, ProjectSecret, Region, Team, User,
-    VirtualClusterInstance, VirtualClusterTemplate,
+    AccessKey, App, AppInstance, Cluster, ClusterAccess, ClusterRoleTemplate, Drill, GpuReservation, Identity,
+    IdentityProvider, NodeClaim, NodeProfile, NodeProvider, OidcClient, PlacementPolicy, Project, ProjectSecret,
+    Region, Team, User, VirtualClusterInstance, VirtualClusterTemplate,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -32,6 +32,8 @@ pub fn check(kind: &KindName, object: &Value) -> Result<(), Error> {
     }
     match *kind {
         kinds::ACCESS_KEYS => decodes::<AccessKey>(object),
+        kinds::APPS => decodes::<App>(object),
+        kinds::APP_INSTANCES => decodes::<AppInstance>(object),
         kinds::CLUSTERS => decodes::<Cluster>(object),
         kinds::CLUSTER_ACCESSES => decodes::<ClusterAccess>(object),
         kinds::CLUSTER_ROLE_TEMPLATES => decodes::<ClusterRoleTemplate>(object),
@@ -49,8 +51,8 @@ pub fn check(kind: &KindName, object: &Value) -> Result<(), Error> {
         kinds::REGIONS => decodes::<Region>(object),
         kinds::TEAMS => decodes::<Team>(object),
         kinds::USERS => decodes::<User>(object),
-        kinds::VIRTUAL_CLUSTER_INSTANCES => decodes::<VirtualClusterInstance>(object),
-        kinds::VIRTUAL_CLUSTER_TEMPLATES => decodes::<VirtualClusterTemplate>(object),
+        kinds::SPACE_INSTANCES | kinds::VIRTUAL_CLUSTER_INSTANCES => decodes::<VirtualClusterInstance>(object),
+        kinds::SPACE_TEMPLATES | kinds::VIRTUAL_CLUSTER_TEMPLATES => decodes::<VirtualClusterTemplate>(object),
         _ => decodes::<AnyObject>(object),
     }
 }

@@ -3,21 +3,23 @@
 //! Each section takes the settings that it understands out of the document. Whatever remains is reported as
 //! unsupported, so no setting can be ignored silently.
 //!
-//! - `reader`, `yaml`: bounded parsing, and typed access to settings.
+//! - `reader`: typed access to settings.
 //! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`: the sections of `vcluster.yaml`.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
+//! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
 //! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
 
 pub mod admission;
 mod arguments;
 mod control_plane;
+pub mod helm;
+mod helm_policy;
 mod lifecycle;
 pub mod objects;
 mod policies;
 mod private_nodes;
 mod reader;
 mod unsupported;
-mod yaml;
 
 #[cfg(test)]
 mod tests;
@@ -27,12 +29,15 @@ pub use control_plane::DEFAULT_SERVICE_CIDR;
 
 use self::objects::ObjectBundle;
 use self::reader::Reader;
+use crate::apps::embedded;
 use crate::intent::ControlPlaneConfig;
 use crate::resources::VirtualClusterInstance;
+use crate::resources::app_instance::DestinationKind;
 use crate::resources::invalid;
 use crate::resources::virtual_cluster_instance::definition;
 use crate::sleep::AutoSleep;
 use crate::status::Cause;
+use crate::yaml;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,6 +68,8 @@ pub struct TenantConfig {
     pub prevent_deletion: bool,
     /// Time without activity after which the tenant cluster is deleted (`deletion.auto.afterInactivity`).
     pub delete_after: Option<Duration>,
+    /// Chart and values, for the `helm` runtime.
+    pub helm: helm::HelmSettings,
     /// Invalid settings. The fields are relative to the definition, such as `helmRelease.values[sleep.auto.schedule]`.
     pub errors: Vec<Cause>,
     /// Paths of the settings that the `process` runtime cannot honour, in the same form.
@@ -92,7 +99,9 @@ impl TenantConfig {
             errors.push(invalid("objects", format!("Invalid value: {reason}")));
             bundle.manifests.clear();
         }
+        errors.extend(embedded::validate(definition, DestinationKind::Tenant));
         config.objects_digest = bundle.digest();
+        config.helm = helm::HelmSettings::read(definition, &values, &config);
         config.unsupported = unsupported::in_definition(definition);
         config.unsupported.extend(unsupported::in_values(&mut values));
         config.unsupported.truncate(MAX_FINDINGS);
@@ -141,6 +150,16 @@ impl TenantConfig {
     /// Returns the paths in `vci`, whose definition this is, of all fields that have no effect.
     pub fn unsupported_fields(&self, vci: &VirtualClusterInstance) -> Vec<String> {
         let mut paths = unsupported::in_spec(vci);
+        if vci.status.helm.is_some() {
+            return [paths, helm::unsupported_fields(vci, self)].concat();
+        }
+        if vci
+            .metadata
+            .annotations
+            .contains_key(crate::kinds::ANNOTATION_CHART_VERSION)
+        {
+            paths.push(helm::annotation_field());
+        }
         let prefix = admission::definition_path(vci);
         if !vci.status.service_cidr.is_empty() && vci.status.service_cidr != self.service_cidr() {
             paths.push(format!("{prefix}.{}", reader::field(control_plane::SERVICE_CIDR)));

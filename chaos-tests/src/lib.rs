@@ -10,6 +10,7 @@
 //! - [`writers`]: the write workloads, and reading back their results.
 //! - [`small_disk`]: a small file system that one command can fill.
 //! - [`kube_cluster`]: a real Kubernetes cluster with one node.
+//! - [`connected`]: the installation and the connected cluster that the tests of vClusters share.
 //! - [`store_cluster`]: standalone clusters of `hanse store` or etcd members.
 //! - [`latency_proxy`]: adds latency to the link between two members.
 //! - [`api_server`]: kube-apiserver on a store cluster.
@@ -28,6 +29,7 @@ pub mod api_server;
 mod batching_channel;
 pub mod checkers;
 mod command;
+pub mod connected;
 pub mod guide;
 pub mod hanse_servers;
 pub mod history;

@@ -8,7 +8,7 @@ use crate::objects::{name_list, text};
 use crate::output::progress::{Step, format_duration};
 use hanse_api::kinds::{ANNOTATION_REGION, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::resources::PlacementStatus;
+use hanse_api::resources::{InstanceKind, PlacementStatus};
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::time::Duration;
@@ -99,21 +99,29 @@ pub(crate) async fn require_project(management: &ManagementClient, project: &str
 
 /// Returns the tenant cluster. If it does not exist, the error lists the existing ones.
 pub(crate) async fn require(management: &ManagementClient, project: &str, tenant: &str) -> Result<Value> {
+    require_instance(management, InstanceKind::Tenant, project, tenant).await
+}
+
+/// Like [`require`], for a tenant cluster or a space.
+pub(crate) async fn require_instance(
+    management: &ManagementClient,
+    kind: InstanceKind,
+    project: &str,
+    tenant: &str,
+) -> Result<Value> {
     let namespace = project_namespace(project);
     if check_label(tenant).is_ok() && check_label(project).is_ok() {
-        let instance = management
-            .get(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), tenant)
-            .await?;
+        let instance = management.get(kind.instances(), Some(&namespace), tenant).await?;
         if let Some(instance) = instance {
             return Ok(instance);
         }
     }
     require_project(management, project).await?;
-    let all: Vec<Value> = management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await?;
-    let error = Error::not_found(format!("there is no tenant cluster {tenant:?} in project {project:?}"));
+    let all: Vec<Value> = management.list(kind.instances(), Some(&namespace)).await?;
+    let error = Error::not_found(format!("there is no {kind} {tenant:?} in project {project:?}"));
     Err(error.with_hint(match name_list(&all) {
-        existing if existing.is_empty() => "check the name and your access with `hanse list`".to_owned(),
-        existing => format!("the tenant clusters are: {existing}; use --project NAME for another project"),
+        existing if existing.is_empty() => format!("check the name and your access with `{} list`", kind.command()),
+        existing => format!("the {kind}s are: {existing}; use --project NAME for another project"),
     }))
 }
 
@@ -123,9 +131,11 @@ pub(crate) fn require_not_terminating(vci: &Value) -> Result<()> {
         return Ok(());
     }
     let name = text(vci, "/metadata/name");
-    let error = Error::new(ErrorClass::Conflict, format!("tenant cluster {name} is being deleted"));
+    let kind = InstanceKind::named(text(vci, "/kind"));
+    let error = Error::new(ErrorClass::Conflict, format!("{kind} {name} is being deleted"));
     Err(error.with_hint(format!(
-        "wait for that with `hanse delete {name} --wait`, or use another name"
+        "wait for that with `{} delete {name} --wait`, or use another name",
+        kind.command()
     )))
 }
 

@@ -164,6 +164,8 @@ pub struct GatewayDeps {
     pub ca_pem: String,
     /// The host names for which the listener serves a public certificate.
     pub public_names: PublicNames,
+    /// Default values for the agent chart.
+    pub agent_values: serde_json::Map<String, serde_json::Value>,
     /// Rotation of keys. Without it, `/keyring` is not served.
     pub keyring: Option<Arc<dyn KeyringService>>,
     /// Peers that may state a client's address.

@@ -13,6 +13,7 @@
 //! - `proxy`: requests to other API servers. The upstream request is rebuilt from allowed parts only.
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
+//! - `app_calls`: gives agents the jobs of apps, and records their results.
 //! - `shared_secret`: opens a shared secret for the server itself.
 //! - `web_ui`: the files of the web UI, with their caching and security headers.
 //!
@@ -21,6 +22,7 @@
 //!
 //! The gateway keeps only caches and counters between requests, so any server can handle any request.
 
+mod app_calls;
 mod client_address;
 mod deps;
 mod error;

@@ -22,6 +22,7 @@ pub(crate) struct GatewayMetrics {
     pub(crate) stale_responses: IntCounter,
     pub(crate) writes_without_quorum: IntCounter,
     pub(crate) sessions: IntCounterVec,
+    pub(crate) app_operations: IntCounterVec,
     pub(crate) ignored_cookies: IntCounterVec,
 }
 
@@ -43,6 +44,11 @@ impl GatewayMetrics {
                 &["route", "method", "code"],
             ),
             duration: register(registry, duration),
+            app_operations: counter_vec(
+                "hanse_app_operations_total",
+                "Number of attempts to deploy or uninstall an app whose result this server has recorded.",
+                &["action", "result"],
+            ),
             in_flight: gauge(
                 "hanse_gateway_requests_in_flight",
                 "Number of requests whose response headers are not ready yet.",

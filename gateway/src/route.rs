@@ -30,6 +30,8 @@ pub(crate) enum Route {
     Metrics,
     /// Diagnostics, for administrators.
     Diagnostics,
+    /// Default values for the agent chart.
+    AgentValues,
     /// A backup, for administrators.
     Backup,
     /// Key rotation, for administrators.
@@ -40,6 +42,12 @@ pub(crate) enum Route {
     Management { rest: String },
     /// The API of a tenant cluster.
     Tenant {
+        project: String,
+        name: String,
+        rest: String,
+    },
+    /// The namespace of a space.
+    Space {
         project: String,
         name: String,
         rest: String,
@@ -71,15 +79,17 @@ impl Route {
         })
     }
 
-    /// Parses `/kubernetes/project/PROJECT/virtualcluster/NAME[/...]`.
-    pub(crate) fn tenant(path: &str) -> Option<Self> {
+    /// Parses `/kubernetes/project/PROJECT/{virtualcluster,space}/NAME[/...]`.
+    pub(crate) fn instance(path: &str) -> Option<Self> {
         let (project, rest) = split_segment(path.strip_prefix("/kubernetes/project/")?);
-        let (name, rest) = split_segment(rest.strip_prefix("/virtualcluster/")?);
-        Some(Self::Tenant {
-            project: decode_label(project)?,
-            name: decode_label(name)?,
-            rest: rest.to_owned(),
-        })
+        let (kind, rest) = split_segment(rest.strip_prefix('/')?);
+        let (name, rest) = split_segment(rest.strip_prefix('/')?);
+        let (project, name, rest) = (decode_label(project)?, decode_label(name)?, rest.to_owned());
+        match kind {
+            "virtualcluster" => Some(Self::Tenant { project, name, rest }),
+            "space" => Some(Self::Space { project, name, rest }),
+            _ => None,
+        }
     }
 
     /// Parses `/auth/PROVIDER/...` as the login endpoint `step`. The ID `password` is reserved for password login.
@@ -92,6 +102,7 @@ impl Route {
     pub(crate) fn cluster_target(&self) -> Option<Target<'_>> {
         match self {
             Self::Tenant { project, name, .. } => Some(Target::Tenant { project, name }),
+            Self::Space { project, name, .. } => Some(Target::Space { project, name }),
             Self::Cluster { name, .. } => Some(Target::Cluster { name }),
             _ => None,
         }
@@ -106,11 +117,18 @@ impl Route {
                 name,
                 path: rest,
             },
+            Self::Space { project, name, rest } => Destination::Space {
+                project,
+                name,
+                path: rest,
+            },
             Self::Cluster { name, rest } => Destination::Cluster { name, path: rest },
             Self::Login(login) => Destination::Login { verb: login.verb() },
             Self::Session if *method == http::Method::DELETE => Destination::Login { verb: "logout" },
             Self::Session => Destination::Login { verb: "login" },
-            Self::SessionLink | Self::Heartbeat | Self::Keyring | Self::Diagnostics => Destination::Server,
+            Self::SessionLink | Self::Heartbeat | Self::Keyring | Self::Diagnostics | Self::AgentValues => {
+                Destination::Server
+            }
             Self::Health | Self::Version | Self::Ui | Self::Metrics | Self::Backup | Self::Restore | Self::Unknown => {
                 Destination::Server
             }
@@ -130,8 +148,9 @@ impl Route {
             Self::Backup => "backup",
             Self::Keyring => "keyring",
             Self::Restore => "restore",
-            Self::Management { .. } => "management",
+            Self::Management { .. } | Self::AgentValues => "management",
             Self::Tenant { .. } => "tenant",
+            Self::Space { .. } => "space",
             Self::Cluster { .. } => "cluster",
             Self::Unknown => "unknown",
         }

@@ -3,7 +3,7 @@
 //! Every endpoint states who may call it, which selects its [`crate::middleware`]. Paths that are not listed require
 //! credentials too, so an anonymous client cannot tell which ones exist.
 
-use crate::handlers::{backup, diagnostics, heartbeat, keyring, management, ops, restore, session, ui};
+use crate::handlers::{agent_values, backup, diagnostics, heartbeat, keyring, management, ops, restore, session, ui};
 use crate::middleware::{self, ApiError};
 use crate::proxy;
 use crate::route::{Resolver, Route};
@@ -44,9 +44,8 @@ struct Endpoint {
 /// Returns all endpoints.
 fn endpoints() -> Vec<Endpoint> {
     use Resolver::{Fixed, Parsed};
-    let issuer = |pattern, endpoint| login(pattern, LoginRoute::Issuer(endpoint));
     let management = |pattern| authenticated(pattern, Parsed(Route::management), any(management::serve));
-    vec![
+    let mut all = vec![
         public("/healthz", Route::Health, get(ops::live)),
         public("/livez", Route::Health, get(ops::live)),
         public("/readyz", Route::Health, get(ops::ready)),
@@ -56,6 +55,44 @@ fn endpoints() -> Vec<Endpoint> {
         public("/ui", Route::Ui, get(ui::redirect)),
         public("/ui/", Route::Ui, get(ui::serve)),
         public("/ui/{*rest}", Route::Ui, get(ui::serve)),
+        Endpoint {
+            access: Access::Session,
+            ..authenticated("/auth/session", Fixed(Route::Session), any(session::serve))
+        },
+        authenticated("/auth/session/link", Fixed(Route::SessionLink), any(session::link)),
+        authenticated("/heartbeat", Fixed(Route::Heartbeat), any(heartbeat::serve)),
+        authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
+        authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
+        authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
+        authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
+        authenticated("/keyring", Fixed(Route::Keyring), any(keyring::serve)),
+        authenticated(
+            "/clusters/agent-values/{cluster}",
+            Fixed(Route::AgentValues),
+            any(agent_values::serve),
+        ),
+        // Mount points. A wildcard does not match an empty remainder.
+        management("/kubernetes/management"),
+        management("/kubernetes/management/"),
+        management("/kubernetes/management/{*rest}"),
+        authenticated("/kubernetes/cluster/{*rest}", Parsed(Route::cluster), any(proxy::serve)),
+        Endpoint {
+            access: Access::Tenant,
+            ..authenticated(
+                "/kubernetes/project/{*rest}",
+                Parsed(Route::instance),
+                any(proxy::serve),
+            )
+        },
+    ];
+    all.extend(login_endpoints());
+    all
+}
+
+/// Returns the endpoints of login and of the OpenID Connect provider.
+fn login_endpoints() -> Vec<Endpoint> {
+    let issuer = |pattern, endpoint| login(pattern, LoginRoute::Issuer(endpoint));
+    vec![
         login("/login", LoginRoute::LoginPage),
         login("/login/device", LoginRoute::DevicePage),
         login("/login/reset", LoginRoute::ResetPage),
@@ -87,26 +124,6 @@ fn endpoints() -> Vec<Endpoint> {
         issuer("/oidc/token", IssuerEndpoint::Token),
         issuer("/oidc/userinfo", IssuerEndpoint::UserInfo),
         issuer("/oidc/revoke", IssuerEndpoint::Revoke),
-        Endpoint {
-            access: Access::Session,
-            ..authenticated("/auth/session", Fixed(Route::Session), any(session::serve))
-        },
-        authenticated("/auth/session/link", Fixed(Route::SessionLink), any(session::link)),
-        authenticated("/heartbeat", Fixed(Route::Heartbeat), any(heartbeat::serve)),
-        authenticated("/metrics", Fixed(Route::Metrics), any(ops::metrics)),
-        authenticated("/diagnostics", Fixed(Route::Diagnostics), any(diagnostics::serve)),
-        authenticated("/backup", Fixed(Route::Backup), any(backup::serve)),
-        authenticated("/restore", Fixed(Route::Restore), any(restore::serve)),
-        authenticated("/keyring", Fixed(Route::Keyring), any(keyring::serve)),
-        // Mount points. A wildcard does not match an empty remainder.
-        management("/kubernetes/management"),
-        management("/kubernetes/management/"),
-        management("/kubernetes/management/{*rest}"),
-        authenticated("/kubernetes/cluster/{*rest}", Parsed(Route::cluster), any(proxy::serve)),
-        Endpoint {
-            access: Access::Tenant,
-            ..authenticated("/kubernetes/project/{*rest}", Parsed(Route::tenant), any(proxy::serve))
-        },
     ]
 }
 
@@ -322,7 +339,7 @@ mod tests {
             "/kubernetes/cluster/a%2Fb/x",
             "/kubernetes/managementx",
             "/kubernetes/project/p",
-            "/kubernetes/project/p/space/v/",
+            "/kubernetes/project/p/spaces/v/",
             "/kubernetes/project//virtualcluster/v",
             "/kubernetes//management",
             "/Healthz",

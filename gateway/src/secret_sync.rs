@@ -1,4 +1,5 @@
-//! Syncs project secrets to the tenant clusters that request them (`hanse_api::secret_sync`).
+//! Syncs project secrets to the tenant clusters that request them (`hanse_api::secret_sync`). Spaces are treated in
+//! the same way, and may also request shared secrets.
 //!
 //! A tenant cluster receives only the secrets that its owner may use, because the owner can read everything inside it.
 //! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or
@@ -12,8 +13,9 @@ use crate::state::GatewayState;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
-use hanse_api::kinds::{PROJECT_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::resources::InstanceKind;
 use hanse_api::secret_sync::{MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate};
 use hanse_apiserver::backend::Backend;
 use hanse_auth::permission_changes::PermissionChanges;
@@ -41,6 +43,9 @@ struct Subscription {
     cluster: String,
     namespace: String,
     tenant: String,
+    kind: InstanceKind,
+    /// True if the requested secrets are shared secrets.
+    shared: bool,
     requested: BTreeSet<String>,
     /// Secrets that remain to be checked in this pass, against `owner`.
     pending: Vec<String>,
@@ -55,6 +60,7 @@ impl Gateway {
     pub fn watch_secrets(
         &self,
         cluster: &str,
+        kind: InstanceKind,
         (namespace, tenant): (String, String),
         request: SecretSyncRequest,
         is_hosted: impl Fn() -> bool + Send + Sync + 'static,
@@ -70,6 +76,8 @@ impl Gateway {
             cluster: cluster.to_owned(),
             namespace,
             tenant,
+            kind,
+            shared: request.shared && kind == InstanceKind::Space,
             requested: valid_names.take(MAX_REQUESTED_SECRETS).collect(),
             pending: Vec::new(),
             owner: None,
@@ -84,6 +92,14 @@ impl Gateway {
 }
 
 impl Subscription {
+    /// Returns the kind and the namespace of the requested secrets.
+    fn source(&self) -> (&'static KindName, &str) {
+        match self.shared {
+            true => (&SHARED_SECRETS, PLATFORM_NAMESPACE),
+            false => (&PROJECT_SECRETS, &self.namespace),
+        }
+    }
+
     /// Returns the next line, or `None` when the server drains or is cut off, the tenant cluster has moved or a
     /// delivery cannot be audited. The agent then subscribes again, on any server.
     async fn next(&mut self, first: bool) -> Option<Bytes> {
@@ -147,7 +163,11 @@ impl Subscription {
         let session = sessions
             .filter(|session| session.cluster == self.cluster)
             .max_by_key(|session| session.connected_at);
-        let (kind, now) = (&PROJECT_SECRETS, deps.clock.wall().to_micro_time());
+        let recipients = match self.kind {
+            InstanceKind::Tenant => "hanse.dev/tenants",
+            InstanceKind::Space => "hanse.dev/spaces",
+        };
+        let ((kind, namespace), now) = (self.source(), deps.clock.wall().to_micro_time());
         let project = project_of_namespace(&self.namespace).unwrap_or_default();
         let event = json!({
             "apiVersion": "audit.k8s.io/v1",
@@ -163,7 +183,7 @@ impl Subscription {
                 "apiGroup": kind.group,
                 "apiVersion": kind.version,
                 "resource": kind.plural,
-                "namespace": self.namespace,
+                "namespace": namespace,
                 "name": secret,
                 "resourceVersion": revision.to_string(),
             },
@@ -172,7 +192,7 @@ impl Subscription {
             "annotations": {
                 "authorization.k8s.io/decision": "allow",
                 "hanse.dev/target": "management",
-                "hanse.dev/tenants": format!("{project}/{}", self.tenant),
+                recipients: format!("{project}/{}", self.tenant),
             },
         });
         let write = deps.objects.record_audit_events(vec![event.to_string()]);
@@ -191,7 +211,7 @@ impl Subscription {
 
     /// Returns the owner of the tenant cluster, if that owner exists and is enabled.
     async fn owner(&self) -> Option<Principal> {
-        let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, &self.namespace, &self.tenant);
+        let key = ObjectKey::new(self.kind.instances(), &self.namespace, &self.tenant);
         let stored = self.state.context.backend.objects.get_local(&key).await.ok()??;
         let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
         let owner = ObjectAccess::from_spec(&object["spec"]).owner;
@@ -207,12 +227,12 @@ impl Subscription {
     }
 
     async fn read_if_allowed(&self, secret: &str) -> Option<(i64, BTreeMap<String, String>)> {
-        let (backend, kind) = (&self.state.context.backend, &PROJECT_SECRETS);
+        let (backend, (kind, namespace)) = (&self.state.context.backend, self.source());
         let target = Target::Resource {
             group: kind.group,
             resource: kind.plural,
             subresource: None,
-            namespace: Some(&self.namespace),
+            namespace: Some(namespace),
             name: Some(secret),
         };
         let authorizer = &self.state.context.authorizer;
@@ -222,7 +242,7 @@ impl Subscription {
         if !decision.allowed {
             return None;
         }
-        let key = ObjectKey::new(kind, &self.namespace, secret);
+        let key = ObjectKey::new(kind, namespace, secret);
         let stored = backend.objects.get_local(&key).await.ok()??;
         let served_kind = backend.registry.find(kind.group, kind.version, kind.plural)?;
         let mut object = backend.present(served_kind, Backend::parse(&stored).ok()?).ok()?;

@@ -6,26 +6,33 @@
 //! A token works for one key only, but that key may repeat the request in case the response was lost. Enrolment
 //! registers the key as the cluster's agent key. The previous key is then rejected, and a revoked key can never enrol
 //! again.
+//!
+//! An agent in a pod states the UID of its Kubernetes cluster. The same transaction records it in the cluster's status,
+//! unless another connected cluster has it.
 
 use std::time::Duration;
 
 use hanse_api::Timestamp;
-use hanse_api::kinds::{AGENT_KEYS, ENROLMENT_TOKENS};
+use hanse_api::kinds::{AGENT_KEYS, CLUSTERS, ENROLMENT_TOKENS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::check_subdomain;
-use hanse_api::resources::{AgentKey, EnrolmentToken, EnrolmentTokenSpec, agent_key};
+use hanse_api::resources::cluster::AGENT_ENROLLED;
+use hanse_api::resources::{AgentKey, Cluster, EnrolmentToken, EnrolmentTokenSpec, agent_key};
 use hanse_controller::{ObjectRef, StepError, encode};
-use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_key_sha256, sha256_hex};
+use hanse_runtime::pki::{Ca, LeafSpec, PkiError, csr_common_name, csr_key_sha256, sha256_hex};
 use hanse_runtime::rng::Rng;
-use hanse_state::objects::{ObjectError, Objects, Op};
+use hanse_state::objects::{ObjectError, Objects, Op, Page};
 use hanse_tunnel::EnrolledAgent;
+use hanse_tunnel::enrol::KUBERNETES_UID_PREFIX;
+
+use crate::conditions::{self, ObservedCondition};
 
 /// Lifetime of an agent's certificate, in days.
 const CERTIFICATE_DAYS: u32 = 365;
 /// Maximum size of a token or CSR, in bytes.
 const MAX_INPUT_BYTES: usize = 64 << 10;
-/// Maximum number of attempts when concurrent requests use the same token.
-const MAX_ATTEMPTS: usize = 3;
+/// Maximum number of attempts when concurrent enrolments conflict.
+const MAX_ATTEMPTS: usize = 20;
 
 /// Error of an agent enrolment. The message is shown to the agent's operator.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +72,18 @@ pub enum EnrolError {
         /// Cluster of the revoked agent.
         cluster: String,
     },
+    /// The agent's Kubernetes cluster is connected under another name.
+    #[error(
+        "this Kubernetes cluster is already connected as {cluster:?}; use that name, or run `hanse cluster disconnect \
+         {cluster}` first"
+    )]
+    AlreadyConnected {
+        /// Connected cluster that has the same UID.
+        cluster: String,
+    },
+    /// Every attempt conflicted with another change.
+    #[error("too many agents are enrolling at once; try again")]
+    Conflict,
     /// The CSR could not be parsed or signed.
     #[error("the certificate request is not valid")]
     InvalidCsr(#[source] PkiError),
@@ -81,7 +100,9 @@ impl EnrolError {
     pub fn retryable(&self) -> bool {
         match self {
             Self::Management(error) => error.retryable(),
+            Self::Conflict => true,
             Self::InvalidToken
+            | Self::AlreadyConnected { .. }
             | Self::Expired { .. }
             | Self::Used { .. }
             | Self::TokenRevoked { .. }
@@ -148,7 +169,7 @@ pub(crate) fn token_object(id: &str, spec: EnrolmentTokenSpec, uid: String, now:
 /// # Errors
 ///
 /// Returns an error if the token is invalid, expired, revoked or used by another key, if the key is revoked, if the CSR
-/// is invalid, or if the store is unavailable.
+/// is invalid, if its Kubernetes cluster is already connected, or if the store is unavailable.
 pub async fn enrol(
     objects: &Objects,
     ca: &Ca,
@@ -181,14 +202,79 @@ pub async fn enrol(
             value: encode(&object).map_err(to_json_error)?,
             expected: stored.revision,
         };
-        match objects.commit(vec![used, register]).await {
+        let mut ops = vec![used, register];
+        ops.extend(record_kubernetes_uid(objects, &object.spec.cluster, csr_pem, now).await?);
+        match objects.commit(ops).await {
             Ok(_) => return Ok(enrolled),
-            // A concurrent request used the token. Read it again to see which key won.
+            // A concurrent request may have used the token. Read it again to see which key won.
             Err(ObjectError::PreconditionFailed { .. }) => {}
             Err(error) => return Err(EnrolError::Management(error)),
         }
     }
-    Err(EnrolError::InvalidToken)
+    Err(EnrolError::Conflict)
+}
+
+/// Returns the operations that give the cluster `name` the Kubernetes UID that the CSR states, or remove its previous
+/// one. If another cluster has that UID, it writes the reason to the status and returns it as an error.
+async fn record_kubernetes_uid(
+    objects: &Objects,
+    name: &str,
+    csr_pem: &str,
+    now: Timestamp,
+) -> Result<Vec<Op>, EnrolError> {
+    let subject = csr_common_name(csr_pem).map_err(EnrolError::InvalidCsr)?;
+    let uid = subject
+        .strip_prefix(KUBERNETES_UID_PREFIX)
+        .filter(|uid| check_subdomain(uid).is_ok());
+    let key = ObjectRef::cluster_scoped(name).key(CLUSTERS);
+    let Some(stored) = objects.get(&key).await.map_err(EnrolError::Management)? else {
+        return Ok(Vec::new());
+    };
+    let mut cluster: Cluster = serde_json::from_slice(&stored.value).map_err(EnrolError::Json)?;
+    let before = cluster.status.clone();
+    let (mut ops, mut rejection) = (Vec::new(), None);
+    if let Some(uid) = uid {
+        let all = objects
+            .list(&CLUSTERS, None, Page::default())
+            .await
+            .map_err(EnrolError::Management)?;
+        let has_uid =
+            |json: &[u8]| serde_json::from_slice::<Cluster>(json).is_ok_and(|c| c.status.kubernetes_uid == uid);
+        match all
+            .items
+            .into_iter()
+            .find(|other| other.name != name && has_uid(&other.value))
+        {
+            Some(other) => rejection = Some(EnrolError::AlreadyConnected { cluster: other.name }),
+            // Only an enrolment sets a UID, and each enrolment writes an agent key.
+            None => ops.push(Op::none_modified_since(&AGENT_KEYS, "", all.revision)),
+        }
+    }
+    if let Some(rejection) = &rejection {
+        let observed = ObservedCondition::no(AGENT_ENROLLED, "AlreadyConnected", rejection.to_string());
+        conditions::set(
+            &mut cluster.status.conditions,
+            cluster.metadata.generation,
+            now,
+            observed,
+        );
+    } else {
+        uid.unwrap_or_default().clone_into(&mut cluster.status.kubernetes_uid);
+        conditions::clear(&mut cluster.status.conditions, AGENT_ENROLLED);
+    }
+    if cluster.status != before {
+        let (value, expected) = (encode(&cluster).map_err(to_json_error)?, stored.revision);
+        ops.push(Op::Update { key, value, expected });
+    }
+    let Some(rejection) = rejection else {
+        return Ok(ops);
+    };
+    if !ops.is_empty()
+        && let Err(error) = objects.commit(ops).await
+    {
+        tracing::warn!(cluster = name, %error, "cannot record a rejected enrolment; the next attempt records it");
+    }
+    Err(rejection)
 }
 
 /// Returns the operation that registers the key as the agent key of `cluster`. `token_revision` is the revision at
@@ -373,6 +459,41 @@ mod tests {
         let rejected = enrol(&objects, &ca, &token, &csr, START.plus(HOUR)).await;
         assert!(matches!(rejected, Err(EnrolError::Expired { .. })), "{rejected:?}");
         enrol(&objects, &ca, &token, &csr, START).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn kubernetes_cluster_is_connected_at_most_once() {
+        let (objects, rng) = (objects(), SeededRng::new(9));
+        let ca = Ca::generate("system", 10, START).unwrap();
+        let key = |name: &str| ObjectRef::cluster_scoped(name).key(CLUSTERS);
+        for name in ["a", "b"] {
+            let (key, value) = (key(name), encode(&Cluster::default()).unwrap());
+            objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+        }
+        let csr = |uid: &str| generate_csr(&format!("{KUBERNETES_UID_PREFIX}{uid}")).unwrap().1;
+        let connect = async |name: &str, uid: &str| {
+            let token = issue(&objects, &rng, name, HOUR, START).await.unwrap();
+            enrol(&objects, &ca, &token, &csr(uid), START).await
+        };
+        let status = async |name: &str| {
+            let stored = objects.get(&key(name)).await.unwrap().unwrap();
+            serde_json::from_slice::<Cluster>(&stored.value).unwrap().status
+        };
+
+        let concurrent = record_kubernetes_uid(&objects, "b", &csr("one"), START).await.unwrap();
+        connect("a", "one").await.unwrap();
+        let late = objects.commit(concurrent).await;
+        assert!(matches!(late, Err(ObjectError::PreconditionFailed { .. })));
+        let rejected = connect("b", "one").await;
+        assert!(matches!(rejected, Err(EnrolError::AlreadyConnected { cluster }) if cluster == "a"));
+        assert_eq!(status("b").await.conditions[0].reason, "AlreadyConnected");
+
+        // An agent may be replaced, also by one in another Kubernetes cluster, which releases the UID.
+        connect("a", "one").await.unwrap();
+        connect("a", "two").await.unwrap();
+        connect("b", "one").await.unwrap();
+        let status = status("b").await;
+        assert_eq!((status.kubernetes_uid.as_str(), status.conditions.len()), ("one", 0));
     }
 
     #[tokio::test]

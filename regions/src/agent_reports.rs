@@ -170,7 +170,9 @@ impl Reports {
         if report_limits::has_too_many_tenants(report).map_err(json_error)? {
             return Err(invalid(InvalidReport::TooLarge));
         }
-        let report: AgentReport = serde_json::from_slice(report).map_err(json_error)?;
+        let mut report: AgentReport = serde_json::from_slice(report).map_err(json_error)?;
+        self.cache
+            .read(|cache| crate::external_tenants::retain_awaited(cache, &mut report.registrations));
         let Some(assignment) = self.assignment(cluster, &report).await? else {
             tracing::debug!(cluster, "not storing a report of an unknown cluster or a revoked agent");
             return Ok(());

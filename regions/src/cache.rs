@@ -10,9 +10,9 @@ use std::sync::LazyLock;
 
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
-    AGENT_KEYS, ANNOTATION_REGION, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS, KindName,
-    PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, TENANT_STORES,
-    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS,
+    KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES,
+    SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::resources::virtual_cluster_instance::definition;
@@ -23,11 +23,13 @@ use hanse_api::resources::{
 use hanse_api::tenant_config::TenantConfig;
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
+use crate::app_cache::{AppCache, AppChange};
 use crate::observation::{MAX_TENANTS, OBSERVATIONS, Observation};
+use crate::space_cache::SpaceCache;
 use crate::template_cache::TemplateCache;
 
 /// All kinds that are cached.
-const CACHED_KINDS: [KindName; 15] = [
+const CACHED_KINDS: [KindName; 19] = [
     PROJECTS,
     CLUSTERS,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -43,6 +45,10 @@ const CACHED_KINDS: [KindName; 15] = [
     CLUSTER_ACCESSES,
     REVOKED_KEYS,
     PLACEMENT_POLICIES,
+    SPACE_INSTANCES,
+    SPACE_TEMPLATES,
+    APPS,
+    APP_INSTANCES,
 ];
 
 /// Session state of an agent on this server.
@@ -72,6 +78,17 @@ pub enum Change {
         /// True if the change concerns all of its tenant clusters, and not only its rollout's current batch.
         all: bool,
     },
+    /// A space.
+    Space {
+        /// Namespace and name of the space.
+        key: ObjectRef,
+        /// Its host. Empty if it has none.
+        cluster: String,
+    },
+    /// A template of spaces.
+    SpaceTemplate(String),
+    /// An app or one of its instances.
+    App(AppChange),
     /// A region.
     Region(String),
     /// A server by its name, or the revoked key of a removed server by its hash.
@@ -101,6 +118,10 @@ pub struct ManagementCache {
     pub tenants: KindCache<VirtualClusterInstance>,
     /// Templates of tenant clusters.
     pub templates: TemplateCache,
+    /// Spaces and their templates.
+    pub spaces: SpaceCache,
+    /// Apps and their instances.
+    pub apps: AppCache,
     /// Regions.
     pub regions: KindCache<Region>,
     /// Servers.
@@ -157,8 +178,19 @@ impl ManagementCache {
             p if p == CLUSTERS.plural => self.clusters.put(kind, raw),
             p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.put_tenant(kind, raw),
             p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => {
-                let all = self.templates.put(raw);
+                let all = self.templates.put(kind, raw);
                 return Some(Change::Template { name: name(), all });
+            }
+            p if p == SPACE_INSTANCES.plural => {
+                let (key, cluster) = (raw.object_ref.clone(), self.spaces.put(raw));
+                return Some(Change::Space { key, cluster });
+            }
+            p if p == SPACE_TEMPLATES.plural => {
+                self.spaces.templates.put(kind, raw);
+            }
+            p if p == APPS.plural => self.apps.catalog.put(kind, raw),
+            p if p == APP_INSTANCES.plural => {
+                return Some(Change::App(self.apps.set_instance(&raw.object_ref, Some(raw))));
             }
             p if p == REGIONS.plural => self.regions.put(kind, raw),
             p if p == SERVERS.plural => self.servers.put(kind, raw),
@@ -221,6 +253,13 @@ impl ManagementCache {
                 self.index_activity(object_ref);
             }
             p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.delete(object_ref),
+            p if p == SPACE_INSTANCES.plural => {
+                let (key, cluster) = (object_ref.clone(), self.spaces.delete(object_ref));
+                return Some(Change::Space { key, cluster });
+            }
+            p if p == SPACE_TEMPLATES.plural => self.spaces.templates.delete(object_ref),
+            p if p == APPS.plural => self.apps.catalog.delete(object_ref),
+            p if p == APP_INSTANCES.plural => return Some(Change::App(self.apps.set_instance(object_ref, None))),
             p if p == REGIONS.plural => self.regions.delete(object_ref),
             p if p == SERVERS.plural => self.servers.delete(object_ref),
             p if p == INTENTS.plural => self.intents.delete(object_ref),
@@ -262,6 +301,10 @@ impl ManagementCache {
             p if p == CLUSTERS.plural => self.clusters.object_refs(),
             p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.object_refs(),
             p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.object_refs(),
+            p if p == SPACE_INSTANCES.plural => self.spaces.instances.object_refs(),
+            p if p == SPACE_TEMPLATES.plural => self.spaces.templates.object_refs(),
+            p if p == APPS.plural => self.apps.catalog.object_refs(),
+            p if p == APP_INSTANCES.plural => self.apps.instances.object_refs(),
             p if p == REGIONS.plural => self.regions.object_refs(),
             p if p == SERVERS.plural => self.servers.object_refs(),
             p if p == INTENTS.plural => self.intents.object_refs(),
@@ -545,6 +588,8 @@ fn change(kind: KindName, object_ref: &ObjectRef, name: String) -> Option<Change
         p if p == CLUSTERS.plural || p == AGENT_KEYS.plural => Change::Cluster(name),
         p if p == VIRTUAL_CLUSTER_INSTANCES.plural => Change::Tenant(object_ref.clone()),
         p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => Change::Template { name, all: true },
+        p if p == SPACE_TEMPLATES.plural => Change::SpaceTemplate(name),
+        p if p == APPS.plural => Change::App(AppChange::Catalog(name)),
         p if p == REGIONS.plural => Change::Region(name),
         p if p == SERVERS.plural || p == REVOKED_KEYS.plural => Change::Server(name),
         p if p == INTENTS.plural => Change::Intent(name),

@@ -27,7 +27,9 @@ use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
 use crate::controllers::agent_upgrades::AgentUpgrades;
+use crate::controllers::apps::Apps;
 use crate::controllers::sleep::Sleep;
+use crate::controllers::spaces::Spaces;
 use crate::controllers::{
     AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, Rollouts, Templates,
     TenantLifecycle,
@@ -324,6 +326,12 @@ impl Coordinators {
                     metrics: self.deps.failover_metrics.clone(),
                 }),
                 spawner.spawn(Rollouts),
+                spawner.spawn(Apps {
+                    server: self.deps.server.clone(),
+                }),
+                spawner.spawn(Spaces {
+                    server: self.deps.server.clone(),
+                }),
                 spawner.spawn(AgentUpgrades),
                 spawner.spawn(KeyRotation),
                 spawner.spawn_quota(),

@@ -143,6 +143,8 @@ impl IntentSender {
             epoch: sealed.intent.object.spec.epoch,
             revision,
             tenants,
+            apps: sealed.intent.object.spec.apps.clone(),
+            spaces: sealed.intent.object.spec.spaces.clone(),
             roles: sealed.intent.object.spec.roles.clone(),
             cluster_roles: sealed.intent.object.spec.cluster_roles.clone(),
             agent_version: sealed.intent.object.spec.agent_version.clone(),

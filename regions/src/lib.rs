@@ -9,6 +9,8 @@
 //!   definition is honoured.
 //! - [`template_cache`], [`template_conditions`]: the cached templates, and how a tenant cluster relates to its own.
 //!   `object_events` records the events of templates and rollouts.
+//! - `tenant_helm`: the release of a tenant cluster under the `helm` runtime.
+//! - [`space_cache`]: the cached spaces and their templates, and their part of an intent.
 //! - `tenant_sleep`: the progress and the conditions of a sleep or a wake.
 //! - `tenant_placement`: the hosts that fit a tenant cluster, and its `status.placement`. `agent_liveness` finds the
 //!   agents that have gone silent.
@@ -25,12 +27,14 @@
 pub mod agent_enrolment;
 mod agent_liveness;
 pub mod agent_reports;
+pub mod app_cache;
 pub mod audit;
 pub mod bootstrap;
 pub mod cache;
 pub mod conditions;
 pub mod controllers;
 pub mod coordinator;
+mod external_tenants;
 pub mod host_epochs;
 pub mod intent_sender;
 pub mod key_audit;
@@ -39,10 +43,12 @@ pub mod observation;
 pub mod report_limits;
 pub mod server_join;
 pub mod service;
+pub mod space_cache;
 pub mod template_cache;
 pub mod template_conditions;
 mod tenant_conditions;
 mod tenant_events;
+mod tenant_helm;
 pub mod tenant_hosts;
 pub mod tenant_pki;
 mod tenant_placement;
@@ -52,6 +58,8 @@ pub mod upgrades;
 
 #[cfg(test)]
 mod deletion_tests;
+#[cfg(test)]
+mod helm_tests;
 #[cfg(test)]
 mod node_tests;
 #[cfg(test)]

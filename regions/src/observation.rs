@@ -5,10 +5,11 @@
 //! costs no write. Every coordinator reads observations from its own cache, which also works across a takeover.
 
 use hanse_api::Timestamp;
-use hanse_api::intent::{AgentReport, CONFIG_DIGEST_LENGTH, TenantReport};
+use hanse_api::intent::{AgentReport, CONFIG_DIGEST_LENGTH, Runtime, SpaceReport, TenantReport};
 use hanse_api::kinds::{HANSE_GROUP, KindName};
 use hanse_api::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_api::meta::Object;
+use hanse_api::tenant_config::helm::parse_chart_version;
 use serde::{Deserialize, Serialize};
 
 /// Kind of the latest stored observation of each connected cluster, named after the cluster. The API does not serve it.
@@ -44,6 +45,12 @@ pub struct ObservationSpec {
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
+    /// Runtime of the agent, if it can run tenant clusters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<Runtime>,
+    /// Default version of the vCluster chart, under the `helm` runtime.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_chart_version: String,
     /// Kubernetes versions that the agent can run, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,
@@ -58,6 +65,12 @@ pub struct ObservationSpec {
     pub observed_at: Timestamp,
     /// One entry per tenant on the host, sorted by tenant ID.
     pub tenants: Vec<TenantReport>,
+    /// The spaces on the host. `None` if the agent cannot manage spaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spaces: Option<Vec<SpaceReport>>,
+    /// The vClusters that have the token of an external tenant cluster without a host.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub registrations: Vec<hanse_api::external::Registration>,
 }
 
 impl ObservationSpec {
@@ -69,15 +82,20 @@ impl ObservationSpec {
         tenants.dedup_by(|a, b| a.tenant == b.tenant);
         let versions = Version::parse_all(report.kubernetes_versions.iter().take(MAX_VERSIONS));
         let default = Version::parse(&report.default_kubernetes_version).filter(|default| versions.contains(default));
+        let chart = Some(&report.default_chart_version).filter(|version| parse_chart_version(version).is_some());
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
             can_upgrade: report.can_upgrade,
             upgrade_error: truncate(&report.upgrade_error, MAX_MESSAGE_BYTES),
+            runtime: (!versions.is_empty()).then_some(report.runtime),
+            default_chart_version: chart.cloned().unwrap_or_default(),
             kubernetes_versions: versions.iter().map(Version::to_string).collect(),
             default_kubernetes_version: default.map(|default| default.to_string()).unwrap_or_default(),
             intent_epoch: report.intent_epoch,
             intent_revision: report.intent_revision,
             observed_at: report.observed_at,
+            spaces: report.spaces.clone(),
+            registrations: report.registrations.clone(),
             tenants,
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hanse_api::intent::{AgentReport, TenantReport};
+use hanse_api::intent::{AgentReport, SpaceReport, TenantReport};
 use hanse_api::resources::internal::IntentSpec;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -44,12 +44,16 @@ pub(crate) struct Assignment {
     revision: i64,
     /// IDs of the tenants that are placed on the cluster.
     pub(crate) tenants: BTreeSet<String>,
+    /// UIDs of the spaces in its intent.
+    spaces: BTreeSet<String>,
 }
 
 impl Assignment {
     /// Adds the stored intent of the cluster.
     pub(crate) fn add_intent(&mut self, intent: &IntentSpec, revision: i64) {
         (self.epoch, self.revision) = (intent.epoch, revision);
+        self.spaces
+            .extend(intent.spaces.iter().map(|space| space.space.clone()));
         self.tenants
             .extend(intent.tenants.iter().map(|tenant| tenant.tenant.clone()));
     }
@@ -67,11 +71,21 @@ pub(crate) fn has_too_many_tenants(report: &[u8]) -> Result<bool, serde_json::Er
     struct Entries {
         #[serde(default)]
         tenants: Vec<IgnoredAny>,
+        #[serde(default)]
+        spaces: Vec<IgnoredAny>,
         #[serde(default, rename = "kubernetesVersions")]
         versions: Vec<IgnoredAny>,
+        #[serde(default)]
+        registrations: Vec<IgnoredAny>,
     }
-    serde_json::from_slice::<Entries>(report)
-        .map(|entries| entries.tenants.len().max(entries.versions.len()) > MAX_REPORTED_TENANTS)
+    serde_json::from_slice::<Entries>(report).map(|entries| {
+        entries
+            .tenants
+            .len()
+            .max(entries.spaces.len())
+            .max(entries.versions.len().max(entries.registrations.len()))
+            > MAX_REPORTED_TENANTS
+    })
 }
 
 /// Returns the observation to store for a report. Tenants that are not placed on the cluster are left out, because an
@@ -87,11 +101,20 @@ pub(crate) fn admit(mut report: AgentReport, assignment: &Assignment) -> Result<
     report
         .tenants
         .retain(|tenant| assignment.tenants.contains(&tenant.tenant));
+    let mut unreported = assignment.spaces.clone();
+    if let Some(spaces) = &mut report.spaces {
+        spaces.retain(|space| unreported.remove(&space.space));
+    }
     let mut spec = ObservationSpec::compact(&report);
-    let limit = MAX_OBSERVATION_BYTES.min((spec.tenants.len() + 1) * MAX_BYTES_PER_TENANT);
+    let limit = MAX_OBSERVATION_BYTES
+        .min((spec.tenants.len() + assignment.spaces.len() + spec.registrations.len() + 1) * MAX_BYTES_PER_TENANT);
     for max in [MAX_MESSAGE_BYTES, SHORT_STRING_BYTES] {
         spec.version = printable_prefix(&spec.version, max);
         spec.upgrade_error = printable_prefix(&spec.upgrade_error, max);
+        spec.spaces
+            .iter_mut()
+            .flatten()
+            .for_each(|space| shorten_space(space, max));
         for tenant in &mut spec.tenants {
             *tenant = shortened(tenant, max).map_err(|_| InvalidReport::TooLarge)?;
         }
@@ -110,6 +133,16 @@ fn shortened(report: &TenantReport, max: usize) -> Result<TenantReport, serde_js
         tenant: report.tenant.clone(),
         ..serde_json::from_value(value)?
     })
+}
+
+fn shorten_space(report: &mut SpaceReport, max: usize) {
+    let objects = report
+        .objects
+        .iter_mut()
+        .flat_map(|result| [&mut result.digest, &mut result.error]);
+    for text in objects.chain([&mut report.digest, &mut report.message]) {
+        *text = printable_prefix(text, max);
+    }
 }
 
 fn shorten(value: &mut Value, max: usize) {
@@ -182,6 +215,7 @@ mod tests {
             epoch: 7,
             revision: 9,
             tenants: (0..tenants).map(|n| format!("{n:036}")).collect(),
+            ..Assignment::default()
         }
     }
 

@@ -25,8 +25,17 @@ fn region(name: &str) -> Scope {
 }
 
 pub(crate) async fn put(sim: &Simulation, tenant: &str, epoch: u64) -> Result<pb::TxnResponse, StoreError> {
+    put_key(sim, tenant, epoch, "/registry/x").await
+}
+
+pub(crate) async fn put_key(
+    sim: &Simulation,
+    tenant: &str,
+    epoch: u64,
+    key: &'static str,
+) -> Result<pb::TxnResponse, StoreError> {
     let put = pb::PutRequest {
-        key: "/registry/x".into(),
+        key: key.into(),
         value: "y".into(),
         ..Default::default()
     };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hanse_api::kinds::VIRTUAL_CLUSTER_TEMPLATES;
+use hanse_api::kinds::KindName;
 use hanse_api::resources::rollout::{RolloutStatus, is_paused};
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
@@ -79,9 +79,9 @@ impl TemplateCache {
     }
 
     /// Inserts or updates a template. Returns true if that concerns all of its tenant clusters, and not only a batch.
-    pub(crate) fn put(&mut self, raw: &RawObject) -> bool {
+    pub(crate) fn put(&mut self, kind: KindName, raw: &RawObject) -> bool {
         let before = self.templates.remove(&raw.object_ref.name);
-        self.objects.put(VIRTUAL_CLUSTER_TEMPLATES, raw);
+        self.objects.put(kind, raw);
         let Some(cached) = self.objects.get(&raw.object_ref) else {
             return true;
         };

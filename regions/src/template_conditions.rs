@@ -1,7 +1,7 @@
 //! The conditions that describe how a tenant cluster relates to its template.
 
-use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::template_name;
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_template::TemplateError;
 use hanse_template::update::{Action, Target};
 
@@ -36,10 +36,11 @@ pub(crate) fn start_blocker(tenant: &VirtualClusterInstance) -> Option<ObservedC
 
 fn both(tenant: &VirtualClusterInstance, reason: &'static str, message: &str) -> [ObservedCondition; 2] {
     let effect = if awaits_template(tenant) {
-        "the tenant cluster cannot start"
+        "cannot start"
     } else {
-        "the tenant cluster keeps its current definition"
+        "keeps its current definition"
     };
+    let effect = format!("the {} {effect}", InstanceKind::of(tenant));
     [TEMPLATE_RESOLVED, TEMPLATE_SYNCED].map(|kind| ObservedCondition::no(kind, reason, format!("{effect}: {message}")))
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn deployed(host: &HostState<'_>, report: Option<&TenantReport>) -> O
             "DeployFailed",
             message_or(report, "the agent cannot run the control plane"),
         ),
-        TenantState::Stopping => ObservedCondition::no(
+        TenantState::Stopping | TenantState::Sleeping => ObservedCondition::no(
             DEPLOYED,
             "Stopping",
             message_or(report, "the agent is stopping the control plane"),
@@ -88,7 +88,7 @@ pub(crate) fn ready(host: &HostState<'_>, report: Option<&TenantReport>) -> Obse
             "Unhealthy",
             message_or(report, "the API server is not responding"),
         ),
-        TenantState::Stopping => ObservedCondition::no(
+        TenantState::Stopping | TenantState::Sleeping => ObservedCondition::no(
             READY,
             "Stopping",
             message_or(report, "the agent is stopping the control plane"),

@@ -12,6 +12,7 @@ use hanse_controller::{ObjectRef, SharedCache};
 use std::sync::Arc;
 
 use crate::cache::ManagementCache;
+use crate::space_cache;
 
 /// Reason why a cluster may not access a tenant's key space.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -89,8 +90,25 @@ impl Hosts {
         })
     }
 
-    /// Returns the objects to apply inside the tenant cluster with the ID `tenant`, if they have this digest.
+    /// Returns the namespace and name of the space with this UID, if `cluster` hosts it.
+    pub fn space_on(&self, cluster: &str, uid: &str) -> Option<(String, String)> {
+        self.cache.read(|cache| {
+            let space = cache
+                .spaces
+                .by_uid(uid)
+                .filter(|space| space_cache::host(space) == Some(cluster))?;
+            Some((space.metadata.namespace.clone()?, space.metadata.name.clone()))
+        })
+    }
+
+    /// Returns the objects to apply inside the tenant cluster or space with the ID `tenant`, if they have this digest.
     pub fn objects(&self, tenant: &str, digest: &str) -> Option<ObjectBundle> {
+        if let Some(bundle) = self
+            .cache
+            .read(|cache| cache.spaces.by_uid(tenant).map(hanse_api::space::bundle))
+        {
+            return (bundle.digest() == digest).then_some(bundle);
+        }
         let (namespace, name) = self.namespaced_name(tenant)?;
         let object_ref = ObjectRef { namespace, name };
         self.cache.read(|cache| {

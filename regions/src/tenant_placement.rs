@@ -47,6 +47,7 @@ pub(crate) fn candidates(
                 draining: cache.is_draining(name),
                 revoked: cache.is_revoked(name),
                 version,
+                runtime_problem: placement::runtime_problem(cluster, (tenant, cache.config(key)), project, rules),
                 tenants,
                 capacity,
             };
@@ -55,8 +56,12 @@ pub(crate) fn candidates(
         .collect()
 }
 
-/// Returns the load and the capacity of `cluster` for another tenant. A sleeping tenant needs no capacity.
+/// Returns the load and the capacity of `cluster` for another tenant. A sleeping tenant needs no capacity, unless it
+/// has a release.
 fn load(cache: &ManagementCache, cluster: &str, tenant: &VirtualClusterInstance) -> (usize, usize) {
+    if crate::tenant_helm::is_helm_host(cache, cluster) {
+        return (cache.tenants_on(cluster), cache.capacity_of(cluster));
+    }
     if tenant.status.is_asleep() {
         return (cache.tenants_on(cluster), usize::MAX);
     }

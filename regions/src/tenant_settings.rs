@@ -21,7 +21,11 @@ pub(crate) fn observe(
     tenant: &mut VirtualClusterInstance,
     report: Option<&TenantReport>,
 ) -> Vec<ObservedCondition> {
-    if report.is_some() && tenant.status.service_cidr.is_empty() {
+    if hanse_api::external::is_external(tenant) {
+        return Vec::new();
+    }
+    // A vCluster uses the range of its host.
+    if report.is_some() && tenant.status.helm.is_none() && tenant.status.service_cidr.is_empty() {
         config.service_cidr().clone_into(&mut tenant.status.service_cidr);
     }
     let mut current = vec![(SPEC_SUPPORTED, spec_supported(config, tenant))];
@@ -51,8 +55,9 @@ fn spec_supported(config: &TenantConfig, tenant: &VirtualClusterInstance) -> Opt
     let listed: Vec<&str> = fitting.map(String::as_str).collect();
     let more = if listed.len() < paths.len() { " and more" } else { "" };
     let message = format!(
-        "these fields have no effect, because the process runtime does not support them: {}{more}; remove them if you \
+        "these fields have no effect, because the {} runtime does not support them: {}{more}; remove them if you \
          do not need them elsewhere",
+        tenant.status.runtime.unwrap_or_default(),
         listed.join(", ")
     );
     (!paths.is_empty()).then(|| ObservedCondition::no(SPEC_SUPPORTED, "UnsupportedFields", message))

@@ -8,14 +8,19 @@ use crate::cache::ManagementCache;
 use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY, SYNCED};
 use crate::tenant_conditions::HostState;
 
-/// Returns whether the intent of a tenant's host contains the tenant, and whether the host's agent has applied it.
+/// Returns whether the intent of a tenant's host runs the tenant, and whether the host's agent has applied it.
 fn intent_state(cache: &ManagementCache, store: &TenantStoreSpec) -> (bool, bool) {
     let Some(intent) = cache.intents.get_by_name(&store.cluster) else {
         return (false, false);
     };
     let observation = cache.observations.get_by_name(&store.cluster);
     (
-        intent.object.spec.tenants.iter().any(|t| t.tenant == store.tenant),
+        intent
+            .object
+            .spec
+            .tenants
+            .iter()
+            .any(|t| t.tenant == store.tenant && !t.is_sleeping()),
         observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision),
     )
 }
@@ -30,6 +35,7 @@ pub(crate) fn advance<'a>(
     report: Option<&'a TenantReport>,
     status: &mut VciStatus,
 ) -> Option<&'a TenantReport> {
+    let report = report.filter(|report| report.state != TenantState::Sleeping);
     let is_asleep = status.is_asleep();
     let transition = &mut status.sleep.transition;
     if is_asleep {

@@ -27,14 +27,14 @@ pub const APPLIED: &str = "Applied";
 const REMEDY: &str = "correct the version or the configuration, for example with `hanse upgrade`";
 
 /// The version for a tenant's intent.
-struct DesiredVersion {
+pub(crate) struct DesiredVersion {
     /// A release if the host's versions are known. Empty if nothing is known at all.
-    version: String,
+    pub(crate) version: String,
     /// Reason why the requested version is not used.
-    error: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
-fn desired_version(
+pub(crate) fn desired_version(
     cache: &ManagementCache,
     object_ref: &ObjectRef,
     tenant: &VirtualClusterInstance,
@@ -100,11 +100,13 @@ fn previous_config(status: &VciStatus, desired: &TenantIntent) -> Option<Previou
 /// conditions report that, so the tenant cluster stays ready meanwhile.
 pub(crate) fn is_same_apart_from_config(written: &TenantIntent, desired: &TenantIntent) -> bool {
     written.tenant == desired.tenant
+        && written.is_sleeping() == desired.is_sleeping()
         && *written
             == TenantIntent {
                 kubernetes_version: written.kubernetes_version.clone(),
                 control_plane: written.control_plane.clone(),
                 previous: written.previous.clone(),
+                helm: written.helm.clone(),
                 objects_digest: written.objects_digest.clone(),
                 ..desired.clone()
             }
@@ -129,19 +131,20 @@ pub(crate) fn observe(
     if condition.as_ref().is_some_and(ObservedCondition::is_true) {
         status.control_plane.clone_from(&desired.control_plane);
     }
-    let running = Version::parse(&status.kubernetes_version);
-    let is_other = running.is_some_and(|running| running.to_string() != desired.kubernetes_version);
-    status.target_kubernetes_version = if is_other {
-        desired.kubernetes_version
-    } else {
-        String::new()
-    };
+    set_target_version(status, desired.kubernetes_version);
     let Some(error) = error else { return condition };
     let message = format!(
         "the requested Kubernetes version is not used: {error}; request another one in the template, in vcluster.yaml \
          or with `hanse upgrade`"
     );
     Some(ObservedCondition::no(CONFIGURATION_APPLIED, "InvalidVersion", message))
+}
+
+/// Records the `desired` Kubernetes version as the target, if the tenant cluster runs another one.
+pub(crate) fn set_target_version(status: &mut VciStatus, desired: String) {
+    let running = Version::parse(&status.kubernetes_version);
+    let is_other = running.is_some_and(|running| running.to_string() != desired);
+    status.target_kubernetes_version = if is_other { desired } else { String::new() };
 }
 
 fn condition(status: &VciStatus, desired: &TenantIntent, report: Option<&TenantReport>) -> Option<ObservedCondition> {

@@ -298,6 +298,19 @@ pub fn csr_key_sha256(csr_pem: &str) -> Result<String, PkiError> {
     Ok(sha256_hex(csr.public_key.der_bytes()))
 }
 
+/// Returns the common name in a request from [`csr_for_key`], or an empty string if it has none.
+///
+/// # Errors
+///
+/// Returns an error if the request is invalid.
+pub fn csr_common_name(csr_pem: &str) -> Result<String, PkiError> {
+    let csr = CertificateSigningRequestParams::from_pem(csr_pem).map_err(pki_error("reading a certificate request"))?;
+    Ok(match csr.params.distinguished_name.get(&DnType::CommonName) {
+        Some(rcgen::DnValue::Utf8String(name)) => name.clone(),
+        _ => String::new(),
+    })
+}
+
 /// Returns the SHA-256 of the public key in a certificate. It equals [`csr_key_sha256`] of the matching request.
 ///
 /// # Errors

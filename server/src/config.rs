@@ -143,6 +143,9 @@ pub struct GatewaySection {
     pub listen: SocketAddr,
     /// HTTPS base URL that clients use, for example that of the load balancer.
     pub external_url: String,
+    /// Default values of the agent chart for newly connected clusters. Every user can read them.
+    #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
+    pub agent_values: serde_json::Map<String, serde_json::Value>,
     /// Lifetime in seconds of the access key issued by an identity provider login. The user's groups are refreshed when
     /// it expires.
     #[serde(default = "default_session_ttl_seconds")]

@@ -286,10 +286,9 @@ async fn serve(
     (node, engine): (&Node, SharedEngine),
     gateway_listener: TcpListener,
 ) -> Result<(), ServerError> {
-    let credentials = tunnel_credentials(&secrets).map_err(tunnel_error)?;
+    let (credentials, signer) = credentials_and_signer(&secrets)?;
     let author = server_author(&config.name, &context.clock, &context.rng);
     let objects = Objects::new(node.management()).with_author(author);
-    let signer = Arc::new(Signer::new(&credentials).map_err(tunnel_error)?);
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
     let regions = Arc::new(OnceLock::new());
     let handlers = Arc::new(TunnelHandlers {
@@ -323,6 +322,7 @@ async fn serve(
         ca_sha256: fingerprint(&secrets.ca_pem)?,
         ca_pem: secrets.ca_pem.clone(),
         keyring: Some(report_status(config, context, &secrets, (node, &hub))?),
+        agent_values: config.gateway.agent_values.clone(),
         public_names: secrets.public_names(),
         trusted_proxies: config.gateway.trusted_proxies.clone(),
         oidc: Some(identity_providers(config, context, &secrets.sealer)?),
@@ -348,6 +348,13 @@ async fn serve(
     install(context, &handlers, regions, gateway);
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
     wait_for_shutdown(config, context).await
+}
+
+/// Returns the server's tunnel credentials, and the signer of its assertions.
+fn credentials_and_signer(secrets: &Secrets) -> Result<(Credentials, Arc<Signer>), ServerError> {
+    let credentials = tunnel_credentials(secrets).map_err(tunnel_error)?;
+    let signer = Signer::new(&credentials).map_err(tunnel_error)?;
+    Ok((credentials, Arc::new(signer)))
 }
 
 async fn wait_for_shutdown(config: &ServerConfig, context: &ProcessContext) -> Result<(), ServerError> {
@@ -412,6 +419,8 @@ fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions
     regions.deletion_metrics().register(&context.metrics);
     regions.failover_metrics().register(&context.metrics, regions.cache());
     hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
+    hanse_regions::controllers::spaces::export_metrics(&context.metrics, regions.cache());
+    hanse_regions::controllers::apps::export_metrics(&context.metrics, regions.cache());
     hanse_regions::controllers::sleep::export_metrics(&context.metrics, regions.cache());
     hanse_regions::controllers::agent_upgrades::export_metrics(&context.metrics, regions.cache());
     hanse_regions::upgrades::export_metrics(&context.metrics, regions.cache());

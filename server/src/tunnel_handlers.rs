@@ -7,7 +7,9 @@ use crate::node_calls;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
+use hanse_api::apps::protocol::{APP_CALL_PATH, MAX_CALL_BYTES};
 use hanse_api::kinds::AGENT_KEYS;
+use hanse_api::resources::InstanceKind;
 use hanse_api::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_api::tenant_config::objects as tenant_objects;
 use hanse_etcd::Services;
@@ -62,6 +64,11 @@ impl TunnelHandlers {
         let Some(regions) = self.regions.get() else {
             return Err(try_another_server("it is starting".to_owned()));
         };
+        // A space has no key space, so its host may make only these calls.
+        let is_for_spaces = [FOLLOW_SECRETS_PATH, tenant_objects::GET_OBJECTS_PATH].contains(&head.path.as_str());
+        if is_for_spaces && regions.hosts().space_on(cluster, &head.tenant).is_some() {
+            return Ok(());
+        }
         let Err(rejection) = regions.hosts().check(cluster, &head.tenant, head.epoch) else {
             return Ok(());
         };
@@ -102,12 +109,17 @@ impl TunnelHandlers {
         let Ok(request) = serde_json::from_slice::<SecretSyncRequest>(&collected.to_bytes()) else {
             return empty_response(http::StatusCode::BAD_REQUEST);
         };
-        let Some(object_ref) = hosts.namespaced_name(&head.tenant) else {
+        let space = hosts.space_on(cluster, &head.tenant);
+        let kind = space.as_ref().map_or(InstanceKind::Tenant, |_| InstanceKind::Space);
+        let Some(object_ref) = space.or_else(|| hosts.namespaced_name(&head.tenant)) else {
             return empty_response(http::StatusCode::NOT_FOUND);
         };
         let host = cluster.to_owned();
-        let is_hosted = move || hosts.check(&host, &head.tenant, head.epoch).is_ok();
-        match gateway.watch_secrets(cluster, object_ref, request, is_hosted) {
+        let is_hosted = move || match kind {
+            InstanceKind::Tenant => hosts.check(&host, &head.tenant, head.epoch).is_ok(),
+            InstanceKind::Space => hosts.space_on(&host, &head.tenant).is_some(),
+        };
+        match gateway.watch_secrets(cluster, kind, object_ref, request, is_hosted) {
             Some(lines) => {
                 let frames = lines.map(move |line| {
                     let _permit = &permit;
@@ -141,6 +153,22 @@ impl TunnelHandlers {
             error
         });
         http::Response::new(body.boxed_unsync())
+    }
+
+    /// Answers a call about an app. It names no tenant: the gateway checks that the task is one of `cluster`.
+    async fn app_call(&self, cluster: &str, body: Body) -> Result<http::Response<Body>, http::StatusCode> {
+        use http::StatusCode;
+        let gateway = self.gateway.get().ok_or(StatusCode::SERVICE_UNAVAILABLE)?;
+        let permit = self.budgets.object_call(cluster).ok_or(StatusCode::TOO_MANY_REQUESTS)?;
+        let collected = Limited::new(body, MAX_CALL_BYTES).collect().await;
+        let bytes = collected.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?.to_bytes();
+        let call = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
+        let job = gateway.app_call(cluster, call).await?.ok_or(StatusCode::GONE)?;
+        let body = hanse_tunnel::full_body(serde_json::json!(job).to_string()).map_err(move |error| {
+            let _permit = &permit;
+            error
+        });
+        Ok(http::Response::new(body.boxed_unsync()))
     }
 
     async fn call_etcd(&self, cluster: &str, head: StoreHead, body: Body) -> Result<http::Response<Body>, http::Error> {
@@ -216,6 +244,11 @@ impl ServerEvents for TunnelHandlers {
         if head.needs_leader && !self.tenants.has_leader() {
             let peer = "this server".to_owned();
             return hanse_tunnel::refuse(TunnelError::NoLeader { peer });
+        }
+        if head.path == APP_CALL_PATH {
+            return Box::pin(self.app_call(cluster, body))
+                .await
+                .unwrap_or_else(empty_response);
         }
         if let Err(rejection) = self.check_host(cluster, &head) {
             return *rejection;

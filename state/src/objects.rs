@@ -142,6 +142,7 @@ impl Op {
     }
 
     /// Requires that no object of `kind` in `namespace` was created or modified after revision `after`.
+    /// `namespace` is empty for a cluster-scoped kind.
     pub fn none_modified_since(kind: &KindName, namespace: &str, after: i64) -> Self {
         Self::RequireNone {
             scope: ObjectKey::new(kind, namespace, ""),
@@ -190,7 +191,7 @@ impl Op {
             };
             return Ok((mod_revision_equals(key, revision), read));
         };
-        if !scope.kind.namespaced || scope.namespace.is_empty() || scope.namespace.contains('/') {
+        if scope.kind.namespaced == scope.namespace.is_empty() || scope.namespace.contains('/') {
             return Err(ObjectError::InvalidKey(scope.to_string()));
         }
         let prefix = prefix(&scope.kind, Some(&scope.namespace));

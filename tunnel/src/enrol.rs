@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// Prefix of a token, which identifies its format.
 const TOKEN_PREFIX: &str = "het1";
+/// Prefix of the common name with which an agent's signing request states the UID of its Kubernetes cluster.
+pub const KUBERNETES_UID_PREFIX: &str = "kubernetes:";
 /// Maximum length of a token's ID and of its secret.
 const PART_MAX: usize = 128;
 
@@ -121,7 +123,24 @@ pub async fn enrol(
     settings: &Settings,
     clock: &SharedClock,
 ) -> Result<EnrolledAgent, TunnelError> {
-    let request = build_request(token, "agent", key_pem, Bytes::new())?;
+    enrol_in_cluster(address, token, key_pem, None, settings, clock).await
+}
+
+/// Enrols an agent as [`enrol`] does, and states the UID of the Kubernetes cluster that it runs in.
+///
+/// # Errors
+///
+/// Returns the errors of [`enrol`]. The server also rejects a UID that another connected cluster has.
+pub async fn enrol_in_cluster(
+    address: &str,
+    token: &EnrolmentToken,
+    key_pem: &str,
+    kubernetes_uid: Option<&str>,
+    settings: &Settings,
+    clock: &SharedClock,
+) -> Result<EnrolledAgent, TunnelError> {
+    let name = kubernetes_uid.map(|uid| format!("{KUBERNETES_UID_PREFIX}{uid}"));
+    let request = build_request(token, name.as_deref().unwrap_or("agent"), key_pem, Bytes::new())?;
     let response = exchange(address, token, request, settings, (settings.handshake_timeout, clock)).await?;
     verify_response(&response, token, key_pem, &Identity::Agent(response.cluster.clone()))?;
     Ok(EnrolledAgent {

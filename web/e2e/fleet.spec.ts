@@ -109,6 +109,8 @@ test('an administrator connects a cluster, and later revokes its agent and delet
     await nameField.fill(name);
     await dialog.getByRole('button', { name: 'Create and continue' }).click();
 
+    await expect(dialog).toContainText(`hanse cluster connect ${name} --region us`);
+    await dialog.getByText('Machine', { exact: true }).click();
     await dialog.getByRole('button', { name: 'Create token' }).click();
     await expect(dialog.getByRole('status')).toHaveText('Waiting for the agent to connect.');
     stopAgent = startAgent(name, await codeIn(dialog, 'join command'), await codeIn(dialog, 'enrolment token'));

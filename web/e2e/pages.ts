@@ -32,6 +32,12 @@ export const PAGES: Record<string, string> = {
   audit: '/audit',
   'audit-event': '/audit?event=50',
 
+  spaces: '/spaces',
+  'create-space': '/spaces?create=true',
+  apps: '/apps',
+  'app-catalog': '/apps/catalog',
+  'app-create': '/apps/catalog?create=true',
+
   projects: '/projects',
   'create-project': '/projects?create=true',
   project: '/projects/ml-research',
@@ -63,7 +69,8 @@ export const PAGES: Record<string, string> = {
   cluster: '/clusters/eu',
   'cluster-tenants': '/clusters/eu/tenants',
   'cluster-settings': '/clusters/eu/settings',
-  'enrol-agent': '/clusters/eu?enrol=true',
+  'enrol-agent': '/clusters/eu?enrol=cli',
+  'enrol-agent-helm': '/clusters/eu?enrol=helm',
 
   'node-claims': '/nodes',
   'node-types': '/nodes/types',
@@ -100,3 +107,9 @@ export const PAGES: Record<string, string> = {
   profile: '/profile',
   'profile-sessions': '/profile/sessions',
 };
+
+/** Returns the pages of a space and of an installed app. The demo data has neither, so their journey checks these. */
+export function spaceAndAppPages(project: string, name: string): string[] {
+  const [space, app] = [`/spaces/${project}/${name}`, `/apps/${project}/${name}`];
+  return [space, `${space}/apps?install=${name}`, `${space}/configuration`, app, `${app}/upgrade`];
+}

@@ -37,7 +37,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
 pub(crate) fn require_root() -> Result<()> {
     ensure!(
         packages::is_root()?,
-        "chaos runs create network namespaces, which requires root; run the same command as root, for example with \
+        "this command creates network namespaces, which requires root; run the same command as root, for example with \
          `sudo --preserve-env env PATH=\"$PATH\"`"
     );
     Ok(())

@@ -11,7 +11,9 @@ mod cargo;
 mod chaos;
 mod check;
 mod dist;
+mod down;
 mod e2e;
+mod local_clusters;
 mod step;
 mod test;
 mod tidy;
@@ -35,6 +37,8 @@ struct Cli {
 enum Task {
     /// Install missing dependencies, build Hanse, and start it on this machine
     Up(up::Options),
+    /// Stop Hanse, and remove the clusters of `up --with-kubernetes`
+    Down(down::Options),
     /// Run all checks and tests, or only the selected tests
     Test(test::Options),
     /// Run the slow suites that use third-party programs
@@ -81,6 +85,7 @@ fn run(task: Task) -> Result<ExitCode> {
     match task {
         Task::Chaos(arguments) => return Ok(chaos::run(&arguments)),
         Task::Up(options) => up::run(&options),
+        Task::Down(options) => down::run(&options),
         Task::Test(options) => test::run(&options),
         Task::E2e(options) => e2e::run(&options),
         Task::Check => check::run(),
@@ -121,6 +126,8 @@ mod tests {
         for args in [
             &["up", "--tenant"][..],
             &["up", "eu"],
+            &["up", "--with-kubernetes=a,../b"],
+            &["down", "--cluster="],
             &["test", "--fast"],
             &["tset"],
             &["e2e", "vclutser"],

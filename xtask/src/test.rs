@@ -1,6 +1,7 @@
 //! `cargo xtask test`: runs the tests with cargo-nextest, which `.config/nextest.toml` configures, and the tests of
 //! the web UI.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -99,7 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             cargo::build_binary("hanse", Profile::Dev)?;
         }
     }
-    nextest(&options.nextest_args())?;
+    nextest(&options.nextest_args(), &[])?;
     if options.selects_everything() {
         // nextest does not run documentation tests.
         let step = Step::start("documentation tests", "");
@@ -115,12 +116,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 /// Runs `cargo nextest run` with `args`, and fails if any test fails.
-pub(crate) fn nextest(args: &[String]) -> Result<()> {
+pub(crate) fn nextest(args: &[String], env: &[(&str, &Path)]) -> Result<()> {
     let mut nextest = Command::new(tools::programs::cargo_nextest()?);
     nextest.current_dir(cargo::root()).env("RUST_BACKTRACE", "1");
     for (name, _removed) in cargo::command().get_envs() {
         nextest.env_remove(name);
     }
+    nextest.envs(env.iter().copied());
     nextest.args(["nextest", "run"]).args(cargo::locked()).args(args);
     eprintln!("tests: cargo nextest run {}", args.join(" "));
     let status = nextest.status().context("run cargo-nextest")?;

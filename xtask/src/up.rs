@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use crate::cargo::{self, Profile};
+use crate::local_clusters::{self, LocalClusters};
 use crate::tools::packages::{self, on_path};
-use crate::tools::{cache, kubernetes, rocksdb};
-use crate::{step, web};
+use crate::tools::{cache, kubernetes, programs, rocksdb};
+use crate::{chaos, step, web};
 
 /// Number of cores from which the builds run in parallel. Each build alone keeps two cores busy.
 const MIN_CORES_FOR_PARALLEL: usize = 4;
@@ -33,28 +34,38 @@ pub(crate) struct Options {
     /// Let `kubectl exec` in a simulated pod run its command on this machine (only for trusted users)
     #[arg(long)]
     exec_on_host: bool,
+    /// Also start real Kubernetes clusters with contexts of these names. Needs root [default: prod-us,prod-eu]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = local_clusters::parse_name)]
+    #[arg(num_args = 0..=1, default_missing_value = "prod-us,prod-eu")]
+    with_kubernetes: Vec<String>,
     /// Run an optimized binary. It is several times faster, but takes about 20 minutes to build
     #[arg(long)]
     release: bool,
 }
 
 impl Options {
-    /// Returns the arguments for `hanse up`.
-    pub(crate) fn hanse_args(&self) -> Vec<String> {
+    /// Returns the arguments for `hanse up` that are fixed when the installation is created.
+    fn layout_args(&self) -> Vec<String> {
         let regions = self.regions.as_ref().map(|names| format!("--regions={names}"));
         let block = self.address_block.map(|block| format!("--address-block={block}"));
+        regions.into_iter().chain(block).collect()
+    }
+
+    /// Returns the arguments for `hanse up`.
+    pub(crate) fn hanse_args(&self) -> Vec<String> {
         let no_tenant = self.no_tenant.then(|| "--no-tenant".to_owned());
         let demo = self.demo.then(|| "--demo".to_owned());
         let exec_on_host = self.exec_on_host.then(|| "--exec-on-host".to_owned());
-        [regions, block, no_tenant, demo, exec_on_host]
-            .into_iter()
-            .flatten()
-            .collect()
+        let flags = [no_tenant, demo, exec_on_host].into_iter().flatten();
+        self.layout_args().into_iter().chain(flags).collect()
     }
 }
 
-/// Installs dependencies, builds Hanse, and replaces this process with `hanse up`. Returns only on failure.
+/// Installs dependencies, builds Hanse, and runs `hanse up`.
 pub(crate) fn run(options: &Options) -> Result<()> {
+    if !options.with_kubernetes.is_empty() {
+        chaos::require_root()?;
+    }
     packages::install_build_packages()?;
     web::build()?;
     let profile = if options.release {
@@ -81,16 +92,39 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         Ok(link) => eprintln!("hanse: {} (linked as {})", binary.display(), link.display()),
         Err(error) => eprintln!("hanse: {} (not linked into PATH: {error:#})", binary.display()),
     }
-    // A kubectl that the user installed takes precedence.
-    if let Some(dir) = tools.filter(|_| on_path("kubectl").is_none()) {
-        let kubectl = dir.join("bin/kubectl");
-        match link_into_path("kubectl", &kubectl) {
-            Ok(link) => eprintln!("kubectl: linked as {}", link.display()),
-            Err(error) => eprintln!("kubectl: {} (not linked into PATH: {error:#})", kubectl.display()),
+    if let Some(dir) = tools {
+        link_if_missing("kubectl", &dir.join("bin/kubectl"));
+    }
+    // The agents find it in the cache, and install apps with it.
+    let helm = programs::helm()?;
+    let mut up = Command::new(&binary);
+    up.arg("up").args(options.hanse_args());
+    let Some(first) = options.with_kubernetes.first() else {
+        return Err(up.exec()).with_context(|| format!("start {}", binary.display()));
+    };
+    link_if_missing("helm", &helm);
+    LocalClusters::of_user()?
+        .start(&binary, &options.layout_args(), &options.with_kubernetes)
+        .context("start the Kubernetes clusters (`cargo xtask down` removes them)")?;
+    ensure!(up.status().context("run hanse up")?.success(), "hanse up failed");
+    println!(
+        "\nYour kubeconfig has a context for each Kubernetes cluster: {}. `cargo xtask down` removes them.\n\n  \
+         hanse cluster connect {first} --kube-context {first}\n  \
+         hanse create shop --cluster {first} --template small\n  \
+         hanse space create sandbox",
+        options.with_kubernetes.join(", ")
+    );
+    Ok(())
+}
+
+/// Links a third-party program into `PATH`. One that the user installed takes precedence.
+fn link_if_missing(name: &str, program: &Path) {
+    if on_path(name).is_none() {
+        match link_into_path(name, program) {
+            Ok(link) => eprintln!("{name}: linked as {}", link.display()),
+            Err(error) => eprintln!("{name}: {} (not linked into PATH: {error:#})", program.display()),
         }
     }
-    let error = Command::new(&binary).arg("up").args(options.hanse_args()).exec();
-    Err(error).with_context(|| format!("start {}", binary.display()))
 }
 
 /// Creates a symbolic link to `program` in one of the user's directories on `PATH`, and returns the link.

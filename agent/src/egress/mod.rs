@@ -5,6 +5,7 @@
 //! connects only to the tenant's own nodes and to the operator's allow-list.
 //!
 //! - `address`, `allow_list`, `route`: targets, rules and the routing decision. They are pure.
+//! - `download`: the same rules for the charts that users ask the agent to download.
 //! - `kubelet`: connections to simulated nodes.
 //! - `nodes`: connections to real nodes, and to their pods and Services.
 //! - `front_proxy`: the identity with which the API server calls aggregated APIs.
@@ -12,6 +13,7 @@
 
 mod address;
 mod allow_list;
+mod download;
 pub(crate) mod front_proxy;
 mod kubelet;
 mod nodes;
@@ -19,6 +21,7 @@ mod route;
 mod stream;
 
 pub use allow_list::{EgressConfig, Rule};
+pub(crate) use download::resolve_download;
 pub(crate) use kubelet::SimulatedKubelet;
 pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNSUPPORTED_HOST};
 pub use route::Policy;

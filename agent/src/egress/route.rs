@@ -114,7 +114,7 @@ impl Policy {
         self.cluster_networks.iter().any(|network| network.contains(&ip))
     }
 
-    fn allows(&self, target: &Target, ip: IpAddr, on_host: bool) -> bool {
+    pub(super) fn allows(&self, target: &Target, ip: IpAddr, on_host: bool) -> bool {
         let scope = Scope::of(ip);
         let mut networks = self.allow.iter().filter_map(|rule| match &rule.hosts {
             Hosts::Network(network) if rule.port == target.port => Some(*network),

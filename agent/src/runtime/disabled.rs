@@ -13,8 +13,7 @@ use http::Response;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-const MESSAGE: &str =
-    "the agent runs in a pod, and cannot run tenant clusters; use `hanse move` to choose another host";
+const MESSAGE: &str = "the agent runs in a pod without the helm runtime; use `hanse move` to choose another host";
 
 /// Runtime that reports every tenant as failed.
 #[derive(Debug)]

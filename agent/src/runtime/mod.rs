@@ -2,9 +2,14 @@
 //!
 //! - [`TenantRuntime`]: the interface that the executor uses. `tests/it/conformance` checks its contract.
 //! - [`process`]: control planes as processes on the agent's host.
-//! - `disabled`: no control planes, for an agent in a pod.
+//! - [`helm`]: control planes as vClusters in the connected cluster.
+//! - `disabled`: no control planes, for an agent in a pod that lacks the rights for vClusters.
+//! - `failure`, `log_request`: the retries of failed configurations and the log options, which runtimes share.
 
 pub(crate) mod disabled;
+mod failure;
+pub mod helm;
+mod log_request;
 pub mod process;
 
 use crate::error::AgentError;
@@ -39,6 +44,11 @@ pub struct KubernetesVersions {
 pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
     /// Returns the Kubernetes versions that tenants can run, or `None` if the runtime takes no tenants.
     fn versions(&self) -> Option<&KubernetesVersions>;
+
+    /// Returns the chart version of tenants that request none, if the runtime installs the vCluster chart.
+    fn default_chart_version(&self) -> Option<&str> {
+        None
+    }
 
     /// Returns the IDs of the tenants that have anything on the host, including those of earlier agents.
     ///

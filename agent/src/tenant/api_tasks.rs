@@ -123,6 +123,7 @@ impl ApiTasks {
             rng: host.rng.clone(),
         };
         let secret_syncer = secret_sync::SecretSyncer {
+            scope: secret_sync::SecretScope::default(),
             tenant: tenant.to_owned(),
             desired: desired.clone(),
             health: self.health.clone(),
@@ -131,6 +132,14 @@ impl ApiTasks {
             rng: host.rng.clone(),
         };
         self.spawn(host, "roles", role_reconciler.run(self.client.clone()));
+        // An external tenant gets nothing else. Its administrators need not be members of the project.
+        if desired
+            .borrow()
+            .as_ref()
+            .is_some_and(|intent| intent.external.is_some())
+        {
+            return host.targets.switch(self.target.clone());
+        }
         let object_syncer = objects::ObjectSyncer::new(host, tenant, desired, &self.health);
         self.spawn(host, "objects", object_syncer.run(self.client.clone()));
         self.spawn(host, "secrets", secret_syncer.run(self.client.clone()));

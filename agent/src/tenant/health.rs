@@ -20,6 +20,8 @@ use tokio::sync::watch;
 
 /// Probe interval while a tenant is not ready.
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for an external tenant.
+const EXTERNAL_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Probe interval once it is ready. Each probe reads the store, possibly across regions.
 const READY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one probe. Within `/readyz`, kube-apiserver waits up to two seconds for its store.
@@ -38,6 +40,8 @@ pub enum Origin {
     Adopted,
     /// It has a new configuration, and will replace the running API server once it is ready.
     Candidate,
+    /// Hanse does not manage it, so it may stay stopped for a long time.
+    External,
 }
 
 /// Health of a tenant's API server.
@@ -131,6 +135,8 @@ impl Probe {
             publish(&health_tx, health);
             let interval = if ready && gate.is_open() {
                 READY_PROBE_INTERVAL
+            } else if self.origin == Origin::External {
+                EXTERNAL_PROBE_INTERVAL
             } else {
                 STARTUP_PROBE_INTERVAL
             };

@@ -7,7 +7,7 @@ pub mod health;
 mod lines;
 pub(crate) mod network;
 mod nodes;
-mod objects;
+pub(crate) mod objects;
 mod readiness_gate;
 pub mod render;
 pub(crate) mod renewal;
@@ -18,10 +18,11 @@ pub mod simulated_nodes;
 
 use crate::api_proxy::Targets;
 use crate::egress;
+use crate::helm::Helm;
 use crate::isolation::Isolation;
 use crate::ports::PortAllocator;
 use crate::self_upgrade::SelfUpgrade;
-use hanse_api::intent::{ApplyResult, TenantReport};
+use hanse_api::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::Supervisor;
@@ -39,6 +40,10 @@ pub struct Host {
     pub info: HostInfo,
     /// Users, cgroups and directories of the tenants.
     pub isolation: Isolation,
+    /// The app tasks of the latest intent.
+    pub app_tasks: watch::Sender<Vec<AppTask>>,
+    /// The helm client.
+    pub helm: Arc<Helm>,
     /// Port allocator.
     pub ports: PortAllocator,
     /// Destinations that the tenants' API servers may connect to.
@@ -59,6 +64,10 @@ pub struct Host {
     pub role_definitions: watch::Sender<roles::RoleDefinitions>,
     /// Roles in the connected cluster itself that ClusterAccess objects refer to.
     pub cluster_roles: watch::Sender<BTreeSet<String>>,
+    /// A client of the connected cluster's own API and its configuration, once the agent has read its credentials.
+    pub cluster_access: tokio::sync::SetOnce<(kube::Client, kube::Config)>,
+    /// The spaces of the latest intent.
+    pub spaces: watch::Sender<Vec<SpaceIntent>>,
     /// The upgrade of the agent itself.
     pub self_upgrade: SelfUpgrade,
     /// Random number generator.
@@ -67,6 +76,13 @@ pub struct Host {
     pub supervisor: Supervisor,
     /// Limit on concurrent tenant startups. A starting API server occupies a core for several seconds.
     pub startup_permits: Arc<Semaphore>,
+}
+
+impl Host {
+    /// Waits for a client of the connected cluster's own API. Never returns if the agent has no access to it.
+    pub async fn cluster_client(&self) -> kube::Client {
+        self.cluster_access.wait().await.0.clone()
+    }
 }
 
 impl fmt::Debug for Host {
@@ -79,6 +95,8 @@ impl fmt::Debug for Host {
 #[derive(Debug)]
 pub struct StatusCache {
     reports: Mutex<BTreeMap<String, TenantReport>>,
+    /// The reports of spaces, by UID. `None` unless the agent can manage spaces.
+    spaces: parking_lot::Mutex<Option<BTreeMap<String, SpaceReport>>>,
     changed: watch::Sender<u64>,
 }
 
@@ -86,6 +104,7 @@ impl Default for StatusCache {
     fn default() -> Self {
         Self {
             reports: Mutex::default(),
+            spaces: parking_lot::Mutex::default(),
             changed: watch::Sender::new(0),
         }
     }
@@ -106,8 +125,14 @@ impl StatusCache {
         }
     }
 
-    /// Stores the result of applying the objects of `tenant`, if it has a report.
+    /// Stores the result of applying the objects of a tenant or a space, if it has a report.
     fn set_objects(&self, tenant: &str, result: Option<ApplyResult>) {
+        if let Some(space) = self.spaces.lock().as_mut().and_then(|spaces| spaces.get_mut(tenant))
+            && space.objects != result
+        {
+            space.objects = result;
+            return self.changed.send_modify(|n| *n += 1);
+        }
         let mut reports = self.lock();
         if let Some(report) = reports.get_mut(tenant).filter(|report| report.objects != result) {
             report.objects = result;
@@ -120,6 +145,17 @@ impl StatusCache {
         if self.lock().remove(tenant).is_some() {
             self.changed.send_modify(|n| *n += 1);
         }
+    }
+
+    /// Changes the reports of spaces, and notifies subscribers. The first call announces that spaces are supported.
+    pub(crate) fn update_spaces(&self, update: impl FnOnce(&mut BTreeMap<String, SpaceReport>)) {
+        update(self.spaces.lock().get_or_insert_default());
+        self.changed.send_modify(|n| *n += 1);
+    }
+
+    /// Returns the reports of spaces, or `None` if the agent cannot manage any.
+    pub fn spaces(&self) -> Option<Vec<SpaceReport>> {
+        Some(self.spaces.lock().as_ref()?.values().cloned().collect())
     }
 
     /// Returns all reports.

@@ -61,12 +61,25 @@ pub(crate) fn renew(
             wait => next = next.min(wait),
         }
     }
+    let admin = issue_admin(tenant, pki, lifetime, now)?;
+    Ok(Renewed { admin, next })
+}
+
+/// Issues a new client certificate for the agent itself.
+pub(crate) fn issue_admin(
+    tenant: &str,
+    pki: &TenantPki,
+    lifetime: Duration,
+    now: Timestamp,
+) -> Result<KeyPair, AgentError> {
+    let owner = format!("tenant {tenant}");
+    let keys = || AgentError::keys(&owner);
+    let ca = Ca::load(&pki.ca.cert, &pki.ca.key).map_err(keys())?;
     let admin = load_certs(&pki.admin.cert).map_err(keys())?.swap_remove(0);
-    let admin = KeyPair {
+    Ok(KeyPair {
         cert: ca.renew(&admin, lifetime, now).map_err(keys())?,
         key: pki.admin.key.clone(),
-    };
-    Ok(Renewed { admin, next })
+    })
 }
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub type RoleDefinitions = Arc<BTreeMap<String, TenantRole>>;
 #[derive(Clone, Copy, Debug)]
 pub struct RoleMarkers {
     /// Label of all managed objects.
-    label: &'static str,
+    pub label: &'static str,
     /// Prefix of the group that is bound to a role. The role's name is appended.
     group_prefix: &'static str,
 }

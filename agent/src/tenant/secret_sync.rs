@@ -15,7 +15,8 @@ use bytes::BytesMut;
 use futures::StreamExt;
 use hanse_api::intent::TenantIntent;
 use hanse_api::secret_sync::{
-    FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS, SecretSyncRequest, SecretUpdate,
+    FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, LABEL_SHARED_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS,
+    SecretSyncRequest, SecretUpdate,
 };
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -71,8 +72,44 @@ impl From<kube::Error> for SyncError {
     }
 }
 
-/// Task that syncs project secrets into one tenant.
+/// The Secrets that a syncer fills. By default, they are those that request project secrets, in all namespaces.
+#[derive(Clone, Debug, Default)]
+pub struct SecretScope {
+    /// The only namespace, for a space.
+    pub namespace: Option<String>,
+    /// True for the Secrets that request shared secrets.
+    pub shared: bool,
+}
+
+impl SecretScope {
+    const fn label(&self) -> &'static str {
+        if self.shared {
+            LABEL_SHARED_SECRET
+        } else {
+            LABEL_PROJECT_SECRET
+        }
+    }
+
+    /// Returns the label selector. A Secret with both labels gets the project secret, so syncers never compete.
+    fn selector(&self) -> String {
+        match self.shared {
+            true => format!("{LABEL_SHARED_SECRET},!{LABEL_PROJECT_SECRET}"),
+            false => LABEL_PROJECT_SECRET.to_owned(),
+        }
+    }
+
+    fn not_found_message(&self) -> &'static str {
+        match self.namespace {
+            Some(_) => "there is no such secret that the owner of this space may use",
+            None => NOT_FOUND_MESSAGE,
+        }
+    }
+}
+
+/// Task that syncs secrets into one tenant or space.
 pub struct SecretSyncer {
+    /// The Secrets to fill.
+    pub scope: SecretScope,
     /// Tenant ID.
     pub tenant: String,
     /// Desired state of the tenant, including its host epoch.
@@ -144,11 +181,17 @@ impl SecretSyncer {
     }
 
     async fn sync_loop(&mut self, client: &Client, epoch: u64) -> Result<std::convert::Infallible, SyncError> {
-        let params = WatchParams::default().labels(LABEL_PROJECT_SECRET);
+        let params = WatchParams::default().labels(&self.scope.selector());
         // Resource version 0 is served from the watch cache and starts with all existing objects.
-        let all: Api<Secret> = Api::all(client.clone());
+        let all: Api<Secret> = match &self.scope.namespace {
+            Some(namespace) => Api::namespaced(client.clone(), namespace),
+            None => Api::all(client.clone()),
+        };
         let mut events = std::pin::pin!(all.watch_metadata(&params, "0").await?);
-        let mut state = SyncState::default();
+        let mut state = SyncState {
+            scope: self.scope.clone(),
+            ..SyncState::default()
+        };
         let mut subscription: Option<Subscription> = None;
         loop {
             tokio::select! {
@@ -170,7 +213,7 @@ impl SecretSyncer {
                 }
             }
             for (key, secret, values) in state.pending() {
-                let sync_secret = sync_secret(client, &key, (&secret, &values));
+                let sync_secret = sync_secret(client, &self.scope, &key, (&secret, &values));
                 let version = timeout(&*self.clock, UPDATE_TIMEOUT, sync_secret)
                     .await
                     .map_err(|_elapsed| SyncError::UpdateTimeout)??;
@@ -187,7 +230,10 @@ impl SecretSyncer {
             headers: http::HeaderMap::new(),
             needs_leader: false,
         };
-        let request = SecretSyncRequest { secrets: requested };
+        let request = SecretSyncRequest {
+            secrets: requested,
+            shared: self.scope.shared,
+        };
         let body = serde_json::to_vec(&request).map_err(|_unlikely| SyncError::Malformed)?;
         let response = self.uplink.store_call(head, full_body(body)).await?;
         Ok(Subscription {
@@ -240,6 +286,7 @@ struct SyncTarget {
 /// State of a sync session: the labelled Secrets and the values received for them.
 #[derive(Default)]
 struct SyncState {
+    scope: SecretScope,
     targets: BTreeMap<NamespacedName, SyncTarget>,
     values: BTreeMap<String, SecretValues>,
     /// Resource version at which each Secret was last in sync.
@@ -261,7 +308,7 @@ impl SyncState {
                     return Ok(());
                 }
                 let target = SyncTarget {
-                    secret: object.labels().get(LABEL_PROJECT_SECRET).cloned().unwrap_or_default(),
+                    secret: object.labels().get(self.scope.label()).cloned().unwrap_or_default(),
                     version: object.resource_version().unwrap_or_default(),
                 };
                 self.targets.insert(key, target);
@@ -319,16 +366,21 @@ impl SyncState {
 
 /// Returns the desired form of a Secret that requests `secret`. Returns `None` if it is already in sync or no longer
 /// requests `secret`.
-fn desired_secret(old: &Secret, secret: &str, values: &Option<BTreeMap<String, ByteString>>) -> Option<Secret> {
+fn desired_secret(
+    scope: &SecretScope,
+    old: &Secret,
+    secret: &str,
+    values: &Option<BTreeMap<String, ByteString>>,
+) -> Option<Secret> {
     if old
         .labels()
-        .get(LABEL_PROJECT_SECRET)
+        .get(scope.label())
         .is_none_or(|requested| requested != secret)
     {
         return None;
     }
     let Some(values) = values else {
-        return with_error_annotation(old, NOT_FOUND_MESSAGE);
+        return with_error_annotation(old, scope.not_found_message());
     };
     let mut new = old.clone();
     new.data = Some(values.clone()).filter(|values| !values.is_empty());
@@ -349,6 +401,7 @@ fn with_error_annotation(old: &Secret, message: &str) -> Option<Secret> {
 /// Syncs one Secret. Returns its resource version afterwards, whether or not it was updated.
 async fn sync_secret(
     client: &Client,
+    scope: &SecretScope,
     (namespace, name): &NamespacedName,
     (secret, values): (&str, &Option<BTreeMap<String, ByteString>>),
 ) -> Result<String, kube::Error> {
@@ -357,7 +410,7 @@ async fn sync_secret(
         return Ok(String::new());
     };
     let version = old.resource_version().unwrap_or_default();
-    let mut desired = desired_secret(&old, secret, values);
+    let mut desired = desired_secret(scope, &old, secret, values);
     while let Some(new) = desired.take() {
         match api.replace(name, &PostParams::default(), &new).await {
             Ok(new) => return Ok(new.resource_version().unwrap_or_default()),
@@ -468,19 +521,22 @@ mod tests {
         let values = |name: &str| Some(BTreeMap::from([(name.to_owned(), ByteString(b"v".to_vec()))]));
         let mut old = secret("a", "mail", "1");
         old.data = values("old");
-        let new = desired_secret(&old, "mail", &values("new")).unwrap();
+        let new = desired_secret(&SecretScope::default(), &old, "mail", &values("new")).unwrap();
         assert_eq!((&new.data, &new.type_), (&values("new"), &old.type_));
-        assert_eq!(desired_secret(&new, "mail", &values("new")), None);
         assert_eq!(
-            desired_secret(&old, "other", &values("new")),
+            desired_secret(&SecretScope::default(), &new, "mail", &values("new")),
+            None
+        );
+        assert_eq!(
+            desired_secret(&SecretScope::default(), &old, "other", &values("new")),
             None,
             "no update is expected for an object that requests a different secret"
         );
-        let annotated = desired_secret(&new, "mail", &None).unwrap();
+        let annotated = desired_secret(&SecretScope::default(), &new, "mail", &None).unwrap();
         assert_eq!(annotated.data, new.data, "the secret's data must be preserved");
         assert_eq!(annotated.annotations()[ERROR_ANNOTATION], NOT_FOUND_MESSAGE);
-        assert_eq!(desired_secret(&annotated, "mail", &None), None);
-        let recovered = desired_secret(&annotated, "mail", &values("new")).unwrap();
+        assert_eq!(desired_secret(&SecretScope::default(), &annotated, "mail", &None), None);
+        let recovered = desired_secret(&SecretScope::default(), &annotated, "mail", &values("new")).unwrap();
         assert!(!recovered.annotations().contains_key(ERROR_ANNOTATION));
     }
 }

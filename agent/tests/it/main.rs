@@ -7,6 +7,7 @@ mod conformance;
 mod isolation;
 mod processes;
 mod readiness_gate;
+mod store_service;
 mod store_socket;
 mod support;
 mod tenant_failures;

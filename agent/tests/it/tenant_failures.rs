@@ -102,6 +102,7 @@ impl Fixture {
             },
             egress: hanse_agent::egress::EgressConfig::default(),
             kubernetes: None,
+            helm: None,
             simulation: SimulationConfig::default(),
             isolation: self.isolation.clone(),
             log_format: Format::Text,

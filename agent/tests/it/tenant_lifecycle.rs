@@ -71,7 +71,7 @@ impl Fixture {
         self.agent_with(|_config| {}).await
     }
 
-    async fn agent_with(&self, configure: impl FnOnce(&mut AgentConfig)) -> (Arc<Agent>, Supervisor) {
+    pub(crate) async fn agent_with(&self, configure: impl FnOnce(&mut AgentConfig)) -> (Arc<Agent>, Supervisor) {
         let (agent, supervisor) = self.agent_without_uplink(configure).await;
         agent.attach(Arc::new(EtcdUplink::new(&self.etcd).await));
         (agent, supervisor)
@@ -98,6 +98,7 @@ impl Fixture {
             },
             egress: EgressConfig::default(),
             kubernetes: None,
+            helm: None,
             simulation: SimulationConfig { exec_on_host: true },
             isolation: hanse_agent::IsolationConfig::default(),
             log_format: Format::Text,

@@ -39,6 +39,13 @@ pub enum Target<'a> {
         /// Name of the VirtualClusterInstance.
         name: &'a str,
     },
+    /// The namespace of a space.
+    Space {
+        /// Project.
+        project: &'a str,
+        /// Name of the SpaceInstance.
+        name: &'a str,
+    },
     /// The API of a connected cluster.
     Cluster {
         /// Name of the Cluster.
@@ -164,6 +171,13 @@ fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, role
             namespace: None,
             ..
         } if matches!(verb, "get" | "list" | "watch") => Some("every user may read placement policies"),
+        Target::Resource {
+            group: LOFT_GROUP,
+            resource: "apps",
+            subresource: None,
+            namespace: None,
+            ..
+        } if matches!(verb, "get" | "list" | "watch") => Some("every user may read the catalog of apps"),
         Target::Resource {
             group: LOFT_GROUP,
             resource: "users",

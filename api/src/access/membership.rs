@@ -114,14 +114,20 @@ impl ProjectRole {
             Self::Admin => vec![PolicyRule::new(&["*"], &["*"], &["*"])],
             Self::User => {
                 let mut rules = vec![
-                    loft(&["create"], &["virtualclusterinstances"]),
+                    loft(
+                        &["create"],
+                        &["virtualclusterinstances", "spaceinstances", "appinstances"],
+                    ),
                     loft(&["create", "get", "list", "watch", "use"], &["projectsecrets"]),
                     // Admission limits these to the tenant clusters that the member may update.
                     loft(&["create", "delete"], &["nodeclaims"]),
                 ];
                 rules.extend(readable());
                 if template_optional {
-                    rules.push(loft(&["create"], &["virtualclusterinstances/restricted"]));
+                    rules.push(loft(
+                        &["create"],
+                        &["virtualclusterinstances/restricted", "spaceinstances/restricted"],
+                    ));
                 }
                 rules
             }

@@ -22,5 +22,7 @@ pub use principal::{
     GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, Principal,
 };
 pub use rules::rules;
-pub use scope::{SCOPE_ROLES, Scope, ScopeCluster, ScopeObject, ScopeProject, ScopeRole, ScopeVirtualCluster};
+pub use scope::{
+    SCOPE_ROLES, Scope, ScopeCluster, ScopeObject, ScopeProject, ScopeRole, ScopeSpace, ScopeVirtualCluster,
+};
 pub use subject::Subject;

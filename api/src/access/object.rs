@@ -4,7 +4,7 @@ use super::decision::Target;
 use super::policy::PolicyRule;
 use super::principal::Principal;
 use crate::json;
-use crate::kinds::KindName;
+use crate::kinds::{KindName, SPACE_INSTANCES};
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -232,7 +232,7 @@ impl ObjectAccess {
         }
         let (verb, subresource) = match target {
             Target::Resource { subresource, .. } => (verb, *subresource),
-            Target::Tenant { .. } | Target::Cluster { .. } => ("use", None),
+            Target::Tenant { .. } | Target::Space { .. } | Target::Cluster { .. } => ("use", None),
             Target::Path(_) => return None,
         };
         let has = |list: &[String], wanted: &str| list.iter().any(|x| x == "*" || x == wanted);
@@ -284,6 +284,7 @@ impl ObjectAccess {
 fn definition(object: &Value) -> &Value {
     match object["spec"]["templateRef"]["name"].as_str() {
         None | Some("") => &object["spec"]["template"],
+        Some(_) if object["kind"] == SPACE_INSTANCES.kind => &object["status"]["space"],
         Some(_) => &object["status"]["virtualCluster"],
     }
 }
@@ -293,13 +294,15 @@ pub(crate) fn canonical_role_name(role: &str) -> String {
     if role == SPACE_ADMIN { "admin" } else { role }.to_owned()
 }
 
-/// Fields of a tenant cluster's `spec` that grant permissions. The objects of a definition may include role bindings.
+/// Fields of a tenant cluster's `spec` that grant permissions. What a definition installs may include role bindings.
 const GRANT_FIELDS: &[&str] = &[
     "/owner",
     "/access",
     "/extraAccessRules",
     "/template/access",
     "/template/objects",
+    "/template/charts",
+    "/template/apps",
 ];
 
 /// Returns true if a change to `spec` affects permissions.

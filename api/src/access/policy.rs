@@ -1,7 +1,7 @@
 //! Policy rules, with the semantics of Kubernetes RBAC.
 
 use super::decision::Target;
-use crate::kinds::{CLUSTERS, KindName, VIRTUAL_CLUSTER_INSTANCES};
+use crate::kinds::{CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::name::project_namespace;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -113,6 +113,7 @@ impl PolicyRule {
                 matches_any(&self.verbs, verb) && self.non_resource_urls.iter().any(covers)
             }
             Target::Tenant { name, .. } => allows_use(&VIRTUAL_CLUSTER_INSTANCES, name),
+            Target::Space { name, .. } => allows_use(&SPACE_INSTANCES, name),
             Target::Cluster { name } => allows_use(&CLUSTERS, name),
         }
     }
@@ -129,7 +130,7 @@ impl Role {
 pub(super) fn namespace_of(target: &Target<'_>) -> Option<String> {
     match target {
         Target::Resource { namespace, .. } => namespace.map(str::to_owned),
-        Target::Tenant { project, .. } => Some(project_namespace(project)),
+        Target::Tenant { project, .. } | Target::Space { project, .. } => Some(project_namespace(project)),
         Target::Path(_) | Target::Cluster { .. } => None,
     }
 }

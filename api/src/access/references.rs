@@ -4,15 +4,15 @@
 
 use super::subject::Subject;
 use crate::kinds::{
-    ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_VIRTUAL_CLUSTERS, IDENTITIES, KindName,
-    OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS,
-    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_VIRTUAL_CLUSTERS,
+    IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS,
+    SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use serde_json::Value;
 
 /// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
 /// others are being removed.
-pub const REFERRING_KINDS: [KindName; 16] = [
+pub const REFERRING_KINDS: [KindName; 20] = [
     PASSWORDS,
     IDENTITIES,
     ACCESS_KEYS,
@@ -29,12 +29,16 @@ pub const REFERRING_KINDS: [KindName; 16] = [
     SHARED_SECRETS,
     CLUSTER_ROLE_TEMPLATES,
     USERS,
+    SPACE_TEMPLATES,
+    SPACE_INSTANCES,
+    APPS,
+    APP_INSTANCES,
 ];
 
 /// Lists in a `spec` whose entries have `users` and `teams`.
 const RULE_LISTS: [&str; 3] = ["/access", "/extraAccessRules", "/template/access/rules"];
 /// The same list in the definition that was rendered from a template.
-const RENDERED_RULES: &str = "/status/virtualCluster/access/rules";
+const RENDERED_RULES: [&str; 2] = ["/status/virtualCluster/access/rules", "/status/space/access/rules"];
 /// The part of a ClusterAccess that names users and teams.
 const LOCAL_ACCESS: &str = "/localClusterAccessTemplate/spec";
 
@@ -62,7 +66,10 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     if [IDENTITIES, ACCESS_KEYS, OIDC_GRANTS].contains(kind) {
         return delete_if(object["spec"][one] == name);
     }
-    let mut changed = remove_from_rules(object.pointer_mut(RENDERED_RULES), many, name);
+    let mut changed = false;
+    for list in RENDERED_RULES {
+        changed |= remove_from_rules(object.pointer_mut(list), many, name);
+    }
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else {
         return Cleanup::Keep;
     };
@@ -114,7 +121,14 @@ fn remove_owner(kind: &KindName, spec: &mut Value, field: &str, name: &str) -> b
         owner.remove(field);
         owner.is_empty()
     });
-    let is_in_project = [VIRTUAL_CLUSTER_INSTANCES, DELETED_VIRTUAL_CLUSTERS, PROJECT_SECRETS].contains(kind);
+    let is_in_project = [
+        APP_INSTANCES,
+        SPACE_INSTANCES,
+        VIRTUAL_CLUSTER_INSTANCES,
+        DELETED_VIRTUAL_CLUSTERS,
+        PROJECT_SECRETS,
+    ]
+    .contains(kind);
     if let Some(spec) = spec.as_object_mut().filter(|_| is_last && !is_in_project) {
         spec.remove("owner");
     }

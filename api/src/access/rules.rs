@@ -32,6 +32,7 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
         &[PLACEMENT_POLICIES.group],
         &policies,
     ));
+    rules.push(PolicyRule::new(&["get", "list", "watch"], &[LOFT_GROUP], &["apps"]));
     let readable = ["users", "users/permissions", "users/accesskeys"];
     rules.push(PolicyRule::new(&["get"], &[LOFT_GROUP], &readable).named(&principal.user));
     let writable = ["users/profile", "users/signout"];
@@ -104,6 +105,7 @@ mod tests {
                         "announcements",
                         "gpucapacities",
                         "placementpolicies",
+                        "apps",
                     ]
                     .contains(&resource)
                         || rule.api_groups[0].contains("k8s.io")

@@ -2,7 +2,7 @@
 
 use super::decision::{SELF_RESOURCES, Target, is_discovery};
 use super::principal::Principal;
-use crate::kinds::{CLUSTERS, KindName, LOFT_GROUP, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use crate::kinds::{CLUSTERS, KindName, LOFT_GROUP, PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::name::{project_namespace, project_of_namespace};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,9 @@ pub struct Scope {
     /// Individual tenant clusters that the key may access.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub virtual_clusters: Vec<ScopeVirtualCluster>,
+    /// Individual spaces that the key may access.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub spaces: Vec<ScopeSpace>,
     /// Connected clusters that the key may access.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clusters: Vec<ScopeCluster>,
@@ -73,6 +76,13 @@ impl ScopeVirtualCluster {
     }
 }
 
+impl ScopeSpace {
+    fn object(&self) -> Option<ScopeObject> {
+        let project = ScopeObject::named(&PROJECTS, String::new(), &self.project)?;
+        ScopeObject::named(&SPACE_INSTANCES, project_namespace(&self.project), &self.space).or(Some(project))
+    }
+}
+
 impl ScopeCluster {
     fn object(&self) -> Option<ScopeObject> {
         ScopeObject::named(&CLUSTERS, String::new(), &self.cluster)
@@ -105,6 +115,16 @@ pub struct ScopeVirtualCluster {
     pub virtual_cluster: String,
 }
 
+/// A space in a scope.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ScopeSpace {
+    /// Name of the project, or `*` for all projects.
+    pub project: String,
+    /// Name of the space, or `*` for all spaces.
+    pub space: String,
+}
+
 /// A connected cluster in a scope.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -131,7 +151,8 @@ impl Scope {
         let projects = self.projects.iter().filter_map(ScopeProject::object);
         let tenants = self.virtual_clusters.iter().filter_map(ScopeVirtualCluster::object);
         let clusters = self.clusters.iter().filter_map(ScopeCluster::object);
-        projects.chain(tenants).chain(clusters).collect()
+        let spaces = self.spaces.iter().filter_map(ScopeSpace::object);
+        projects.chain(tenants).chain(spaces).chain(clusters).collect()
     }
 
     /// Returns the scope without the entries whose object is gone, or `None` if that removes the last entry. An empty
@@ -141,13 +162,17 @@ impl Scope {
         let mut scope = self.clone();
         scope.projects.retain(|entry| keeps(entry.object()));
         scope.virtual_clusters.retain(|entry| keeps(entry.object()));
+        scope.spaces.retain(|entry| keeps(entry.object()));
         scope.clusters.retain(|entry| keeps(entry.object()));
         (scope.has_entries() || !self.has_entries()).then_some(scope)
     }
 
     /// Returns true if the scope lists a project, a tenant cluster or a connected cluster.
     pub fn has_entries(&self) -> bool {
-        !(self.projects.is_empty() && self.virtual_clusters.is_empty() && self.clusters.is_empty())
+        !(self.projects.is_empty()
+            && self.virtual_clusters.is_empty()
+            && self.spaces.is_empty()
+            && self.clusters.is_empty())
     }
 
     /// Returns true if a key with this scope may create a token with the scope `token`. A scoped key may create only
@@ -160,11 +185,17 @@ impl Scope {
         token.proxy_only
             && token.projects.iter().all(|p| self.includes_project(&p.project))
             && token.virtual_clusters.iter().all(has_tenant)
+            && token.spaces.iter().all(|s| self.includes_space(&s.project, &s.space))
             && token.clusters.iter().all(|c| self.includes_cluster(&c.cluster))
     }
 
     fn includes_cluster(&self, name: &str) -> bool {
         self.clusters.iter().any(|c| matches_name(&c.cluster, name))
+    }
+
+    fn includes_space(&self, project: &str, name: &str) -> bool {
+        let matches = |s: &ScopeSpace| matches_name(&s.project, project) && matches_name(&s.space, name);
+        self.includes_project(project) || self.spaces.iter().any(matches)
     }
 
     fn includes_project(&self, project: &str) -> bool {
@@ -208,6 +239,7 @@ impl Scope {
             Target::Path(_) | Target::Resource { .. } if self.proxy_only => false,
             Target::Path(path) => is_discovery(path),
             Target::Tenant { project, name } => self.includes_tenant_cluster(project, name),
+            Target::Space { project, name } => self.includes_space(project, name),
             Target::Cluster { name } => self.includes_cluster(name),
             Target::Resource {
                 group,
@@ -240,7 +272,10 @@ impl Scope {
             };
             let is_tenant_get =
                 (group, resource, subresource, verb) == (LOFT_GROUP, "virtualclusterinstances", None, "get");
+            let is_space_get =
+                (group, resource, subresource, verb) == (LOFT_GROUP, SPACE_INSTANCES.plural, None, "get");
             return self.includes_project(project)
+                || (is_space_get && name.is_some_and(|n| self.includes_space(project, n)))
                 || (is_tenant_get && name.is_some_and(|n| self.includes_tenant_cluster(project, n)));
         }
         match (group, resource, name) {
@@ -250,6 +285,7 @@ impl Scope {
                 let is_for_connect = verb == "get" && matches!(subresource, None | Some("clusters"));
                 self.includes_project(name) || (is_for_connect && includes_tenant)
             }
+            (LOFT_GROUP, "apps", _) => matches!(verb, "get" | "list") && !self.projects.is_empty(),
             (LOFT_GROUP, "clusters", Some(name)) => {
                 verb == "get" && subresource.is_none() && self.includes_cluster(name)
             }

@@ -50,6 +50,10 @@ pub fn record(
     let mut kept = json!({
         "kubernetesVersion": status.kubernetes_version, "deletion": { "restores": status.deletion.restores },
     });
+    if let Some(helm) = &status.helm {
+        kept["runtime"] = json!(status.runtime);
+        kept["helm"] = json!(helm);
+    }
     if !status.service_cidr.is_empty() {
         kept["serviceCIDR"] = status.service_cidr.as_str().into();
     }

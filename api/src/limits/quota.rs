@@ -4,7 +4,7 @@
 use super::{Limit, LimitValues, MIB, UNLIMITED, identity, project};
 use crate::kinds::{
     ACCESS_KEYS, AGENT_KEYS, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, SHARED_SECRETS, SIGN_OUTS,
-    VIRTUAL_CLUSTER_INSTANCES,
+    SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use crate::meta::Object;
 use serde::{Deserialize, Serialize};
@@ -119,7 +119,7 @@ impl Quota {
             ACCESS_KEYS if is_login() => Some(SESSIONS),
             ACCESS_KEYS => Some(ACCESS_KEY_QUOTA),
             OIDC_GRANTS => Some(GRANTS),
-            VIRTUAL_CLUSTER_INSTANCES => Some(TENANTS),
+            SPACE_INSTANCES | VIRTUAL_CLUSTER_INSTANCES => Some(TENANTS),
             PROJECT_SECRETS | SHARED_SECRETS => Some(SECRETS),
             _ if kind.namespaced => Some(KUBERNETES_OBJECTS),
             _ => Some(OTHER_OBJECTS),
@@ -129,7 +129,7 @@ impl Quota {
     /// Returns the quota for the objects of `kind` in one project.
     pub fn of_project(kind: &KindName) -> Self {
         match *kind {
-            VIRTUAL_CLUSTER_INSTANCES => PROJECT_TENANTS,
+            SPACE_INSTANCES | VIRTUAL_CLUSTER_INSTANCES => PROJECT_TENANTS,
             PROJECT_SECRETS => PROJECT_SECRET_QUOTA,
             _ => PROJECT_KUBERNETES_OBJECTS,
         }

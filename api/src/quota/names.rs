@@ -123,7 +123,7 @@ fn is_count(name: &str, kind: &str, selector: &str) -> bool {
             .is_some_and(|name| check_subdomain(name).is_ok())
 }
 
-/// Returns true if `name` limits a number of tenant clusters or spaces. Hanse has no spaces, so their number is zero.
+/// Returns true if `name` limits a number of tenant clusters or spaces.
 pub(super) fn is_instance_count(name: &str) -> bool {
     is_count(name, INSTANCES, ".template=") || is_count(name, "spaceinstances", ".template=")
 }
@@ -154,8 +154,8 @@ pub fn node_amounts(provider: &str, gpu_model: &str, gpus: u32) -> Amounts {
     amounts
 }
 
-/// Returns what one tenant cluster counts for in instance quotas.
-pub fn instance_amounts(is_active: bool, template: Option<&str>) -> Amounts {
+/// Returns what one instance counts for in instance quotas. `resource` is the plural name of its kind.
+pub fn instance_amounts(resource: &str, is_active: bool, template: Option<&str>) -> Amounts {
     let mut suffixes = vec![String::new()];
     suffixes.extend(template.map(|template| format!(".template={template}")));
     if is_active {
@@ -163,6 +163,6 @@ pub fn instance_amounts(is_active: bool, template: Option<&str>) -> Amounts {
         suffixes.extend(template.map(|template| format!(".active.template={template}")));
         suffixes.extend(template.map(|template| format!(".template={template}.active")));
     }
-    let amount = |suffix: String| (format!("{INSTANCES}{suffix}"), Quantity::ONE);
+    let amount = |suffix: String| (format!("{resource}{suffix}"), Quantity::ONE);
     suffixes.into_iter().map(amount).collect()
 }

@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// Cluster condition: the agent runs the version of the servers.
 pub const AGENT_UP_TO_DATE: &str = "AgentUpToDate";
+/// Cluster condition, present only while it is false: the last agent with a valid token was allowed to enrol.
+pub const AGENT_ENROLLED: &str = "AgentEnrolled";
 
 /// A connected cluster. Its region is in the annotation [`crate::kinds::ANNOTATION_REGION`].
 pub type Cluster = Object<ClusterSpec, ClusterStatus>;
@@ -51,12 +53,22 @@ pub struct ClusterStatus {
     pub message: String,
     /// True if the cluster's agent is connected to the coordinator of its region.
     pub online: bool,
+    /// UID of the namespace `kube-system` of the Kubernetes cluster that the agent runs in. It is unique among
+    /// connected clusters.
+    #[serde(rename = "kubernetesUID", skip_serializing_if = "String::is_empty")]
+    pub kubernetes_uid: String,
     /// Version of the agent's binary, as last reported.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
     /// Upgrade that the platform has requested from the agent, until it is complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub agent_upgrade: Option<AgentUpgrade>,
+    /// Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<crate::intent::Runtime>,
+    /// Version of the vCluster chart for new tenant clusters that request none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub default_chart_version: String,
     /// Kubernetes versions that tenant clusters can run here, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,

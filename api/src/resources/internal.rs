@@ -1,6 +1,6 @@
 //! Internal objects of the control plane, which are never served.
 
-use crate::intent::{TenantIntent, TenantRole};
+use crate::intent::{AppTask, SpaceIntent, TenantIntent, TenantRole};
 use crate::kinds::AGENT_KEYS;
 use crate::meta::{Object, ObjectMeta, is_zero};
 use crate::time::Timestamp;
@@ -42,6 +42,12 @@ pub struct IntentSpec {
     pub epoch: i64,
     /// Tenant clusters to run.
     pub tenants: Vec<TenantIntent>,
+    /// Spaces to maintain.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub spaces: Vec<SpaceIntent>,
+    /// The attempts to deploy or uninstall apps that the agent is to make now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub apps: Vec<AppTask>,
     /// Definitions of the roles that the tenants refer to.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub roles: BTreeMap<String, TenantRole>,

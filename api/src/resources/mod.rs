@@ -1,13 +1,17 @@
 //! Spec, status and validation of each kind, one module per kind.
 
 pub mod access_key;
+pub mod app;
+pub mod app_instance;
 pub mod cluster;
 pub mod cluster_access;
 pub mod deletion;
 pub mod drill;
 pub mod gpu_reservation;
+pub mod helm_status;
 pub mod identity;
 pub mod identity_provider;
+mod instance_kind;
 pub mod instance_metadata;
 pub mod internal;
 pub mod node_catalog;
@@ -38,6 +42,8 @@ pub use access_key::{
     AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, KeyBinding, KeyCreator, KeyReference,
     PreviousSecret,
 };
+pub use app::App;
+pub use app_instance::AppInstance;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
 pub use deletion::{DeletedVirtualCluster, DeletedVirtualClusterSpec};
@@ -49,6 +55,7 @@ pub use identity::{
     SignOut, SignOutSpec, SpentLogin, SpentLoginSpec,
 };
 pub use identity_provider::{IdentityProvider, IdentityProviderSpec};
+pub use instance_kind::{InstanceKind, SpaceInstance, SpaceTemplate};
 pub use internal::{
     AgentKey, AgentKeySpec, EnrolmentToken, EnrolmentTokenSpec, IntentObject, JoinToken, JoinTokenSpec, JoinTokenUse,
     RegionLease, RegionLeaseSpec, RevokedKey, RevokedKeySpec, TenantStore, TenantStoreSpec, agent_key,

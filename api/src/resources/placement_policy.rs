@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const ANNOTATION_PLACEMENT_POLICY: &str = "hanse.dev/placement-policy";
 /// Seconds for which a host must be unreachable before its tenant clusters fail over, unless a policy says otherwise.
 pub const DEFAULT_FAILOVER_AFTER_SECONDS: u32 = 10;
+/// The default under the `helm` runtime. It leaves time for a restart of the agent's pod.
+pub const DEFAULT_HELM_FAILOVER_AFTER_SECONDS: u32 = 60;
 /// Shortest wait, in seconds. A shorter one would mistake a leader election or a burst of packet loss for a failure.
 pub const MIN_FAILOVER_AFTER_SECONDS: u32 = 5;
 /// Longest wait, in seconds.
@@ -34,6 +36,14 @@ pub struct PlacementPolicySpec {
     /// What happens when the host becomes unreachable.
     #[serde(skip_serializing_if = "is_default")]
     pub failover: FailoverPolicy,
+    /// True if a failover or a drain may move a vCluster that has volume claims, which deletes its volumes. The default
+    /// is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub discard_volumes: Option<bool>,
+    /// Place of the state of new tenant clusters under the `helm` runtime. The default is `Platform`. A tenant
+    /// cluster's policy cannot override the project's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backing_store: Option<crate::intent::BackingStore>,
 }
 
 /// Settings of automatic failover.
@@ -43,7 +53,8 @@ pub struct FailoverPolicy {
     /// True if the tenant cluster restarts on another connected cluster. The default is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10.
+    /// Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
+    /// `helm` runtime.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after_seconds: Option<u32>,
 }

@@ -1,6 +1,6 @@
 //! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
-use super::invalid;
+use super::{InstanceKind, invalid};
 use crate::access::{Member, ProjectAccess};
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
 use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
@@ -50,9 +50,13 @@ impl AllowedTemplate {
         }
     }
 
+    fn is_for(&self, kind: InstanceKind) -> bool {
+        self.kind == kind.templates().kind || (self.kind.is_empty() && kind == InstanceKind::Tenant)
+    }
+
     /// Returns true if the entry names a template of tenant clusters.
     pub fn is_for_tenants(&self) -> bool {
-        self.kind.is_empty() || self.kind == VIRTUAL_CLUSTER_TEMPLATES.kind
+        self.is_for(InstanceKind::Tenant)
     }
 }
 
@@ -139,10 +143,10 @@ impl ProjectSpec {
         self.allowed_clusters.iter().any(|c| c.name == "*" || c.name == cluster)
     }
 
-    /// Returns true if the project's tenant clusters may be created from `template`.
-    pub fn allows_template(&self, template: &str) -> bool {
+    /// Returns true if the project's instances of `kind` may be created from `template`.
+    pub fn allows_template(&self, kind: InstanceKind, template: &str) -> bool {
         let mut entries = self.allowed_templates.iter();
-        entries.any(|t| t.is_for_tenants() && (t.name == "*" || t.name == template))
+        entries.any(|t| t.is_for(kind) && (t.name == "*" || t.name == template))
     }
 
     /// Returns true if the project may use the NodeType `name`, which is `<provider>.<type>`.
@@ -161,10 +165,10 @@ impl ProjectSpec {
         names.into_iter().find(|name| !name.is_empty())
     }
 
-    /// Returns the name of the default template of tenant clusters.
-    pub fn default_template(&self) -> Option<&str> {
+    /// Returns the name of the default template for instances of `kind`.
+    pub fn default_template(&self, kind: InstanceKind) -> Option<&str> {
         let mut entries = self.allowed_templates.iter();
-        let default = entries.find(|t| t.is_for_tenants() && t.is_default && t.name != "*");
+        let default = entries.find(|t| t.is_for(kind) && t.is_default && t.name != "*");
         default.map(|t| t.name.as_str())
     }
 }
@@ -233,7 +237,7 @@ fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {
 
 fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
     let mut errors = Vec::new();
-    let mut has_default = false;
+    let mut kinds_with_default = std::collections::BTreeSet::new();
     for (i, entry) in entries.iter().enumerate() {
         let mut reject = |field: &str, value: &dyn std::fmt::Debug, reason: &str| {
             let path = format!("spec.allowedTemplates[{i}].{field}");
@@ -250,7 +254,7 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
         }
         if entry.is_default && entry.name == "*" {
             reject("isDefault", &true, "the default must name one template");
-        } else if entry.is_default && entry.is_for_tenants() && std::mem::replace(&mut has_default, true) {
+        } else if entry.is_default && !kinds_with_default.insert(entry.is_for_tenants()) {
             reject("isDefault", &true, "only one template can be the default");
         }
     }

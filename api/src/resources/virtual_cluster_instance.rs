@@ -1,12 +1,13 @@
 //! `management.loft.sh/v1` VirtualClusterInstance: a tenant cluster.
 
-use super::StoreLimits;
 use super::deletion::{DeletionStatus, delete_after};
 use super::invalid;
 use super::placement_status::PlacementStatus;
 pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
+use super::{InstanceKind, StoreLimits};
 use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
+use crate::intent::{BackingStore, Runtime};
 use crate::kinds::{
     ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
     ANNOTATION_STORE_WRITES,
@@ -108,6 +109,18 @@ pub struct VciStatus {
     pub message: String,
     /// Generation of `spec` that the status was computed for.
     pub observed_generation: i64,
+    /// Runtime of the control plane. It is that of the first host, and never changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime: Option<Runtime>,
+    /// Release of the vCluster chart, under the `helm` runtime.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub helm: Option<Box<super::helm_status::HelmStatus>>,
+    /// UID of the Service of an external tenant cluster's vCluster.
+    #[serde(rename = "serviceUID", skip_serializing_if = "String::is_empty")]
+    pub service_uid: String,
+    /// Hash of the latest registration token of an external tenant cluster, until an agent has found its vCluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub registration_hash: String,
     /// Version that the tenant's API server reports.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub kubernetes_version: String,
@@ -127,6 +140,14 @@ pub struct VciStatus {
     #[serde(skip_serializing_if = "Value::is_null")]
     #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
     pub virtual_cluster: Value,
+    /// The same for a space.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    #[schemars(skip)]
+    pub space: Value,
+    /// The part of its project's compute quotas that a space holds.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub reserved_quota: crate::quota::Amounts,
     /// Template from which the definition was rendered. Absent until the template is resolved for the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_template: Option<AppliedTemplate>,
@@ -148,6 +169,24 @@ pub struct VciStatus {
 }
 
 impl VciStatus {
+    /// Returns the runtime that every host must have, or `None` before the first placement and if it is external.
+    pub fn fixed_runtime(&self) -> Option<Runtime> {
+        // Earlier versions had only one runtime, and did not record it.
+        let had_host = !self.placement.cluster.is_empty() || !self.kubernetes_version.is_empty();
+        let is_external = !self.service_uid.is_empty();
+        self.runtime.or((had_host && !is_external).then_some(Runtime::Process))
+    }
+
+    /// Returns true if its objects are stored in its connected cluster, and not in the tenant store.
+    pub fn has_state_in_cluster(&self) -> bool {
+        let is_external = !self.service_uid.is_empty();
+        is_external
+            || self
+                .helm
+                .as_ref()
+                .is_some_and(|helm| helm.backing_store == BackingStore::Cluster)
+    }
+
     /// Returns true if the control plane should not run, because the tenant cluster was put to sleep.
     pub const fn is_asleep(&self) -> bool {
         self.sleep.sleeping_since.is_some()
@@ -172,8 +211,17 @@ pub fn template_name(vci: &VirtualClusterInstance) -> Option<&str> {
 /// none.
 pub fn definition(vci: &VirtualClusterInstance) -> &Value {
     match template_name(vci) {
+        Some(_) if InstanceKind::of(vci) == InstanceKind::Space => &vci.status.space,
         Some(_) => &vci.status.virtual_cluster,
         None => vci.spec.other.get("template").unwrap_or(&Value::Null),
+    }
+}
+
+/// Stores the definition that was rendered from the template of a tenant cluster or a space, and returns the last one.
+pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Value) -> Value {
+    match InstanceKind::of(instance) {
+        InstanceKind::Tenant => std::mem::replace(&mut instance.status.virtual_cluster, definition),
+        InstanceKind::Space => std::mem::replace(&mut instance.status.space, definition),
     }
 }
 
@@ -347,18 +395,19 @@ fn extend_spec_schema(schema: &mut Schema) {
             ),
             ("template", "Inline template that defines the tenant cluster."),
             ("extraAccessRules", "Rules that grant roles inside the tenant cluster."),
+            (
+                "external",
+                "True for a vCluster that was installed by other means. Immutable.",
+            ),
+            (
+                "networkPeer",
+                "Set together with `external`. Hanse always connects through the host's agent.",
+            ),
         ],
     );
     add_ignored_fields(
         schema,
-        &[
-            (
-                "networkPeer",
-                "True if the tenant cluster is reached through its own tunnel.",
-            ),
-            ("external", "True if the tenant cluster is managed externally."),
-            ("standalone", "True if the tenant cluster has no host cluster."),
-        ],
+        &[("standalone", "True if the tenant cluster has no host cluster.")],
     );
 }
 
@@ -367,7 +416,6 @@ fn extend_status_schema(schema: &mut Schema) {
     add_preserved_fields(
         schema,
         &[
-            ("serviceUID", "UID of the tenant cluster's Service on the host."),
             ("deployHash", "Hash of the deployed configuration."),
             ("virtualClusterObjects", "Objects applied inside the tenant cluster."),
             ("spaceObjects", "Objects applied in the host namespace."),

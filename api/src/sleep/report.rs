@@ -7,10 +7,9 @@ use super::annotations::{
 use super::history::percent_asleep;
 use super::settings::AutoSleep;
 use super::{last_activity, unix_seconds};
-use crate::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use crate::name::project_of_namespace;
-use crate::resources::VirtualClusterInstance;
 use crate::resources::sleep_status::{SleepType, Wake, WakeCause};
+use crate::resources::{InstanceKind, VirtualClusterInstance};
 use crate::time::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -19,7 +18,8 @@ use std::time::Duration;
 pub fn describe_sleep(vci: &VirtualClusterInstance) -> String {
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
     let command = format!(
-        "`hanse wake {} --project {}`",
+        "`{} wake {} --project {}`",
+        InstanceKind::of(vci).command(),
         vci.metadata.name,
         project.unwrap_or_default()
     );
@@ -96,7 +96,7 @@ pub fn sleep_mode_config(
 /// Returns the audit event of a sleep or a wake that is not a request to the management API. `vci` is the result, and
 /// `user` the one who caused it. The verb is `sleep` or `wake`.
 pub fn audit_event(vci: &VirtualClusterInstance, user: &str, id: &str, now: Timestamp) -> String {
-    let (kind, now) = (VIRTUAL_CLUSTER_INSTANCES, now.to_micro_time());
+    let (kind, now) = (InstanceKind::of(vci).instances(), now.to_micro_time());
     let event = json!({
         "apiVersion": "audit.k8s.io/v1", "kind": "Event", "level": "Metadata", "auditID": id,
         "stage": "ResponseComplete", "requestURI": "",

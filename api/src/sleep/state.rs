@@ -5,7 +5,7 @@ use super::report::{describe_sleep, describe_wake};
 use super::{annotations, bounded, from_unix_seconds, history, unix_seconds};
 use crate::meta::{Condition, set_condition};
 use crate::resources::sleep_status::{SleepTransition, SleepType, Wake, WakeCause};
-use crate::resources::{Phase, VirtualClusterInstance};
+use crate::resources::{InstanceKind, Phase, VirtualClusterInstance};
 use crate::time::Timestamp;
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ const SERVING_CONDITIONS: [&str; 4] = [
     "VirtualClusterOnline",
     "Ready",
 ];
+
+/// The same for a space.
+const SPACE_CONDITIONS: [&str; 2] = ["SpaceReady", "Ready"];
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,7 +64,11 @@ pub fn wake(vci: &mut VirtualClusterInstance, cause: WakeCause, client: Client<'
         user: bounded(client.user),
         user_agent: bounded(client.user_agent),
     };
-    let message = format!("woken {}; the control plane is starting", describe_wake(&wake));
+    let starting = match InstanceKind::of(vci) {
+        InstanceKind::Tenant => "the control plane",
+        InstanceKind::Space => "the space",
+    };
+    let message = format!("woken {}; {starting} is starting", describe_wake(&wake));
     let sleep = &mut vci.status.sleep;
     history::end_sleep(sleep, now);
     sleep.transition = Some(match sleep.is_stopped() {
@@ -76,10 +83,14 @@ pub fn wake(vci: &mut VirtualClusterInstance, cause: WakeCause, client: Client<'
 }
 
 fn set_not_serving(vci: &mut VirtualClusterInstance, phase: Phase, (reason, message): (&str, &str), now: Timestamp) {
+    let conditions: &[&str] = match InstanceKind::of(vci) {
+        InstanceKind::Tenant => &SERVING_CONDITIONS,
+        InstanceKind::Space => &SPACE_CONDITIONS,
+    };
     let status = &mut vci.status;
     (status.phase, status.online) = (phase, false);
     (status.reason, status.message) = (reason.to_owned(), message.to_owned());
-    for kind in SERVING_CONDITIONS {
+    for &kind in conditions {
         let condition = Condition {
             kind: kind.to_owned(),
             status: "False".to_owned(),

@@ -1,13 +1,13 @@
 //! The errors and warnings with which the API answers a change of a tenant cluster's definition.
 
 use super::control_plane::SERVICE_CIDR;
+use super::helm::{self, CHART_VERSION};
 use super::{TenantConfig, reader, unsupported};
 use crate::resources::virtual_cluster_instance::{definition, template_name};
 use crate::resources::{VirtualClusterInstance, invalid};
 use crate::status::Cause;
 
 const INLINE: &str = "spec.template";
-const CHART_VERSION: &str = "helmRelease.chart.version";
 /// Fields that the `vcluster` CLI sets in every definition. Its user cannot remove them, so a warning would not help.
 const ALWAYS_SENT: [&str; 3] = ["forwardToken", CHART_VERSION, "pro.enabled"];
 /// Maximum number of fields that get a warning of their own.
@@ -59,24 +59,32 @@ pub fn check_service_cidr(vci: &VirtualClusterInstance, config: &TenantConfig) -
 /// Returns a warning for each field without effect that `new` has and `old` does not have, and for a change of the
 /// chart's version.
 pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<String> {
-    if old.is_some_and(|old| old.spec == new.spec) {
+    if old.is_some_and(|old| old.spec == new.spec) || crate::external::is_external(new) {
         return Vec::new();
     }
     let fields = |vci: &VirtualClusterInstance| TenantConfig::of(vci).unsupported_fields(vci);
     let prefix = definition_path(new);
     let mut known = old.map(fields).unwrap_or_default();
-    // The API server warns about these itself, because the schema marks them.
-    known.extend(unsupported::SPEC_FLAGS.map(|name| format!("spec.{name}")));
+    // The API server warns about this itself, because the schema marks it.
+    known.push("spec.standalone".to_owned());
     known.extend(ALWAYS_SENT.map(|path| format!("{prefix}.{path}")));
     let mut paths = fields(new);
     paths.retain(|path| !known.contains(path));
-    let warning = |path: &String| format!("{path} is not supported and has no effect");
+    // Before placement, the runtime is not known.
+    let config = TenantConfig::of(new);
+    let may_use_helm = new.status.fixed_runtime().is_none() && helm::resolve(new, &config, "").is_ok();
+    let never_supported = [unsupported::in_spec(new), helm::unsupported_fields(new, &config)].concat();
+    let warning = |path: &String| match may_use_helm && !never_supported.contains(path) {
+        true => format!("{path} has an effect only on a connected cluster with the helm runtime"),
+        false => format!("{path} is not supported and has no effect"),
+    };
     let mut warnings: Vec<String> = paths.iter().take(MAX_WARNINGS).map(warning).collect();
     if paths.len() > MAX_WARNINGS {
         warnings.push("more fields have no effect; see the condition SpecSupported".to_owned());
     }
     let version = chart_version(new);
     if !version.is_empty()
+        && new.status.helm.is_none()
         && old
             .map(chart_version)
             .is_some_and(|old| !old.is_empty() && old != version)

@@ -35,7 +35,7 @@ enum Rule {
 
 /// The allow-list of one process.
 pub(super) struct AllowList {
-    path: &'static str,
+    pub(super) path: &'static str,
     rules: &'static [(&'static str, Rule)],
 }
 

@@ -13,8 +13,8 @@ pub const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
 pub(super) const SERVICE_CIDR: &str = "networking.serviceCIDR";
 
 const VERSION: &str = "controlPlane.distro.k8s.version";
-const IMAGE_TAG: &str = "controlPlane.distro.k8s.image.tag";
-const POD_SECURITY: &str = "policies.podSecurityStandard";
+pub(super) const IMAGE_TAG: &str = "controlPlane.distro.k8s.image.tag";
+pub(super) const POD_SECURITY: &str = "policies.podSecurityStandard";
 
 /// An IPv4 network: its first address and the length of its prefix.
 type Network = (Ipv4Addr, u32);

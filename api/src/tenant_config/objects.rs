@@ -5,8 +5,8 @@
 //! tenant cluster responds with 404.
 
 use super::reader::printable;
-use super::yaml;
 use crate::name::{SUBDOMAIN_MAX, check_label, check_subdomain};
+use crate::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};

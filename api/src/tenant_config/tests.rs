@@ -227,7 +227,6 @@ fn every_field_that_asks_for_something_unsupported_is_named() {
         [
             "spec.standalone",
             "spec.clusterRef.namespace",
-            "spec.template.charts",
             "spec.template.helmRelease.chart.version",
             "spec.template.spaceTemplate.objects",
             "spec.template.helmRelease.values[policies.limitRange.enabled]",

@@ -9,12 +9,14 @@ use serde_json::Value;
 /// Flags of `spec` that ask for another runtime.
 pub(super) const SPEC_FLAGS: [&str; 3] = ["external", "networkPeer", "standalone"];
 /// Fields of a definition that are implemented.
-const IMPLEMENTED: [&str; 5] = [
+const IMPLEMENTED: [&str; 7] = [
     "access",
     "helmRelease.values",
     "instanceTemplate",
     "metadata",
     "objects",
+    "apps",
+    "charts",
 ];
 /// Fields of a definition, each with the value that describes what Hanse does anyway.
 const DEFINITION_FACTS: [(&str, &str); 3] = [
@@ -34,24 +36,27 @@ const VALUES_FACTS: [(&str, &str); 7] = [
 ];
 /// Settings that ask for nothing. vCluster uses the `k8s` distribution even if it is not enabled, and the `vcluster`
 /// CLI adds identifiers for telemetry, which Hanse never sends.
-const WITHOUT_REQUEST: [&str; 5] = [
+pub(super) const WITHOUT_REQUEST: [&str; 5] = [
     "controlPlane.distro.k8s.enabled",
     "telemetry.instanceCreator",
     "telemetry.machineID",
     "telemetry.platformInstanceID",
     "telemetry.platformUserID",
 ];
+/// Setting that separates the pods of tenants. Those of the `process` runtime share no network, so it is always met.
+pub(super) const NETWORK_POLICY: &str = "policies.networkPolicy.enabled";
 
 /// Returns the unsupported fields of `spec`, outside the definition.
 pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<String> {
     let is_set = |name: &&str| vci.spec.other.get(*name).and_then(Value::as_bool) == Some(true);
     let set = SPEC_FLAGS.into_iter().filter(is_set);
     let mut paths: Vec<String> = set.map(|name| format!("spec.{name}")).collect();
-    // Placement fills in this name for the clients that display it. No namespace is created.
+    // Placement fills in this name for the clients that display it. Only the `helm` runtime creates the namespace.
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
     let generated = format!("loft-{}-v-{}", project.unwrap_or_default(), vci.metadata.name);
     let namespace = &vci.spec.cluster_ref.namespace;
-    if !namespace.is_empty() && *namespace != generated {
+    let actual = vci.status.helm.as_ref().map_or(&generated, |helm| &helm.namespace);
+    if !namespace.is_empty() && namespace != actual {
         paths.push("spec.clusterRef.namespace".to_owned());
     }
     paths
@@ -72,6 +77,7 @@ pub(super) fn in_definition(definition: &Value) -> Vec<String> {
 
 /// Returns the unsupported settings, once all sections have read theirs.
 pub(super) fn in_values(values: &mut Reader) -> Vec<String> {
+    values.take(NETWORK_POLICY);
     for path in WITHOUT_REQUEST {
         values.take(path);
     }

@@ -5,6 +5,7 @@
 //! - `program`: parses a Go template; `evaluator`: runs it; `functions`: what it can call; `value`: its data.
 //! - `budget`: the limits; `pattern`: regular expressions within them.
 //! - `text`: strings that record their untrusted parts; `yaml`: detects YAML injection with them.
+//! - [`app`]: the same rules for the versions, parameters and values of apps.
 //! - [`update`]: decides when a template reaches a tenant cluster, and applies it.
 //!
 //! # Cost
@@ -14,6 +15,7 @@
 //! 2 MiB stack. Async code must therefore call [`render`], [`preview`] and [`validate`] on a blocking thread, with a
 //! limit on concurrent calls. [`select`] is cheap. See `docs/design/0032-template-engine.md`.
 
+pub mod app;
 mod budget;
 mod definition;
 mod error;

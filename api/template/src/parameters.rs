@@ -21,6 +21,8 @@ pub(crate) const BUILT_INS: &str = "loft";
 pub(crate) struct Argument<'a> {
     pub(crate) parameter: &'a Parameter,
     pub(crate) value: Value,
+    /// False if there is neither a value nor a default, and `value` is the zero of its type.
+    pub(crate) is_set: bool,
 }
 
 /// Returns the path of a parameter's value in field errors.
@@ -84,7 +86,11 @@ pub(crate) fn resolve<'a>(
             continue;
         }
         match convert(cx, parameter, text) {
-            Ok(value) => arguments.push(Argument { parameter, value }),
+            Ok(value) => arguments.push(Argument {
+                parameter,
+                value,
+                is_set: !text.is_empty(),
+            }),
             Err(message) => given.causes.push(invalid(field, message)),
         }
     }

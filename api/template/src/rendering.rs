@@ -10,14 +10,18 @@ use crate::text::Text;
 use crate::value::{Context, Value};
 use crate::versions::Selected;
 use crate::yaml::{self, Scalars};
+use hanse_api::intent::Runtime;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::{Cluster, VirtualClusterInstance};
+use hanse_api::resources::{Cluster, InstanceKind, Parameter, VirtualClusterInstance};
+use hanse_api::tenant_config::helm::HelmSettings;
 use hanse_api::tenant_config::{TenantConfig, admission};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 
 /// Units of work for parsing one byte of a template.
 const PARSE_COST: usize = 16;
+/// Texts that stand in for a free-text parameter without a default. A template may reject the empty one.
+const PLACEHOLDERS: [&str; 2] = ["", "hanse-placeholder"];
 
 /// The facts about a tenant cluster that templates read from `.Values.loft`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,6 +47,7 @@ pub struct BuiltIns<'a> {
 impl<'a> BuiltIns<'a> {
     fn of(tenant: &'a VirtualClusterInstance, cluster: Option<&'a Cluster>) -> Self {
         let reference = &tenant.spec.cluster_ref;
+        let helm = tenant.status.helm.as_ref();
         let owner = tenant.spec.other.get("owner");
         let namespace = tenant.metadata.namespace.as_deref();
         Self {
@@ -51,8 +56,8 @@ impl<'a> BuiltIns<'a> {
             cluster: cluster.map_or(hanse_api::resources::virtual_cluster_instance::host(tenant), |host| {
                 host.metadata.name.as_str()
             }),
-            namespace: &reference.namespace,
-            name_on_host: &reference.virtual_cluster,
+            namespace: helm.map_or(&reference.namespace, |helm| &helm.namespace),
+            name_on_host: helm.map_or(&reference.virtual_cluster, |helm| &helm.release),
             user: owner.and_then(|owner| owner["user"].as_str()).unwrap_or_default(),
             team: owner.and_then(|owner| owner["team"].as_str()).unwrap_or_default(),
             cluster_annotations: cluster.map(|host| &host.metadata.annotations),
@@ -123,6 +128,19 @@ fn check_yaml(cx: &mut Context, text: &Text) -> Result<bool> {
     yaml::keeps_structure(&mut cx.budget, text).map_err(|error| format!("in the rendered text: {error}"))
 }
 
+/// Returns true if `text` means nothing to YAML or to Helm's `tpl`, and is neither a wildcard nor a parent directory.
+fn is_plain(text: &str) -> bool {
+    !text.contains("..") && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:@".contains(c))
+}
+
+/// Returns true for text from a user, unless it is plain and the template's author has restricted it with a pattern.
+fn is_free_text(argument: &Argument<'_>) -> bool {
+    let Value::Text(text) = &argument.value else {
+        return false;
+    };
+    text.is_untrusted() && (argument.parameter.validation.is_empty() || !is_plain(text.real()))
+}
+
 struct Renderer<'a> {
     cx: Context,
     arguments: Vec<Argument<'a>>,
@@ -184,6 +202,44 @@ impl Renderer<'_> {
         Ok(None)
     }
 
+    /// Returns the field of a privileged setting in `rendered` that depends on free text from a user.
+    ///
+    /// It renders the release again without that text. Whatever is the same in both results is the author's choice.
+    fn privileged_by_free_text(&mut self, definition: &Json, rendered: &HelmSettings) -> Option<String> {
+        let mut field = rendered.privileged_beyond(&HelmSettings::default())?;
+        let (given, built_ins) = (
+            Vec::from_iter(self.arguments.iter().map(|a| a.value.clone())),
+            self.built_ins,
+        );
+        for placeholder in PLACEHOLDERS {
+            for argument in self.arguments.iter_mut().filter(|argument| is_free_text(argument)) {
+                let default = argument.parameter.default_value.as_str();
+                argument.value = Value::Text(Text::trusted(if default.is_empty() { placeholder } else { default }));
+            }
+            self.built_ins.user = if is_plain(built_ins.user) {
+                built_ins.user
+            } else {
+                placeholder
+            };
+            self.built_ins.team = if is_plain(built_ins.team) {
+                built_ins.team
+            } else {
+                placeholder
+            };
+            self.rendered_bytes = 0;
+            let mut reference = serde_json::json!({ "helmRelease": definition["helmRelease"] });
+            let result = for_each_source::<TemplateError>(&mut reference, &mut |source| self.render(source));
+            // Errors need the real values, to redact passwords.
+            for (argument, value) in self.arguments.iter_mut().zip(&given) {
+                argument.value = value.clone();
+            }
+            if result.is_ok() {
+                field = rendered.privileged_beyond(&TenantConfig::parse(&reference).helm)?;
+            }
+        }
+        Some(field)
+    }
+
     /// Returns the error for messages about paths of the definition, without the values of passwords.
     fn error<'m>(&self, messages: impl IntoIterator<Item = (&'m str, &'m str)>) -> TemplateError {
         let mut passwords: Vec<String> = Vec::new();
@@ -231,8 +287,17 @@ pub fn render(
     for_each_source::<TemplateError>(&mut definition, &mut |source| renderer.render(source))?;
     let mut config = TenantConfig::parse(&definition);
     let mut errors = std::mem::take(&mut config.errors);
-    if errors.is_empty() {
+    if errors.is_empty() && InstanceKind::of(tenant) == InstanceKind::Space {
+        errors = hanse_api::space::validate_definition(&definition, &tenant.spec.cluster_ref.namespace);
+    } else if errors.is_empty() {
         errors.extend(admission::check_service_cidr(tenant, &config));
+    }
+    let runtime = tenant.status.runtime.or_else(|| cluster?.status.runtime);
+    if errors.is_empty() && runtime == Some(Runtime::Helm) {
+        let message = "it can affect the host cluster, so it must not depend on a free-text parameter; use the \
+                       default, or ask an administrator to give the parameter options or a validation";
+        let field = renderer.privileged_by_free_text(selected.definition, &config.helm);
+        errors.extend(field.map(|field| invalid(field, message)));
     }
     if !errors.is_empty() {
         return Err(renderer.error(
@@ -242,6 +307,46 @@ pub fn render(
         ));
     }
     Ok(definition)
+}
+
+/// Validates the `given` parameters of an app. Returns the rendered `source`, and the parameters that are set.
+pub(crate) fn render_values(
+    source: &str,
+    declared: &[Parameter],
+    given: &str,
+    built_ins: BuiltIns<'_>,
+) -> std::result::Result<(String, Json), TemplateError> {
+    let mut cx = Context::new();
+    let arguments = parameters::resolve(&mut cx, declared, given);
+    let arguments = arguments.map_err(|causes| TemplateError::new(PARAMETER_ERROR, causes))?;
+    let mut values = serde_json::json!({});
+    for argument in arguments.iter().filter(|argument| argument.is_set) {
+        let slot = argument.parameter.variable.split('.').fold(&mut values, |parent, key| {
+            if !parent.is_object() {
+                *parent = Json::Null;
+            }
+            &mut parent[key]
+        });
+        *slot = match &argument.value {
+            Value::Bool(flag) => Json::from(*flag),
+            Value::Int(number) => Json::from(*number),
+            Value::Text(text) => Json::from(text.real()),
+            _ => Json::Null,
+        };
+    }
+    let mut renderer = Renderer {
+        cx,
+        arguments,
+        built_ins,
+        rendered_bytes: 0,
+    };
+    let mut text = source.to_owned();
+    renderer.render(Source {
+        path: "config.values",
+        is_yaml: true,
+        text: &mut text,
+    })?;
+    Ok((text, values))
 }
 
 /// Renders one YAML text for a preview. There are no parameter definitions, so each value in `parameters` has the type

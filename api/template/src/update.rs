@@ -6,7 +6,7 @@ use hanse_api::Cause;
 use hanse_api::name::{label_value_errors, qualified_name_errors};
 use hanse_api::resources::instance_metadata::{self, entries};
 use hanse_api::resources::template::RenderInputs;
-use hanse_api::resources::virtual_cluster_instance::validate;
+use hanse_api::resources::virtual_cluster_instance::{replace_rendered, validate};
 use hanse_api::resources::{AppliedTemplate, Cluster, TemplateRef, TemplateSpec, VirtualClusterInstance};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -159,7 +159,8 @@ impl<'a> Target<'a> {
     ) -> Result<VirtualClusterInstance, TemplateError> {
         let definition = render(self.selected, tenant, cluster)?;
         let mut updated = tenant.clone();
-        instance_metadata::apply(&mut updated.metadata, &tenant.status.virtual_cluster, &definition);
+        let previous = replace_rendered(&mut updated, Value::Null);
+        instance_metadata::apply(&mut updated.metadata, &previous, &definition);
         check_metadata(tenant, &updated, &definition)?;
         let reference = self.settled(tenant.spec.template_ref.clone().unwrap_or_default());
         let name = reference.name.clone();
@@ -172,7 +173,7 @@ impl<'a> Target<'a> {
             version: self.selected.version.to_owned(),
             inputs: self.inputs(&updated, cluster),
         });
-        updated.status.virtual_cluster = definition;
+        replace_rendered(&mut updated, definition);
         updated.status.failed_render = None;
         Ok(updated)
     }

@@ -51,6 +51,7 @@ fn values_add_and_remove_what_they_describe() {
         (SERVER, "agent.enabled=false", "kind: Deployment", true),
         (SERVER, "agent.enabled=false", "local-eu", true),
         (SERVER, "agent.rbac.clusterAccess=true", "impersonate", false),
+        (SERVER, "agent.rbac.clusterAccess=true", "ClusterRole", false),
         (SERVER, "podDisruptionBudget.enabled=false", "maxUnavailable: 1", true),
         (SERVER, "affinity.nodeAffinity.a=b", "podAntiAffinity", true),
         (SERVER, "maintenance=true", "livenessProbe", true),
@@ -63,6 +64,12 @@ fn values_add_and_remove_what_they_describe() {
             false,
         ),
         (AGENT, "autoUpgrade=false", "deployments", true),
+        (AGENT, "rbac.workloads=false", "hanse-agent:admin", true),
+        (AGENT, "rbac.workloads=false", "store_service", true),
+        (AGENT, "rbac.clusterAccess=false", "ClusterRole", true),
+        (AGENT, "token=t", "kind: Secret", false),
+        (AGENT, "agentOnly=true,additionalCA=YQ==", "name: manager", false),
+        (AGENT, "vcluster.chart.repo=oci://r", "chart_repository", false),
         (AGENT, &digest, "deployments", true),
     ] {
         let has_text = |args: &str| helm(&format!("template {args}")).unwrap().contains(text);

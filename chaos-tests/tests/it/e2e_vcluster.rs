@@ -1,5 +1,12 @@
 //! Tests the unmodified `vcluster` CLI against an installation, as an administrator and as a project member.
 
+mod admission_policy;
+mod apps;
+mod cluster_loss;
+mod connect;
+mod external;
+mod helm_tenants;
+mod spaces;
 mod templates;
 
 use anyhow::{Context as _, Result, ensure};

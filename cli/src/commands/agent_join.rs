@@ -42,6 +42,9 @@ pub(crate) struct AgentJoinArgs {
     /// Connect the Kubernetes cluster that this pod runs in, with the pod's service account
     #[arg(long, conflicts_with = "kube_tools")]
     pub(crate) in_cluster: bool,
+    /// JSON file with further settings of agent.toml, which the Helm chart provides
+    #[arg(long, value_name = "FILE", requires = "in_cluster", hide = true)]
+    pub(crate) settings: Option<PathBuf>,
     /// Run the agent in the foreground afterwards, and skip the setup if it has been done
     #[arg(long)]
     pub(crate) start: bool,
@@ -58,7 +61,9 @@ struct Settings {
     enrolment_token_file: PathBuf,
     kube_tools: Option<PathBuf>,
     log_format: Format,
-    kubernetes: Option<toml::Table>,
+    /// The settings of an agent in a pod. Repeating one of the other keys is an error.
+    #[serde(flatten)]
+    pod: Option<toml::Table>,
 }
 
 impl Settings {
@@ -78,7 +83,10 @@ impl Settings {
             data_dir: dir,
             kube_tools: args.kube_tools.as_deref().map(files::absolute).transpose()?,
             log_format: Format::Json,
-            kubernetes: args.in_cluster.then(|| toml::toml! { in_cluster = true }),
+            pod: args
+                .in_cluster
+                .then(|| pod_settings(args.settings.as_deref()))
+                .transpose()?,
         })
     }
 
@@ -91,6 +99,18 @@ impl Settings {
             "# After editing, run `hanse config check FILE` and restart the agent.\n{text}"
         ))
     }
+}
+
+/// Returns the settings in the JSON `file`, if any, with `kubernetes.in_cluster` set.
+fn pod_settings(file: Option<&Path>) -> Result<toml::Table> {
+    let text = file.map(files::read_required).transpose()?;
+    let mut settings: toml::Table = serde_json::from_str(text.as_deref().unwrap_or("{}"))
+        .map_err(|error| Error::usage(format!("the chart's value config is invalid: {error}")))?;
+    // Validation rejects any other type.
+    if let toml::Value::Table(kubernetes) = settings.entry("kubernetes").or_insert(toml::Table::new().into()) {
+        kubernetes.insert("in_cluster".to_owned(), true.into());
+    }
+    Ok(settings)
 }
 
 /// Enrols the agent, and returns the path of its configuration.
@@ -140,6 +160,7 @@ async fn enrol(app: &App, args: &AgentJoinArgs, mut settings: Settings) -> Resul
         &settings.url,
         &token,
         &settings.data_dir,
+        args.in_cluster,
         &app.clock,
     ))
     .await;
@@ -154,7 +175,7 @@ async fn enrol(app: &App, args: &AgentJoinArgs, mut settings: Settings) -> Resul
 }
 
 fn enrolment_error(error: &AgentError) -> Error {
-    if !error.retryable() {
+    if !error.retryable() || matches!(error, AgentError::UnknownCluster(_)) {
         return Error::failed(error_chain(error));
     }
     Error::new(ErrorClass::Unreachable, error_chain(error))

@@ -72,19 +72,44 @@ pub(crate) async fn connect(app: &App, args: &ConnectArgs) -> Result<()> {
         // Fail here if the cluster has no API. kubectl would only report that a resource was not found.
         let _version: Value = management.fetch(&format!("{}/version", target.path())).await?;
     }
+    let options = ContextOptions {
+        no_switch: args.no_switch,
+        no_key: args.no_key,
+        print: args.print,
+        kubeconfig: args.kubeconfig.path(),
+    };
+    add_context(app, &management, target, &options).await
+}
+
+/// The ways to write a context. [`ConnectArgs`] describes the fields.
+pub(super) struct ContextOptions<'a> {
+    pub(super) no_switch: bool,
+    pub(super) no_key: bool,
+    pub(super) print: bool,
+    pub(super) kubeconfig: Option<&'a Path>,
+}
+
+/// Adds the contexts of `target` to the kubeconfig, or prints them.
+pub(super) async fn add_context(
+    app: &App,
+    management: &ManagementClient,
+    target: &ContextTarget,
+    args: &ContextOptions<'_>,
+) -> Result<()> {
+    let login = app.login()?;
     let credentials = if args.no_key {
         exec_plugin(&login)?
     } else {
         json!({ "token": issue_token(app, target, CONTEXT_TOKEN_TTL).await?.0 })
     };
-    let access = connection_info(&login, credentials, &management).await?;
+    let access = connection_info(&login, credentials, management).await?;
     if args.print {
         let config = json!({});
         let text = edit::apply("", &entries::connect(&config, &access, target, true)).map_err(Error::failed)?;
         return app.output.print(&text);
     }
     let switch = !args.no_switch;
-    let store = KubeconfigStore::find(args.kubeconfig.path(), &app.clock)?;
+    let store = KubeconfigStore::find(args.kubeconfig, &app.clock)?;
     store
         .change(|config| entries::connect(config, &access, target, switch))
         .await?;

@@ -17,6 +17,7 @@ use hanse_api::kinds::{
     VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace};
+use hanse_api::resources::InstanceKind;
 use serde_json::{Map, Value, json};
 
 /// Options of `create`.
@@ -151,7 +152,7 @@ pub(crate) async fn create_instance(management: &ManagementClient, new_tenant: &
     new_tenant.placement.apply(&mut body);
     new_tenant
         .definition
-        .define(management, &new_tenant.project, &mut body["spec"])
+        .define(management, InstanceKind::Tenant, &new_tenant.project, &mut body["spec"])
         .await?;
     let created = management
         .create(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), &body)

@@ -6,7 +6,7 @@ use crate::files;
 use crate::output::document;
 use clap::Args;
 use hanse_api::kinds::PROJECTS;
-use hanse_api::resources::Project;
+use hanse_api::resources::{InstanceKind, Project};
 use serde_json::{Map, Value, json};
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub(crate) struct DefinitionArgs {
     pub(crate) values: Option<PathBuf>,
 }
 
-fn parse_assignment(text: &str) -> std::result::Result<(String, String), String> {
+pub(super) fn parse_assignment(text: &str) -> std::result::Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.split('.').any(str::is_empty) => Ok((name.to_owned(), value.to_owned())),
         Some(_) | None => Err("expected NAME=VALUE, such as team=blue".to_owned()),
@@ -43,9 +43,15 @@ impl DefinitionArgs {
         self.template.is_some() || self.template_version.is_some() || !self.set.is_empty() || self.params.is_some()
     }
 
-    /// Sets the definition in the `spec` of a new tenant cluster. Without `--template` or `--values`, it is the
+    /// Sets the definition in the `spec` of a new instance. Without `--template` or `--values`, it is the
     /// project's default template if the project requires one or another flag needs one.
-    pub(crate) async fn define(&self, management: &ManagementClient, project: &str, spec: &mut Value) -> Result<()> {
+    pub(crate) async fn define(
+        &self,
+        management: &ManagementClient,
+        kind: InstanceKind,
+        project: &str,
+        spec: &mut Value,
+    ) -> Result<()> {
         let mut args = self.clone();
         if args.template.is_none() && args.values.is_none() {
             let stored: Option<Project> = management.get(&PROJECTS, None, project).await?;
@@ -55,7 +61,7 @@ impl DefinitionArgs {
                 .get("requireTemplate")
                 .is_some_and(|r| r["disabled"] == true);
             if args.uses_template() || !is_optional {
-                args.template = policy.default_template().map(str::to_owned);
+                args.template = policy.default_template(kind).map(str::to_owned);
             }
         }
         args.apply(spec, &[])
@@ -132,7 +138,7 @@ fn remove(spec: &mut Value, fields: &[&str]) {
 }
 
 /// Sets the value at a path with dots between its parts.
-fn set_path(values: &mut Map<String, Value>, path: &str, value: &str) {
+pub(super) fn set_path(values: &mut Map<String, Value>, path: &str, value: &str) {
     let Some((head, rest)) = path.split_once('.') else {
         values.insert(path.to_owned(), value.into());
         return;
@@ -143,7 +149,7 @@ fn set_path(values: &mut Map<String, Value>, path: &str, value: &str) {
 }
 
 /// Removes the value at a path, and the maps that become empty. Returns false if there is no such value.
-fn remove_path(values: &mut Map<String, Value>, path: &str) -> bool {
+pub(super) fn remove_path(values: &mut Map<String, Value>, path: &str) -> bool {
     let Some((head, rest)) = path.split_once('.') else {
         return values.remove(path).is_some();
     };

@@ -263,6 +263,8 @@ fn scope(scope: &Value) -> String {
         )
     };
     parts.extend(all("virtualClusters").iter().map(tenant_of));
+    let space_of = |s: &Value| format!("space {}/{}", objects::text(s, "/project"), objects::text(s, "/space"));
+    parts.extend(all("spaces").iter().map(space_of));
     parts.extend(
         all("clusters")
             .iter()

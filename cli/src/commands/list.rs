@@ -13,8 +13,8 @@ use clap::Args;
 use hanse_api::Timestamp;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{project_namespace, project_of_namespace};
-use hanse_api::resources::HostChange;
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::resources::{HostChange, InstanceKind};
 use serde_json::Value;
 
 /// Options of `list`.
@@ -65,7 +65,7 @@ pub(crate) async fn list(app: &App, args: &ListArgs) -> Result<()> {
 pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
     let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "PHASE", "VERSION", "AGE"];
     if wide {
-        headers.extend(["TEMPLATE", "MESSAGE"]);
+        headers.extend(["RUNTIME", "TEMPLATE", "MESSAGE"]);
     }
     let mut table = Table::new(&headers);
     for vci in tenants {
@@ -84,7 +84,7 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
             } else {
                 tenant::waiting_for(vci)
             };
-            row.extend([template(vci), message]);
+            row.extend([objects::text(vci, "/status/runtime").to_owned(), template(vci), message]);
         }
         table.row(row);
     }
@@ -92,13 +92,21 @@ pub(crate) fn table(tenants: &[Value], now: Timestamp, wide: bool) -> Table {
 }
 
 /// Returns the template of a tenant cluster, with the version that is applied or else the one that is requested.
-fn template(vci: &Value) -> String {
+pub(super) fn template(vci: &Value) -> String {
     let source = vci
         .pointer("/status/appliedTemplate")
         .unwrap_or(&vci["spec"]["templateRef"]);
     match (objects::text(source, "/name"), objects::text(source, "/version")) {
         (name, "") => name.to_owned(),
         (name, version) => format!("{name}@{version}"),
+    }
+}
+
+/// Returns the namespace that a vCluster or a space has in its connected cluster.
+fn host_namespace(instance: &Value) -> &str {
+    match InstanceKind::named(objects::text(instance, "/kind")) {
+        InstanceKind::Tenant => objects::text(instance, "/status/helm/namespace"),
+        InstanceKind::Space => objects::text(instance, "/spec/clusterRef/namespace"),
     }
 }
 
@@ -113,7 +121,7 @@ pub(crate) async fn get(app: &App, args: &GetArgs) -> Result<()> {
     app.output.print(&describe(&vci, app.clock.wall(), app.output.out))
 }
 
-fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
+pub(super) fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
     let namespace = objects::text(vci, "/metadata/namespace");
     let mut out = String::new();
     let mut line = |key: &str, value: &str| {
@@ -131,6 +139,10 @@ fn describe(vci: &Value, now: Timestamp, paint: Painter) -> String {
     line("Placement", policy.unwrap_or_default());
     line("Phase", tenant::phase(vci));
     line("Version", objects::text(vci, "/status/kubernetesVersion"));
+    line("Runtime", objects::text(vci, "/status/runtime"));
+    line("Chart", objects::text(vci, "/status/helm/chartVersion"));
+    line("Namespace", host_namespace(vci));
+    line("Store", objects::text(vci, "/status/helm/backingStore"));
     line("Template", &template(vci));
     line("Age", &objects::age(vci, now));
     if tenant::phase(vci) != "Ready" && tenant::phase(vci) != "Sleeping" {
@@ -210,8 +222,8 @@ mod tests {
     fn table_shows_pending_message() {
         let now = Timestamp::from_millis(1_700_000_060_000);
         let text = table(&[demo()], now, true).render(Painter::new(false));
-        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   TEMPLATE      MESSAGE\n\
-                        demo   default   us        Pending   -         60s   small@1.x.x   API server starts\n";
+        let expected = "NAME   PROJECT   CLUSTER   PHASE     VERSION   AGE   RUNTIME   TEMPLATE      MESSAGE\n\
+                        demo   default   us        Pending   -         60s   -         small@1.x.x   API server starts\n";
         assert_eq!(text, expected);
     }
 

@@ -2,9 +2,11 @@
 
 mod agent;
 mod agent_join;
+mod apps;
 mod audit;
 mod auth;
 mod backup;
+mod cluster;
 mod config;
 mod connect;
 mod create;
@@ -33,6 +35,7 @@ mod reservation;
 mod restore;
 mod server;
 mod sleep;
+mod space;
 mod status;
 mod store;
 mod support_bundle;
@@ -96,7 +99,7 @@ pub(crate) enum Command {
     Create(create::CreateArgs),
     /// Change the template, template version, parameters, vcluster.yaml or placement policy of a tenant cluster
     Update(update::UpdateArgs),
-    /// Change the Kubernetes version or the vcluster.yaml of a tenant cluster, without interrupting it
+    /// Change the Kubernetes version, the chart version or the vcluster.yaml of a tenant cluster
     ///
     /// The new API server starts beside the old one, and receives requests only once it is ready. If it does not become
     /// ready, the old one keeps serving and the command fails. Minor versions cannot be skipped or downgraded.
@@ -131,6 +134,12 @@ pub(crate) enum Command {
     Delete(delete::DeleteArgs),
     /// Restore a deleted tenant cluster with its data, or list those that can be restored
     Undelete(undelete::UndeleteArgs),
+    /// Manage spaces, which are namespaces in connected clusters
+    #[command(subcommand)]
+    Space(space::SpaceCommand),
+    /// Install Helm charts and manifests into tenant clusters, spaces and connected clusters
+    #[command(subcommand)]
+    App(apps::AppCommand),
     /// Show the node pools and nodes of a tenant cluster, and why its pods wait for nodes
     Nodes(node::NodesArgs),
     /// Manage node claims, list providers, node types and pools, or join a machine to a tenant cluster
@@ -144,6 +153,9 @@ pub(crate) enum Command {
     /// Manage placement policies, which set where tenant clusters run and whether they fail over
     #[command(subcommand)]
     PlacementPolicy(placement_policy::PlacementPolicyCommand),
+    /// Connect and disconnect the Kubernetes clusters that run tenant clusters, spaces and apps
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
     /// List regions, or drain one for maintenance (administrators only)
     #[command(subcommand)]
     Region(drain::RegionCommand),
@@ -240,12 +252,15 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::AutoSleep(args) => block_on(sleep::auto_sleep(app, &args)),
         Command::Move(args) => block_on(move_tenant::move_tenant(app, &args)),
         Command::PlacementPolicy(command) => block_on(placement_policy::placement_policy(app, &command)),
+        Command::Cluster(command) => block_on(cluster::cluster(app, &command)),
         Command::Region(command) => block_on(drain::region(app, &command)),
         Command::Drill(command) => block_on(drill::drill(app, &command)),
         Command::Logs(args) => block_on(logs::logs(app, &args)),
         Command::Delete(args) => block_on(delete::delete(app, &args)),
         Command::Template(command) => block_on(template::template(app, &command)),
         Command::Undelete(args) => block_on(undelete::undelete(app, &args)),
+        Command::App(command) => block_on(apps::run(app, &command)),
+        Command::Space(command) => block_on(space::space(app, &command)),
         Command::Nodes(args) => block_on(node::nodes(app, &args)),
         Command::Node(node::NodeCommand::Client(command)) => block_on(node::node(app, &command)),
         Command::Node(node::NodeCommand::Process(command)) => node_process::run(app, command),

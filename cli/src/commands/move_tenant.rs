@@ -31,6 +31,9 @@ pub(crate) struct MoveArgs {
     /// Check the move, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// Confirm that the persistent volumes of a vCluster are deleted; only its objects move
+    #[arg(long)]
+    discard_volumes: bool,
     /// Do not wait for the tenant cluster to become ready on the new host
     #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
@@ -66,10 +69,20 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         Some(&project_namespace(project)),
         Some(name),
     );
-    let query = if args.dry_run { "?dryRun=All" } else { "" };
+    // The server's reasons against the move come first, so an unconfirmed move is still checked.
+    let is_confirmed = args.discard_volumes || !may_have_volumes(&management, &before, args).await;
+    let query = if args.dry_run || !is_confirmed {
+        "?dryRun=All"
+    } else {
+        ""
+    };
     let request = json!({ "cluster": to });
     let response = management.post(format!("{object}/move{query}"), &request).await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
+    if !is_confirmed {
+        let error = Error::usage(format!("{name} may have persistent volumes, and a move deletes them"));
+        return Err(error.with_hint("back up their data, and repeat the command with --discard-volumes"));
+    }
     if args.dry_run {
         return app
             .output
@@ -81,6 +94,17 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
     wait(app, &management, args, placement.epoch, step).await?;
     app.output.line(&format!("{name} moved from {from} to {to}"))
+}
+
+/// Returns true for a vCluster, unless it is known to have no volume claims. A sleeping one is not woken to find out.
+async fn may_have_volumes(management: &ManagementClient, vci: &Value, args: &MoveArgs) -> bool {
+    if vci["status"]["runtime"] != "helm" {
+        return false;
+    }
+    let (project, name) = (&args.project.project, &args.name);
+    let claims = format!("/kubernetes/project/{project}/virtualcluster/{name}/api/v1/persistentvolumeclaims?limit=1");
+    let is_empty = |list: Value| list["items"].as_array().is_some_and(Vec::is_empty);
+    tenant::phase(vci) != "Ready" || !management.fetch(&claims).await.is_ok_and(is_empty)
 }
 
 /// Waits until the move that was requested in host epoch `epoch` is complete.

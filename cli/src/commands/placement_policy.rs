@@ -8,6 +8,7 @@ use crate::flags::OutputArgs;
 use crate::objects;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
+use hanse_api::intent::BackingStore;
 use hanse_api::kinds::PLACEMENT_POLICIES;
 use hanse_api::name::check_label;
 use hanse_api::resources::placement_policy::{ANNOTATION_PLACEMENT_POLICY, FailoverPolicy};
@@ -53,9 +54,23 @@ pub(crate) struct CreateArgs {
     /// Restart a tenant cluster elsewhere if its host is unreachable; --failover=false turns that off [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     failover: Option<bool>,
-    /// Time for which the host must be unreachable first, from 5s to 24h [default: 10s]
+    /// Time for which the host must be unreachable first, from 5s to 24h [default: 10s; 60s for a vCluster]
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     failover_after: Option<Duration>,
+    /// Let a failover or a drain move a vCluster that has volume claims, which deletes its volumes [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    discard_volumes: Option<bool>,
+    /// Where new vClusters store their objects: platform, or cluster, from which they cannot move [default: platform]
+    #[arg(long, value_name = "STORE", value_parser = parse_backing_store)]
+    backing_store: Option<BackingStore>,
+}
+
+fn parse_backing_store(text: &str) -> std::result::Result<BackingStore, &'static str> {
+    match text.to_lowercase().as_str() {
+        "platform" => Ok(BackingStore::Platform),
+        "cluster" => Ok(BackingStore::Cluster),
+        _ => Err("expected platform or cluster"),
+    }
 }
 
 /// The `--placement-policy` flag.
@@ -123,6 +138,8 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
             let spec = PlacementPolicySpec {
                 allowed_regions: args.allowed_regions.clone(),
                 preferred_regions: args.preferred_regions.clone(),
+                discard_volumes: args.discard_volumes,
+                backing_store: args.backing_store,
                 failover: FailoverPolicy {
                     enabled: args.failover,
                     after_seconds: args.failover_after.map(seconds),
@@ -139,7 +156,14 @@ pub(crate) async fn placement_policy(app: &App, command: &PlacementPolicyCommand
 
 /// Builds the table of policies. An unset field is left empty, because it is inherited from the project's policy.
 fn table(policies: &[PlacementPolicy]) -> Table {
-    let mut table = Table::new(&["NAME", "ALLOWED REGIONS", "PREFERRED REGIONS", "FAILOVER", "AFTER"]);
+    let mut table = Table::new(&[
+        "NAME",
+        "ALLOWED REGIONS",
+        "PREFERRED REGIONS",
+        "FAILOVER",
+        "AFTER",
+        "STORE",
+    ]);
     for policy in policies {
         let (spec, failover) = (&policy.spec, &policy.spec.failover);
         let enabled = failover.enabled.map(|enabled| if enabled { "yes" } else { "no" });
@@ -152,6 +176,7 @@ fn table(policies: &[PlacementPolicy]) -> Table {
                 .after_seconds
                 .map(|seconds| format!("{seconds} s"))
                 .unwrap_or_default(),
+            spec.backing_store.map(|store| format!("{store:?}")).unwrap_or_default(),
         ]);
     }
     table

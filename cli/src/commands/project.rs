@@ -13,7 +13,7 @@ use crate::objects;
 use crate::output::progress::{Step, format_duration};
 use crate::tenant;
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(crate) enum ProjectCommand {
 pub(crate) struct ProjectDeleteArgs {
     /// Name of the project
     pub(crate) name: String,
-    /// Delete the project's tenant clusters without prompting for confirmation
+    /// Delete the project's tenant clusters and spaces without prompting for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Do not wait for the project to be deleted
@@ -155,8 +155,11 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
     let name = &args.name;
     tenant::require_project(management, name).await?;
     let tenants = tenants(management, name).await?;
-    if !tenants.is_empty() && !args.yes {
-        confirm(app, name, &tenants)?;
+    let spaces: Vec<Value> = management
+        .list(&SPACE_INSTANCES, Some(&project_namespace(name)))
+        .await?;
+    if tenants.len() + spaces.len() > 0 && !args.yes {
+        confirm(app, name, &tenants, &spaces)?;
     }
     let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
     management.delete(&PROJECTS, None, name).await?;
@@ -172,6 +175,7 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
             project: name.clone(),
             name: objects::name(tenant).to_owned(),
         })
+        .chain(spaces.iter().map(super::space::context_target))
         .collect();
     remove_tenant_contexts(app, management, &deleted, args.kubeconfig.path()).await?;
     app.output.line(&format!(
@@ -185,12 +189,21 @@ async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Val
     management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await
 }
 
-/// Lists the tenant clusters that would be deleted, and asks the user to confirm.
-fn confirm(app: &App, project: &str, tenants: &[Value]) -> Result<()> {
+/// Lists the tenant clusters and spaces that would be deleted, and asks the user to confirm.
+fn confirm(app: &App, project: &str, tenants: &[Value], spaces: &[Value]) -> Result<()> {
+    let contents = [("tenant cluster", tenants), ("space", spaces)]
+        .into_iter()
+        .filter(|(_, all)| !all.is_empty());
+    let parts = contents.map(|(noun, all)| {
+        format!(
+            "{} {noun}(s) and all their data: {}",
+            all.len(),
+            objects::name_list(all)
+        )
+    });
     let warning = format!(
-        "deleting project {project} also deletes {} tenant cluster(s) and all their data: {}",
-        tenants.len(),
-        objects::name_list(tenants)
+        "deleting project {project} also deletes {}",
+        Vec::from_iter(parts).join("; and ")
     );
     app.output.confirm(&warning, "project", project)
 }

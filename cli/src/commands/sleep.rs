@@ -10,10 +10,9 @@ use crate::output::progress::{Step, age, format_duration};
 use crate::tenant;
 use clap::Args;
 use hanse_api::Timestamp;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::definition;
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::sleep::annotations::{
     FORCE, FORCE_DURATION, IGNORE_WATCHERS, LAST_ACTIVITY, SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE,
 };
@@ -97,17 +96,18 @@ fn decode(vci: &Value) -> Result<VirtualClusterInstance> {
     hanse_api::json::decode(vci).map_err(|error| Error::failed(format!("cannot decode the tenant cluster: {error}")))
 }
 
-/// Changes the annotations of a tenant cluster as `changes` decides from its current state.
-async fn annotate(
+/// Changes the annotations of a tenant cluster or a space as `changes` decides from its current state.
+pub(super) async fn annotate(
     management: &ManagementClient,
+    kind: InstanceKind,
     (project, name): (&str, &str),
     changes: impl Fn(&VirtualClusterInstance) -> Changes,
 ) -> Result<()> {
-    let (kind, namespace) = (&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project));
+    let namespace = project_namespace(project);
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let mut object = tenant::require(management, project, name).await?;
+        let mut object = tenant::require_instance(management, kind, project, name).await?;
         tenant::require_not_terminating(&object)?;
         let vci = decode(&object)?;
         let mut annotations = vci.metadata.annotations.clone();
@@ -121,7 +121,10 @@ async fn annotate(
             return Ok(());
         }
         object["metadata"]["annotations"] = json!(annotations);
-        match management.replace(kind, Some(&namespace), name, &object).await {
+        match management
+            .replace(kind.instances(), Some(&namespace), name, &object)
+            .await
+        {
             Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
             result => return result,
         }
@@ -148,7 +151,10 @@ fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
 /// Runs `hanse sleep`.
 pub(crate) async fn sleep(app: &App, args: &SleepArgs) -> Result<()> {
     let (management, project, name) = (app.management()?, &args.project.project, &args.name);
-    annotate(&management, (project, name), |vci| sleep_changes(args, vci)).await?;
+    annotate(&management, InstanceKind::Tenant, (project, name), |vci| {
+        sleep_changes(args, vci)
+    })
+    .await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is being put to sleep"));
     }
@@ -181,23 +187,26 @@ pub(crate) async fn sleep(app: &App, args: &SleepArgs) -> Result<()> {
     }
 }
 
+/// Returns the changes that wake a tenant cluster or a space.
+pub(super) fn wake_changes(app: &App, vci: &VirtualClusterInstance) -> Changes {
+    // The server ignores activity from before the sleep, and this clock may be behind.
+    let now = app
+        .clock
+        .wall()
+        .max(vci.status.sleep.sleeping_since.unwrap_or_default());
+    let now = (now.as_millis() / 1000).to_string();
+    vec![
+        (FORCE, String::new()),
+        (FORCE_DURATION, String::new()),
+        (LAST_ACTIVITY, now),
+    ]
+}
+
 /// Runs `hanse wake`.
 pub(crate) async fn wake(app: &App, args: &WakeArgs) -> Result<()> {
     let (management, project, name) = (app.management()?, &args.project.project, &args.name);
-    let changes = |vci: &VirtualClusterInstance| {
-        // The server ignores activity from before the sleep, and this clock may be behind.
-        let now = app
-            .clock
-            .wall()
-            .max(vci.status.sleep.sleeping_since.unwrap_or_default());
-        let now = (now.as_millis() / 1000).to_string();
-        vec![
-            (FORCE, String::new()),
-            (FORCE_DURATION, String::new()),
-            (LAST_ACTIVITY, now),
-        ]
-    };
-    annotate(&management, (project, name), changes).await?;
+    let changes = |vci: &VirtualClusterInstance| wake_changes(app, vci);
+    annotate(&management, InstanceKind::Tenant, (project, name), changes).await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is waking"));
     }
@@ -233,7 +242,10 @@ fn is_overridden(off: bool, timezone: Option<&str>, defined: &AutoSleep, effecti
 pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     let (management, project, name) = (app.management()?, &args.project.project, &args.name);
     if !setting_changes(args).is_empty() {
-        annotate(&management, (project, name), |_| setting_changes(args)).await?;
+        annotate(&management, InstanceKind::Tenant, (project, name), |_| {
+            setting_changes(args)
+        })
+        .await?;
     }
     let mut vci = decode(&tenant::require(&management, project, name).await?)?;
     let (config, now) = (TenantConfig::of(&vci), app.clock.wall());

@@ -63,7 +63,7 @@ async fn require_target(app: &App, target: &ContextTarget) -> Result<()> {
     match target {
         ContextTarget::Tenant { project, name } => tenant::require(&management, project, name).await.map(|_| ()),
         ContextTarget::Cluster { name } => require_exists(&management, &CLUSTERS, "cluster", name).await,
-        ContextTarget::Management => Ok(()),
+        ContextTarget::Space { .. } | ContextTarget::Management => Ok(()),
     }
 }
 
@@ -77,6 +77,9 @@ pub(super) async fn issue_token(app: &App, target: &ContextTarget, ttl: Duration
     let scope = match target {
         ContextTarget::Tenant { project, name } => {
             json!({ "virtualClusters": [{ "project": project, "virtualCluster": name }], "proxyOnly": true })
+        }
+        ContextTarget::Space { project, name, .. } => {
+            json!({ "spaces": [{ "project": project, "space": name }], "proxyOnly": true })
         }
         ContextTarget::Cluster { name } => json!({ "clusters": [{ "cluster": name }], "proxyOnly": true }),
         ContextTarget::Management => return Ok((login.access_key, Value::Null)),
@@ -99,6 +102,11 @@ fn target_from_exec_info(info: &str) -> Option<ContextTarget> {
         ["project", project, "virtualcluster", name] => Some(ContextTarget::Tenant {
             project: owned(project),
             name: owned(name),
+        }),
+        ["project", project, "space", name] => Some(ContextTarget::Space {
+            project: owned(project),
+            name: owned(name),
+            namespace: String::new(),
         }),
         ["cluster", name] => Some(ContextTarget::Cluster { name: owned(name) }),
         ["management"] => Some(ContextTarget::Management),

@@ -11,11 +11,13 @@ use crate::output::progress::{Step, format_duration};
 use crate::output::table::Table;
 use crate::{files, tenant};
 use clap::{ArgGroup, Args};
-use hanse_api::kinds::{ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    ANNOTATION_CHART_VERSION, ANNOTATION_KUBERNETES_VERSION, ANNOTATION_REGION, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::kubernetes_version::{Selector, Version};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::Cluster;
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenant_config::{TenantConfig, helm};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -30,7 +32,7 @@ const MAX_OCCURRENCES: usize = 16;
 
 /// Options of `upgrade`.
 #[derive(Clone, Debug, Args)]
-#[command(group(ArgGroup::new("change").args(["kubernetes", "values"]).required(true).multiple(true)))]
+#[command(group(ArgGroup::new("change").args(["kubernetes", "chart_version", "values"]).required(true).multiple(true)))]
 pub(crate) struct UpgradeArgs {
     /// Name of the tenant cluster
     name: String,
@@ -39,6 +41,9 @@ pub(crate) struct UpgradeArgs {
     /// Kubernetes version, such as 1.34 or 1.34.3 (see `hanse kubernetes-versions`)
     #[arg(long, value_name = "VERSION", value_parser = parse_version)]
     kubernetes: Option<String>,
+    /// Version of the vCluster chart, such as 0.36.2 (only with the helm runtime)
+    #[arg(long, value_name = "VERSION", value_parser = parse_chart_version)]
+    chart_version: Option<String>,
     /// vcluster.yaml that replaces the current one (not for a tenant cluster with a template)
     #[arg(short = 'f', long, value_name = "FILE")]
     values: Option<PathBuf>,
@@ -62,6 +67,12 @@ pub(crate) struct VersionsArgs {
 pub(crate) fn parse_version(text: &str) -> std::result::Result<String, String> {
     let version = Selector::parse(text).map(|_| text.to_owned());
     version.ok_or_else(|| "expected a Kubernetes version such as 1.34 or 1.34.3".to_owned())
+}
+
+fn parse_chart_version(text: &str) -> std::result::Result<String, &'static str> {
+    let text = text.trim_start_matches('v');
+    let version = helm::parse_chart_version(text).map(|_| text.to_owned());
+    version.ok_or("expected an exact chart version such as 0.36.2")
 }
 
 /// Runs `hanse upgrade`.
@@ -107,7 +118,11 @@ pub(super) async fn wait(
                 step.done("done");
                 warnings.iter().for_each(|warning| app.output.note(warning));
                 let version = text(&vci, "/status/kubernetesVersion");
-                return app.output.line(&format!("{name} runs Kubernetes {version}"));
+                let chart = match text(&vci, "/status/helm/chartVersion") {
+                    "" => String::new(),
+                    chart => format!(" with chart {chart}"),
+                };
+                return app.output.line(&format!("{name} runs Kubernetes {version}{chart}"));
             }
             Progress::Asleep => {
                 step.done("requested");
@@ -140,6 +155,9 @@ async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Opti
         let mut vci = tenant::require(management, &args.project.project, &args.name).await?;
         tenant::require_not_terminating(&vci)?;
         edit(&mut vci, args.kubernetes.as_deref(), values)?;
+        if let Some(version) = &args.chart_version {
+            set_chart_version(&mut vci, version)?;
+        }
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         match management.replace(kind, Some(&namespace), &args.name, &vci).await {
             Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
@@ -189,6 +207,34 @@ fn edit(vci: &mut Value, version: Option<&str>, values: Option<&str>) -> Result<
     Ok(())
 }
 
+/// Puts the chart's version into the inline definition, or into an annotation if there is a template.
+fn set_chart_version(vci: &mut Value, version: &str) -> Result<()> {
+    // The server explains why an external tenant cluster cannot be upgraded.
+    if vci["status"]["runtime"] != "helm" && vci["spec"]["external"] != true {
+        let error = Error::usage("--chart-version cannot be used: the tenant cluster does not have the helm runtime");
+        return Err(error.with_hint("use --kubernetes to change its Kubernetes version"));
+    }
+    if !text(vci, "/spec/templateRef/name").is_empty() {
+        vci["metadata"]["annotations"][ANNOTATION_CHART_VERSION] = version.into();
+        return Ok(());
+    }
+    vci["spec"]["template"]["helmRelease"]["chart"]["version"] = version.into();
+    if let Some(Value::Object(annotations)) = vci.pointer_mut("/metadata/annotations") {
+        annotations.remove(ANNOTATION_CHART_VERSION);
+    }
+    Ok(())
+}
+
+/// Returns true unless the status of the release is about another chart version than the annotation requests.
+fn is_for_annotated_chart(vci: &Value) -> bool {
+    let target = match text(vci, "/status/helm/targetChartVersion") {
+        "" => text(vci, "/status/helm/chartVersion"),
+        target => target,
+    };
+    let annotated = vci["metadata"]["annotations"][ANNOTATION_CHART_VERSION].as_str();
+    target.is_empty() || annotated.is_none_or(|version| version.trim_start_matches('v') == target)
+}
+
 /// State of an upgrade.
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
@@ -218,8 +264,12 @@ fn progress(vci: &Value, requested: Option<&str>) -> Progress {
         target.is_empty() || Version::parse(target).is_some_and(|target| requested.matches(target))
     });
     let is_for_spec = condition["observedGeneration"].as_i64() >= vci["metadata"]["generation"].as_i64();
+    // A rejected request has no target.
+    let is_for_chart = matches!(reason, "NotAllowed" | "InvalidVersion") || is_for_annotated_chart(vci);
     match reason {
-        _ if !is_for_version || !is_for_spec => Progress::Waiting("waiting for its controller".to_owned()),
+        _ if !is_for_version || !is_for_chart || !is_for_spec => {
+            Progress::Waiting("waiting for its controller".to_owned())
+        }
         "Applied" if tenant::phase(vci) == "Ready" => Progress::Done,
         "Applied" => Progress::Waiting(tenant::waiting_for(vci)),
         "Upgrading" | "Pending" => Progress::Waiting(message.to_owned()),

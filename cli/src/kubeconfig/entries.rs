@@ -38,6 +38,15 @@ pub(crate) enum ContextTarget {
         /// Name of the tenant cluster.
         name: String,
     },
+    /// A space.
+    Space {
+        /// Name of the project.
+        project: String,
+        /// Name of the space.
+        name: String,
+        /// Its namespace, which only a new context needs.
+        namespace: String,
+    },
     /// A connected cluster.
     Cluster {
         /// Name of the connected cluster.
@@ -64,6 +73,7 @@ impl ContextTarget {
     pub(crate) fn context(&self) -> String {
         match self {
             Self::Tenant { project, name } => format!("{PREFIX}{name}_{project}"),
+            Self::Space { project, name, .. } => format!("{PREFIX}space.{name}_{project}"),
             Self::Cluster { name } => format!("{PREFIX}_{name}"),
             Self::Management => MANAGEMENT_CONTEXT.to_owned(),
         }
@@ -78,6 +88,7 @@ impl ContextTarget {
     pub(crate) fn path(&self) -> String {
         match self {
             Self::Tenant { project, name } => format!("/kubernetes/project/{project}/virtualcluster/{name}"),
+            Self::Space { project, name, .. } => format!("/kubernetes/project/{project}/space/{name}"),
             Self::Cluster { name } => format!("/kubernetes/cluster/{name}"),
             Self::Management => "/kubernetes/management".to_owned(),
         }
@@ -109,6 +120,7 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
     let management_user = user_name(&access.server);
     let user = match target {
         ContextTarget::Tenant { project, name } => format!("{management_user}/{project}/{name}"),
+        ContextTarget::Space { project, name, .. } => format!("{management_user}/{project}/space/{name}"),
         ContextTarget::Cluster { name } => format!("{management_user}/{name}"),
         ContextTarget::Management => management_user.clone(),
     };
@@ -120,6 +132,9 @@ pub(crate) fn connect(config: &Value, access: &ConnectionInfo, target: &ContextT
         let cluster = cluster_entry(access, &format!("{server}{}", target.path()));
         changes.set.push((Section::Clusters, context.clone(), cluster));
         let mut content = json!({ "cluster": context, "user": user });
+        if let ContextTarget::Space { namespace, .. } = target {
+            content["namespace"] = namespace.as_str().into();
+        }
         if let Some(previous) = &previous {
             let extension = json!({ "context": previous });
             content["extensions"] = json!([{ "name": PREVIOUS_CONTEXT_EXTENSION, "extension": extension }]);

@@ -20,6 +20,7 @@ pub(crate) fn server() -> Server {
             ("GET", "management.loft.sh/v1/teams/ops") => (403, status_body(403, "Forbidden", "not for you")),
             ("GET", "management.loft.sh/v1/clusterroletemplates/custom") => (200, r#"{"metadata":{"name":"custom"}}"#.into()),
             ("GET", p) if p.ends_with("/virtualclusterinstances") => (200, format!(r#"{{"items":[{tenant}]}}"#)),
+            ("GET", p) if p.ends_with("/spaceinstances") => (200, r#"{"items":[]}"#.into()),
             ("GET", p) if p.ends_with("/virtualclusterinstances/demo") => (200, tenant.into()),
             ("POST", p) if p.ends_with("/virtualclusterinstances") && body.contains("\"demo\"") => {
                 (409, status_body(409, "AlreadyExists", "virtualclusterinstances demo already exists"))

@@ -4,6 +4,8 @@ url: ""
 region: ""
 # Secret whose key "token" has the output of `hanse agent token create`. It is needed only to enrol.
 tokenSecret: hanse-agent-token
+# The token itself, instead of tokenSecret. Pass it with --set-file, which keeps it out of the process list.
+token: ""
 # Lets the platform change the tag of the image to the version of the servers. Turn this off if a GitOps tool manages
 # the release. It has no effect if image.digest is set.
 autoUpgrade: true
@@ -22,16 +24,41 @@ rbac:
   # Lets users of Hanse reach this cluster. The agent then may impersonate users and bind ClusterRoles, which amounts
   # to cluster-admin. If false, the agent gets no cluster-wide permission, and `hanse connect --cluster` is denied.
   clusterAccess: true
+  # Lets the agent run vClusters, spaces and apps: it manages namespaces, and has the role "admin" in all of them. It
+  # has no effect without clusterAccess.
+  workloads: true
+# Rejects objects with which a tenant cluster or a space could harm others, such as Services with external IPs. It needs
+# Kubernetes 1.30, and has no effect without rbac.workloads.
+admissionPolicy: true
+
+# Defaults for tenant clusters. An empty value selects the default of the agent.
+vcluster:
+  chart:
+    # An https:// repository, an oci:// registry, or a directory in the pod with files named NAME-VERSION.tgz.
+    repo: ""
+    name: ""
+    version: ""
+  # The versions to offer, such as ["1.36.0"]. The first one is the default.
+  kubernetesVersions: []
+  # Values for the vCluster chart, such as a private registry. The values of a tenant cluster take precedence.
+  values: {}
+# Further settings of agent.toml.
+config: {}
+
 resources:
   requests: {cpu: 50m, memory: 64Mi}
-  limits: {memory: 512Mi}
-# The volume for the key of the agent. `helm uninstall` keeps it.
+  # Includes the helm processes that the agent starts.
+  limits: {memory: 2Gi}
+# The volume for the key and the state of the agent. `helm uninstall` keeps it.
 persistence:
   size: 1Gi
   storageClass: ""
 
 # Further environment variables, such as HTTPS_PROXY or HANSE_LOG.
 env: []
+volumes: []
+volumeMounts: []
+hostAliases: []
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
@@ -47,3 +74,8 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 affinity: {}
+
+# `vcluster platform add cluster` sets these. agentOnly gives the pod the label and the container name that the command
+# waits for. additionalCA is not needed, because the token pins the CA.
+agentOnly: false
+additionalCA: ""

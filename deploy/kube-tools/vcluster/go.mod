@@ -2,7 +2,10 @@ module hanse.dev/kube-tools/vcluster
 
 go 1.26.3
 
-tool github.com/loft-sh/vcluster/cmd/vclusterctl
+tool (
+	github.com/loft-sh/vcluster/cmd/vcluster
+	github.com/loft-sh/vcluster/cmd/vclusterctl
+)
 
 require (
 	cel.dev/expr v0.25.1 // indirect

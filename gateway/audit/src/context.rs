@@ -39,6 +39,12 @@ pub enum Destination {
     },
     /// The API of the connected cluster `name`.
     Cluster { name: String, path: String },
+    /// The namespace of a space. `path` is below the root of its API server.
+    Space {
+        project: String,
+        name: String,
+        path: String,
+    },
     /// A login endpoint. `verb` is `login` or `logout`.
     Login { verb: &'static str },
     /// Any other endpoint of the server.
@@ -149,6 +155,7 @@ impl AuditContext {
         let (target, path) = match &self.destination {
             Destination::Management { path } => ("management".to_owned(), Some(path)),
             Destination::Tenant { project, name, path } => (format!("tenant/{project}/{name}"), Some(path)),
+            Destination::Space { project, name, path } => (format!("space/{project}/{name}"), Some(path)),
             Destination::Cluster { name, path } => (format!("cluster/{name}"), Some(path)),
             Destination::Login { .. } => ("login".to_owned(), None),
             Destination::Server => ("server".to_owned(), None),
@@ -174,6 +181,7 @@ impl AuditContext {
         };
         let (target, cluster) = match parsed.target.split_once('/') {
             Some(("tenant", _)) => (Some(AuditTarget::ProjectVCluster), ""),
+            Some(("space", _)) => (Some(AuditTarget::ProjectSpace), ""),
             Some((_, cluster)) => (Some(AuditTarget::Cluster), cluster),
             None => (
                 Some(AuditTarget::Management).filter(|_| parsed.target == "management"),

@@ -15,6 +15,7 @@ use std::sync::Arc;
 const SECRET_RESOURCES: &[(&str, &str)] = &[
     ("", "secrets"),
     (LOFT_GROUP, "accesskeys"),
+    (LOFT_GROUP, "appinstances"),
     (LOFT_GROUP, "oidcclients"),
     (LOFT_GROUP, "ownedaccesskeys"),
     (LOFT_GROUP, "rendervirtualclustertemplates"),
@@ -95,6 +96,8 @@ pub enum AuditTarget {
     Cluster,
     /// The API of a tenant cluster.
     ProjectVCluster,
+    /// The namespace of a space.
+    ProjectSpace,
 }
 
 /// Resources of one API group, like `GroupResources` in `audit.k8s.io/v1`.

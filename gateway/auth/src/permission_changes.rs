@@ -2,9 +2,9 @@
 
 use hanse_api::access::{ObjectAccess, changes_roles};
 use hanse_api::kinds::{
-    ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName, LOGIN_SESSIONS,
-    PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName,
+    LOGIN_SESSIONS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS,
+    USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
@@ -35,7 +35,7 @@ impl PermissionChanges {
 
 /// Kinds that [`crate::rbac_cache`] caches.
 const CACHED_KINDS: [KindName; 3] = [TEAMS, CLUSTER_ROLE_TEMPLATES, CLUSTER_ACCESSES];
-const UNCACHED_KINDS: [KindName; 11] = [
+const UNCACHED_KINDS: [KindName; 15] = [
     ACCESS_KEYS,
     CLUSTERS,
     SIGN_OUTS,
@@ -47,6 +47,10 @@ const UNCACHED_KINDS: [KindName; 11] = [
     VIRTUAL_CLUSTER_TEMPLATES,
     PROJECT_SECRETS,
     SHARED_SECRETS,
+    SPACE_INSTANCES,
+    SPACE_TEMPLATES,
+    APPS,
+    APP_INSTANCES,
 ];
 
 /// Change counter for the cached teams and roles.
@@ -150,9 +154,13 @@ impl KindWatcher {
     /// change with every agent report, and projects get new names and descriptions.
     fn affects_permissions(&self, new: &StoredObject, old: Option<&StoredObject>) -> bool {
         let changes: fn(&Value, &Value) -> bool = match self.kind {
-            CLUSTERS | VIRTUAL_CLUSTER_INSTANCES | VIRTUAL_CLUSTER_TEMPLATES => {
-                |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
-            }
+            APPS
+            | APP_INSTANCES
+            | CLUSTERS
+            | VIRTUAL_CLUSTER_INSTANCES
+            | SPACE_INSTANCES
+            | SPACE_TEMPLATES
+            | VIRTUAL_CLUSTER_TEMPLATES => |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new),
             PROJECTS => |old, new| changes_roles(&old["spec"], &new["spec"]),
             _ => return true,
         };

@@ -6,7 +6,9 @@
 
 use futures::FutureExt;
 use hanse_api::access::{ObjectAccess, Principal, Subject};
-use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, USERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    APP_INSTANCES, KindName, PROJECT_SECRETS, PROJECTS, SPACE_INSTANCES, USERS, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};
@@ -232,7 +234,7 @@ impl KindIndex {
 /// Subject indexes for all kinds that callers may list in part.
 #[derive(Clone)]
 pub struct SubjectIndex {
-    kinds: Arc<[KindIndex; 3]>,
+    kinds: Arc<[KindIndex]>,
     /// Index of users by email address.
     emails: Arc<KindIndex>,
     /// Number of filtered lists served from the index, and by a full scan.
@@ -246,7 +248,9 @@ impl SubjectIndex {
         let kinds = Arc::new([
             KindIndex::new(PROJECTS, project_subjects),
             KindIndex::new(VIRTUAL_CLUSTER_INSTANCES, object_subjects),
+            KindIndex::new(SPACE_INSTANCES, object_subjects),
             KindIndex::new(PROJECT_SECRETS, object_subjects),
+            KindIndex::new(APP_INSTANCES, object_subjects),
         ]);
         let help = "Number of filtered lists, by whether they were served from the subject index or by a full scan.";
         let lists = register(

@@ -140,6 +140,11 @@ impl<'a> AuthzContext<'a> {
         self.authorizer.authorize(self.principal, &[verb], &target).await
     }
 
+    /// Fails with 403 unless the caller may use the API of a tenant cluster, a space or a connected cluster.
+    pub(crate) async fn require_use(&self, target: &Target<'_>) -> Result<(), Box<Status>> {
+        self.authorizer.authorize(self.principal, &["use"], target).await
+    }
+
     /// Returns true if `owner` already has a role in `project`.
     pub(crate) async fn has_member(&self, project: Option<&str>, owner: &Owner) -> bool {
         // If both a user and a team were accepted, the membership of one could make the other an owner.

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use hanse_api::access::Target;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::resources::TenantStore;
+use hanse_api::resources::{TenantStore, VirtualClusterInstance};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::{Body, Response};
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
@@ -96,7 +96,7 @@ async fn requested_scope(state: &GatewayState, query: &Query) -> Result<BackupSc
     tenant_key_space_id(state, project, name).await.map(BackupScope::Tenant)
 }
 
-/// Returns the ID of a tenant cluster's key space.
+/// Returns the ID of a tenant cluster's key space. Fails if its state is elsewhere, because a backup would be empty.
 pub(crate) async fn tenant_key_space_id(
     state: &GatewayState,
     project: &str,
@@ -115,6 +115,13 @@ pub(crate) async fn tenant_key_space_id(
         tracing::error!(project, name, %error, "cannot decode TenantStore object");
         Box::new(Status::new(Reason::InternalError, "the tenant's store cannot be read"))
     })?;
+    let key = ObjectKey::new(&kind, project_namespace(project), name);
+    let instance = state.deps.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let instance = instance.and_then(|stored| serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok());
+    if instance.is_some_and(|instance| instance.status.has_state_in_cluster()) {
+        let message = format!("the state of tenant cluster {name:?} is in its host cluster; use `vcluster snapshot`");
+        return Err(Box::new(Status::new(Reason::BadRequest, message)));
+    }
     Ok(store.spec.tenant)
 }
 

@@ -3,11 +3,13 @@
 //! - `ops`: health probes, version and metrics.
 //! - `management`: the mount point of the management API.
 //! - `backup`, `restore`: store backups and tenant restores, for administrators.
+//! - `agent_values`: default values for the agent chart.
 //! - `diagnostics`: the facts for `hanse doctor`.
 //! - `keyring`: rotation of the CA and the encryption key, for administrators.
 //! - `ui`: the web UI.
 //! - `session`, `heartbeat`: browser sessions, and the stream that tells the web UI whether its data is current.
 
+pub(crate) mod agent_values;
 pub(crate) mod backup;
 pub(crate) mod diagnostics;
 pub(crate) mod heartbeat;

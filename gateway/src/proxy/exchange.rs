@@ -248,7 +248,9 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
             match (grant, upstream) {
                 (Some(grant), _) => authorizer.revoked(grant).await,
                 (None, Upstream::Tenant { project, name }) => authorizer.tenant_token_revoked(&project, &name).await,
-                (None, Upstream::Cluster { .. } | Upstream::Logs { .. }) => EndReason::Terminated,
+                (None, Upstream::Cluster { .. } | Upstream::Space { .. } | Upstream::Logs { .. }) => {
+                    EndReason::Terminated
+                }
             }
         };
         tokio::select! {

@@ -11,6 +11,7 @@ mod impersonation;
 mod redirect;
 mod retry;
 pub(crate) mod service_account;
+mod space;
 mod stream;
 mod switch;
 mod upgrade;
@@ -56,6 +57,10 @@ const ASSERTION_TTL: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub(crate) enum Upstream {
     Tenant {
+        project: String,
+        name: String,
+    },
+    Space {
         project: String,
         name: String,
     },
@@ -127,6 +132,7 @@ pub(crate) async fn serve(
 ) -> Result<axum::response::Response, ApiError> {
     let (upstream, path) = match std::mem::replace(&mut caller.route, Route::Unknown) {
         Route::Tenant { project, name, rest } => (Upstream::Tenant { project, name }, rest),
+        Route::Space { project, name, rest } => (Upstream::Space { project, name }, rest),
         Route::Cluster { name, rest } => (Upstream::Cluster { name }, rest),
         _ => return Err(unknown_path().into()),
     };
@@ -171,14 +177,16 @@ pub(crate) async fn forward(
     let mut authorized = authorizer
         .authorize_proxied(identity, &info.verbs(), authz_target(&upstream))
         .await?;
-    let (mut cluster, mut target) = locate(&state, &upstream).await?;
+    let (mut cluster, mut target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity).await?;
     let (identity, headers) = (authorized.grant.identity(), request.headers());
     let (tracked, hold) = wake::check(&state, (&upstream, &cluster), identity, (&info, headers)).await?;
     let mut _resume_permit = None;
     if let Some(hold) = hold {
         (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
         authorized = authorize_again(&state, headers, &info, &upstream).boxed().await?;
-        (cluster, target) = locate(&state, &upstream).boxed().await?;
+        (cluster, target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity)
+            .boxed()
+            .await?;
         tracked
             .iter()
             .for_each(|tracked| tracked.note_activity(state.deps.clock.wall()));
@@ -236,7 +244,8 @@ async fn dispatch(
     admitted: AdmittedRequest,
     request: Request<Body>,
 ) -> Result<Response, Box<Status>> {
-    if admitted.tracked.is_some() && is_write(&admitted.info) {
+    // The objects of a space are not in Hanse's store.
+    if admitted.target != Target::Cluster && admitted.tracked.is_some() && is_write(&admitted.info) {
         partition::check_writable(&state)?;
     }
     let recorder = &state.proxy_recorder;
@@ -364,6 +373,10 @@ fn authz_target(upstream: &Upstream) -> OwnedTarget {
             project: project.clone(),
             name: name.clone(),
         },
+        Upstream::Space { project, name } => OwnedTarget::Space {
+            project: project.clone(),
+            name: name.clone(),
+        },
         Upstream::Cluster { name } => OwnedTarget::Cluster { name: name.clone() },
         Upstream::Logs { project, name } => OwnedTarget::Resource {
             group: VIRTUAL_CLUSTER_INSTANCES.group.to_owned(),
@@ -378,6 +391,7 @@ fn authz_target(upstream: &Upstream) -> OwnedTarget {
 fn path_prefix(upstream: &Upstream) -> Option<String> {
     match upstream {
         Upstream::Tenant { project, name } => Some(format!("/kubernetes/project/{project}/virtualcluster/{name}")),
+        Upstream::Space { project, name } => Some(format!("/kubernetes/project/{project}/space/{name}")),
         Upstream::Cluster { name } => Some(format!("/kubernetes/cluster/{name}")),
         Upstream::Logs { .. } => None,
     }
@@ -386,14 +400,26 @@ fn path_prefix(upstream: &Upstream) -> Option<String> {
 fn describe(upstream: &Upstream) -> String {
     match upstream {
         Upstream::Tenant { project, name } => format!("tenant cluster {name:?} of project {project:?}"),
+        Upstream::Space { project, name } => format!("space {name:?} of project {project:?}"),
         Upstream::Cluster { name } => format!("connected cluster {name:?}"),
         Upstream::Logs { project, name } => format!("the host of tenant cluster {name:?} of project {project:?}"),
     }
 }
 
 /// Returns the connected cluster whose agent reaches the upstream, and the target at that agent.
-async fn locate(state: &GatewayState, upstream: &Upstream) -> Result<(String, Target), Box<Status>> {
+///
+/// For a space, it also confines the request and `identity` to the namespace.
+async fn locate(
+    state: &GatewayState,
+    upstream: &Upstream,
+    info: &RequestInfo,
+    identity: &mut Principal,
+) -> Result<(String, Target), Box<Status>> {
     match upstream {
+        Upstream::Space { project, name } => {
+            let cluster = space::confine(state, (project, name), info, identity).boxed().await?;
+            Ok((cluster, Target::Cluster))
+        }
         Upstream::Cluster { name } => {
             let key = ObjectKey::new(&CLUSTERS, "", name);
             get_local_first(&state.context.backend, &key)

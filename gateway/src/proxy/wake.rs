@@ -7,6 +7,7 @@ use crate::sleep::{SleepState, StreamKind, TrackedRequest, TrackedTenant, WakeRe
 use crate::state::{GatewayState, Seat};
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
+use hanse_api::resources::InstanceKind;
 use hanse_api::sleep::{self, Client, NO_ACTIVITY_HEADER, client_digest};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::errors::registry_error;
@@ -62,7 +63,7 @@ fn track(tenant: Arc<TrackedTenant>, request: &sleep::Request<'_>, key: &str, he
 /// Returns the 503 for a sleeping tenant cluster. It has no `Retry-After`, so that clients show it at once.
 fn reject(state: &GatewayState, tenant: &TrackedTenant, reason: &str, message: &str) -> Box<Status> {
     state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
-    let message = format!("tenant cluster {:?} is asleep: {message}", tenant.key.name);
+    let message = format!("{} {:?} is asleep: {message}", tenant.kind(), tenant.key.name);
     Box::new(Status::new(Reason::ServiceUnavailable, message))
 }
 
@@ -78,10 +79,12 @@ pub(super) async fn check(
     identity: &Identity,
     (info, headers): (&RequestInfo, &HeaderMap),
 ) -> Result<(Option<TrackedRequest>, Option<Hold>), Box<Status>> {
-    let (Upstream::Tenant { project, name } | Upstream::Logs { project, name }) = upstream else {
-        return Ok((None, None));
+    let (kind, project, name) = match upstream {
+        Upstream::Tenant { project, name } | Upstream::Logs { project, name } => (InstanceKind::Tenant, project, name),
+        Upstream::Space { project, name } => (InstanceKind::Space, project, name),
+        Upstream::Cluster { .. } => return Ok((None, None)),
     };
-    let tenant = state.sleep.tenant_on(project, name, host).await;
+    let tenant = state.sleep.tenant_on(kind, project, name, host).await;
     let tenant = tenant.map_err(|error| registry_error(&error))?;
     let current = tenant.state();
     if matches!(upstream, Upstream::Logs { .. }) {
@@ -126,7 +129,7 @@ pub(super) async fn check_token(
     principal: &Principal,
     (info, headers): (&RequestInfo, &HeaderMap),
 ) -> Result<(TrackedRequest, Option<Hold>), Box<Status>> {
-    let tenant = state.sleep.tenant_on(project, name, host).await;
+    let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await;
     let tenant = tenant.map_err(|error| registry_error(&error))?;
     if tenant.state().is_asleep() {
         return Err(reject_passive(state, &tenant, "service account tokens never wake it"));
@@ -213,7 +216,11 @@ impl Hold {
             false => ("not-ready", "waking"),
         };
         state.sleep.metrics.rejected.with_label_values(&[reason]).inc();
-        let message = format!("tenant cluster {name:?} is {activity}; try again: {}", current.message);
+        let message = format!(
+            "{} {name:?} is {activity}; try again: {}",
+            self.tenant.kind(),
+            current.message
+        );
         Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
     }
 }

@@ -12,8 +12,8 @@ pub(crate) use tenant::{SleepState, StreamKind, TrackedRequest, TrackedTenant};
 pub(crate) use wake::WakeRequest;
 
 use crate::deps::GatewayDeps;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
+use hanse_api::resources::InstanceKind;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{
     Histogram, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram, register,
@@ -27,13 +27,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Tracks the tenant clusters that this server has recently received requests for.
+/// Kind, namespace and name of a tenant cluster or a space.
+type InstanceId = (InstanceKind, String, String);
+
+/// Tracks the tenant clusters and spaces that this server has recently received requests for.
 pub(crate) struct SleepTracker {
     objects: Objects,
     clock: SharedClock,
     rng: SharedRng,
-    /// By namespace and name. Only tenant clusters that have a host are added, and unused ones are removed.
-    tenants: Mutex<HashMap<(String, String), Arc<TrackedTenant>>>,
+    /// Only those that have a host are added, and unused ones are removed.
+    tenants: Mutex<HashMap<InstanceId, Arc<TrackedTenant>>>,
     /// Signals that watchers must be recorded without delay.
     urgent: Notify,
     pub(crate) metrics: SleepMetrics,
@@ -95,20 +98,27 @@ impl SleepTracker {
         });
         let supervisor = &deps.supervisor;
         let stop = supervisor.shutdown_token().phase(Phase::Controllers);
-        let watch = Arc::clone(&tracker).watch_tenants(stop.clone());
-        supervisor.spawn(TaskKind::Controller, "sleep state", watch);
+        for kind in [InstanceKind::Tenant, InstanceKind::Space] {
+            let watch = Arc::clone(&tracker).watch_instances(kind, stop.clone());
+            supervisor.spawn(TaskKind::Controller, "sleep state", watch);
+        }
         let record = Arc::clone(&tracker).record_activity(stop);
         supervisor.spawn(TaskKind::Controller, "tenant activity", record);
         tracker
     }
 
     /// Returns a tenant cluster's entry. Only its first request reads the store.
-    pub(crate) async fn tenant(&self, project: &str, name: &str) -> Result<Arc<TrackedTenant>, ObjectError> {
+    pub(crate) async fn tenant(
+        &self,
+        kind: InstanceKind,
+        project: &str,
+        name: &str,
+    ) -> Result<Arc<TrackedTenant>, ObjectError> {
         let tenant = {
             let mut tenants = self.tenants.lock();
-            let entry = tenants.entry((project_namespace(project), name.to_owned()));
-            let tenant = entry.or_insert_with_key(|(namespace, name)| {
-                let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, name);
+            let entry = tenants.entry((kind, project_namespace(project), name.to_owned()));
+            let tenant = entry.or_insert_with_key(|(_, namespace, name)| {
+                let key = ObjectKey::new(kind.instances(), namespace, name);
                 Arc::new(TrackedTenant::new(key))
             });
             tenant.touch(self.clock.mono());
@@ -125,11 +135,12 @@ impl SleepTracker {
     /// it the host, even if the watch has not delivered that yet.
     pub(crate) async fn tenant_on(
         &self,
+        kind: InstanceKind,
         project: &str,
         name: &str,
         host: &str,
     ) -> Result<Arc<TrackedTenant>, ObjectError> {
-        let tenant = self.tenant(project, name).await?;
+        let tenant = self.tenant(kind, project, name).await?;
         if tenant.state().has_left(host) {
             Box::pin(self.reload(&tenant)).await?;
         }

@@ -5,8 +5,7 @@ use super::tenant::TrackedTenant;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hanse_api::Timestamp;
-use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
-use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::sleep::{self, ActivityInfo};
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
@@ -29,9 +28,13 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from
 
 impl SleepTracker {
     /// Keeps the entries current until `stop` is cancelled.
-    pub(super) async fn watch_tenants(self: Arc<Self>, stop: CancellationToken) -> Result<(), BoxError> {
+    pub(super) async fn watch_instances(
+        self: Arc<Self>,
+        kind: InstanceKind,
+        stop: CancellationToken,
+    ) -> Result<(), BoxError> {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
-        while let Some(result) = stop.run_until_cancelled(self.follow_watch(&mut backoff)).await {
+        while let Some(result) = stop.run_until_cancelled(self.follow_watch(kind, &mut backoff)).await {
             if let Err(error) = result {
                 tracing::debug!(%error, "failed to watch tenant clusters for sleep");
             }
@@ -41,8 +44,8 @@ impl SleepTracker {
         Ok(())
     }
 
-    async fn follow_watch(&self, backoff: &mut Backoff) -> Result<(), ObjectError> {
-        let mut changes = self.objects.watch(&VIRTUAL_CLUSTER_INSTANCES, None, 0).await?;
+    async fn follow_watch(&self, kind: InstanceKind, backoff: &mut Backoff) -> Result<(), ObjectError> {
+        let mut changes = self.objects.watch(kind.instances(), None, 0).await?;
         // Changes between two watches were missed.
         for tenant in self.entries() {
             self.reload(&tenant).await?;
@@ -58,7 +61,7 @@ impl SleepTracker {
                 ObjectEvent::Progress { .. } => continue,
                 ObjectEvent::Expired { .. } => break,
             };
-            let key = (object.namespace, object.name);
+            let key = (kind, object.namespace, object.name);
             let tenant = self.tenants.lock().get(&key).cloned();
             if let Some(tenant) = tenant {
                 let value: &[u8] = if exists { &object.value } else { &[] };

@@ -2,7 +2,7 @@
 
 use hanse_api::Timestamp;
 use hanse_api::resources::virtual_cluster_instance::definition;
-use hanse_api::resources::{Phase, VirtualClusterInstance};
+use hanse_api::resources::{InstanceKind, Phase, VirtualClusterInstance};
 use hanse_api::sleep::annotations::DELETE_AFTER;
 use hanse_api::sleep::{self, ActivityFilter, ActivityInfo, MAX_WATCHERS, SleepStatus};
 use hanse_api::status::Status;
@@ -117,7 +117,7 @@ struct Usage {
     resumed: HashMap<String, Arc<Semaphore>>,
 }
 
-/// A tenant cluster that this server has received requests for.
+/// A tenant cluster or a space that this server has received requests for.
 pub(crate) struct TrackedTenant {
     pub(crate) key: ObjectKey,
     state: watch::Sender<Arc<SleepState>>,
@@ -134,6 +134,10 @@ impl TrackedTenant {
             usage: Mutex::default(),
             wake_lock: tokio::sync::Mutex::default(),
         }
+    }
+
+    pub(crate) fn kind(&self) -> InstanceKind {
+        InstanceKind::named(self.key.kind.kind)
     }
 
     pub(crate) fn state(&self) -> Arc<SleepState> {

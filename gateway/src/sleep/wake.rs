@@ -44,8 +44,9 @@ impl SleepTracker {
         let end = tenant.ignored_until(client, now)?;
         let project = project_of_namespace(&tenant.key.namespace).unwrap_or_default();
         let message = format!(
-            "this client had a watch open when it was put to sleep, and cannot wake it until {end}; use `hanse wake \
+            "this client had a watch open when it was put to sleep, and cannot wake it until {end}; use `{} wake \
              {} --project {project}`",
+            tenant.kind().command(),
             tenant.key.name
         );
         Some(("watcher", message))

@@ -79,3 +79,10 @@ async fn agent_stays_revoked_when_its_cluster_is_recreated() {
         "the key must stay revoked for a new cluster of the same name"
     );
 }
+
+#[tokio::test]
+async fn configured_agent_values_are_served() {
+    let fixture = Fixture::start().await;
+    let values = fixture.admin().get("/clusters/agent-values/new").await.ok();
+    assert_eq!(values, json!({ "autoUpgrade": false }));
+}

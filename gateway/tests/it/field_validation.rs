@@ -135,8 +135,8 @@ async fn ignored_fields_produce_a_warning() {
             "spec.template.helmRelease.values[sync.toHost.ingresses.enabled] ",
         ),
         (
-            json!({ "template": { "charts": [{ "name": "a" }] } }),
-            "spec.template.charts ",
+            json!({ "template": { "spaceTemplate": { "objects": "a" } } }),
+            "spec.template.spaceTemplate.objects ",
         ),
         (json!({ "networkPeer": true }), "spec.networkPeer "),
         (

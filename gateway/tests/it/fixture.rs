@@ -261,6 +261,7 @@ impl Fixture {
             backups: Arc::new(NoBackups),
             metrics: Registry::new(),
             supervisor: supervisor.clone(),
+            agent_values: serde_json::Map::from_iter([("autoUpgrade".to_owned(), false.into())]),
             public_names: Arc::new(|_| false),
             keyring: None,
             ca_sha256: "c".repeat(64),

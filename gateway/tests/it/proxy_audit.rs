@@ -3,6 +3,7 @@
 use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain, soon, until};
 use futures::StreamExt as _;
 use hanse_api::kinds::{AUDIT_EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::resources::InstanceKind;
 use hanse_api::secret_sync::SecretSyncRequest;
 use hanse_gateway::{AuditSettings, Gateway, GatewayDeps};
 use hanse_runtime::metrics::Registry;
@@ -168,7 +169,9 @@ async fn secret_is_audited_before_each_delivery_to_an_agent() {
     }
     let request: SecretSyncRequest = serde_json::from_value(json!({ "secrets": ["a", "b"] })).unwrap();
     let tenant = ("p-default".to_owned(), "demo".to_owned());
-    let mut lines = gateway.watch_secrets(CLUSTER, tenant, request, || true).unwrap();
+    let mut lines = gateway
+        .watch_secrets(CLUSTER, InstanceKind::Tenant, tenant, request, || true)
+        .unwrap();
     for (count, name) in [(1, "b"), (2, "a"), (3, "a")] {
         if count == 3 {
             let change = json!({ "spec": { "data": { "k": "Yg==" } } });

@@ -91,6 +91,8 @@ impl Tenant {
     fn new(vci: &VirtualClusterInstance, before: Option<&Self>) -> Self {
         let digest = sha256_hex(definition(vci).to_string().as_bytes());
         let (private_nodes, has_valid_pools) = match before.filter(|before| before.digest == digest) {
+            // The open-source vCluster cannot join nodes, so none may be claimed for it.
+            _ if vci.status.helm.is_some() => (None, true),
             Some(before) => (before.private_nodes.clone(), before.has_valid_pools),
             None => {
                 let config = TenantConfig::of(vci);

@@ -9,7 +9,9 @@ use crate::ledger::{Instance, Ledger, decode_tenant_id, load_quotas, put_account
 use crate::table::Table;
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::kinds::{KindName, QUOTA_ACCOUNTS, QUOTA_GUARDS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    KindName, QUOTA_ACCOUNTS, QUOTA_GUARDS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quota::{Account, Exceeded, Holder, Holding, Limits, check, growth};
 use hanse_api::{Reason, Status};
@@ -25,7 +27,10 @@ const MAX_ATTEMPTS: usize = 64;
 /// Prefix of the name of a project's guard.
 const GUARD_PREFIX: &str = "instances.";
 
-/// The change of one tenant cluster.
+/// The kinds that count against instance quotas.
+const INSTANCE_KINDS: [KindName; 2] = [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES];
+
+/// The change of one tenant cluster or space.
 struct Change<'a> {
     key: &'a ObjectKey,
     /// `None` if it is created.
@@ -75,7 +80,7 @@ pub fn guarded_project(guard: &str) -> Option<&str> {
 /// Returns [`ObjectError::Rejected`] with a 403 status if a quota would be exceeded, or the error of the store.
 pub async fn admit(objects: &Objects, ops: &[Op]) -> Result<Vec<Op>, ObjectError> {
     let mut by_namespace: BTreeMap<&str, Vec<Change<'_>>> = BTreeMap::new();
-    for op in ops.iter().filter(|op| op.key().kind == VIRTUAL_CLUSTER_INSTANCES) {
+    for op in ops.iter().filter(|op| INSTANCE_KINDS.contains(&op.key().kind)) {
         let (key, value, expected) = match op {
             Op::Create { key, value } => (key, value, None),
             Op::Update { key, value, expected } => (key, value, Some(*expected)),
@@ -105,6 +110,7 @@ pub async fn admit(objects: &Objects, ops: &[Op]) -> Result<Vec<Op>, ObjectError
         let (quotas, same_quotas) = load_quotas(objects, namespace).await?;
         extra.push(same_quotas);
         extra.extend(check_instances(objects, namespace, &quotas.instance_limits(), &changes).await?);
+        extra.extend(check_spaces(objects, (namespace, revision), &quotas.compute_limits(), &changes).await?);
         extra.extend(move_accounts(objects, (namespace, revision), &quotas.compute_limits(), &changes).await?);
     }
     Ok(extra)
@@ -122,19 +128,53 @@ async fn check_instances(
     };
     let guard = ObjectKey::new(&QUOTA_GUARDS, "", format!("{GUARD_PREFIX}{project}"));
     let revision = objects.get_local(&guard).await?.map(|stored| stored.revision);
-    let instances = Instance::list(objects, namespace).await?.into_iter();
-    let mut holdings: BTreeMap<String, Holding> = instances.map(|(name, tenant)| (name, tenant.holding)).collect();
+    let mut holdings = BTreeMap::new();
+    for kind in INSTANCE_KINDS {
+        let instances = Instance::list(objects, &kind, namespace).await?.into_iter();
+        holdings.extend(instances.map(|(name, instance)| ((kind, name), instance.holding)));
+    }
     for change in changes {
-        holdings.remove(&change.key.name);
+        let key = (change.key.kind, change.key.name.clone());
+        holdings.remove(&key);
         let before = change.before.clone().unwrap_or_default();
         check(&change.limits(limits), holdings.values(), &before, &change.after)
             .map_err(|exceeded| change.forbidden(&exceeded))?;
-        holdings.insert(change.key.name.clone(), change.after.clone());
+        holdings.insert(key, change.after.clone());
     }
     if planted(Bug::QuotaRace) {
         return Ok(None);
     }
     Ok(Some(upsert(guard, &serde_json::json!({ "spec": {} }), revision)))
+}
+
+/// Checks the compute quota that spaces reserve, and returns the preconditions that no other usage has grown.
+async fn check_spaces(
+    objects: &Objects,
+    (namespace, revision): (&str, i64),
+    limits: &Limits,
+    changes: &[Change<'_>],
+) -> Result<Vec<Op>, ObjectError> {
+    let spaces = Vec::from_iter(changes.iter().filter(|change| change.key.kind == SPACE_INSTANCES));
+    if limits.is_empty() || spaces.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut ledger = Ledger::load(objects, namespace, revision).await?;
+    if let Some(tenant) = ledger.uncounted(&limits.names()).first() {
+        return Err(busy(&format!(
+            "the usage of tenant cluster {tenant} is not counted yet"
+        )));
+    }
+    for change in spaces {
+        ledger.spaces.remove(&change.key.name);
+        let (others, before) = (ledger.others(""), change.before.clone().unwrap_or_default());
+        check(&change.limits(limits), others.iter(), &before, &change.after)
+            .map_err(|exceeded| change.forbidden(&exceeded))?;
+        let (cluster, holding) = (String::new(), change.after.clone());
+        ledger
+            .spaces
+            .insert(change.key.name.clone(), Instance { cluster, holding });
+    }
+    Ok(ledger.guards.to_vec())
 }
 
 /// Charges the compute usage of tenant clusters to their new owners, if it fits their quotas.
@@ -144,7 +184,10 @@ async fn move_accounts(
     limits: &Limits,
     changes: &[Change<'_>],
 ) -> Result<Vec<Op>, ObjectError> {
-    let moves: Vec<&Change<'_>> = changes.iter().filter(|change| change.changes_owner()).collect();
+    let moves: Vec<&Change<'_>> = changes
+        .iter()
+        .filter(|change| change.changes_owner() && change.key.kind == VIRTUAL_CLUSTER_INSTANCES)
+        .collect();
     if moves.is_empty() {
         return Ok(Vec::new());
     }
@@ -256,10 +299,7 @@ async fn commit_in_turn(objects: &Objects, ops: Vec<Op>, hook: Option<&InstanceQ
             Err(ObjectError::PreconditionFailed { index, .. }) if index >= ops.len() => {}
             result => return result,
         }
-        let tenant = ops
-            .iter()
-            .map(Op::key)
-            .find(|key| key.kind == VIRTUAL_CLUSTER_INSTANCES);
+        let tenant = ops.iter().map(Op::key).find(|key| INSTANCE_KINDS.contains(&key.kind));
         if let (Some(hook), Some(tenant), true) = (hook, tenant, turn.is_none()) {
             turn = Some(hook.turns.get(&tenant.namespace).lock_owned().await);
         }

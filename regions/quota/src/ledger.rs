@@ -1,11 +1,11 @@
 //! Reads quotas, tenant clusters and accounts from the local replica of the management group.
 
 use hanse_api::access::{ObjectAccess, Owner};
-use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{KindName, PROJECTS, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quota::{Account, Amounts, Holding, QuotaAccount, Quotas, instance_amounts, parse_compute_limits};
 use hanse_api::resources::virtual_cluster_instance::SleepStatus;
-use hanse_api::resources::{ClusterRef, TemplateRef, TenantStore, VciStatus, VirtualClusterInstance};
+use hanse_api::resources::{ClusterRef, InstanceKind, TemplateRef, TenantStore, VciStatus, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_api::{Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
@@ -80,6 +80,7 @@ pub(crate) async fn load_quotas(objects: &Objects, namespace: &str) -> Result<(Q
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct InstanceFields {
+    kind: String,
     spec: InstanceSpecFields,
     status: InstanceStatusFields,
 }
@@ -97,6 +98,8 @@ struct InstanceSpecFields {
 struct InstanceStatusFields {
     sleep: SleepStatus,
     placement: PlacementFields,
+    #[serde(rename = "reservedQuota")]
+    reserved_quota: Amounts,
 }
 
 #[derive(Default, Deserialize)]
@@ -105,7 +108,7 @@ struct PlacementFields {
     cluster: String,
 }
 
-/// A tenant cluster, as instance quotas see it.
+/// A tenant cluster or a space, as instance quotas see it. The amounts of a space include its reserved compute quota.
 pub(crate) struct Instance {
     pub(crate) cluster: String,
     pub(crate) holding: Holding,
@@ -114,24 +117,34 @@ pub(crate) struct Instance {
 impl Instance {
     /// Decodes a stored tenant cluster. One that cannot be decoded counts as active and without an owner.
     pub(crate) fn decode(value: &[u8]) -> Self {
-        let InstanceFields { spec, status } = serde_json::from_slice(value).unwrap_or_default();
+        let InstanceFields { kind, spec, status } = serde_json::from_slice(value).unwrap_or_default();
+        let (resource, mut amounts) = (InstanceKind::named(&kind).instances().plural, status.reserved_quota);
         let placed = Some(status.placement.cluster).filter(|cluster| !cluster.is_empty());
         let status = VciStatus {
             sleep: status.sleep,
             ..VciStatus::default()
         };
         let template = spec.template_ref.as_ref().map(|reference| reference.name.as_str());
+        amounts.extend(instance_amounts(
+            resource,
+            !status.is_asleep(),
+            template.filter(|name| !name.is_empty()),
+        ));
         let holding = Holding {
             owner: ObjectAccess::from_fields(|field| (field == "owner").then_some(&spec.owner)).owner,
-            amounts: instance_amounts(!status.is_asleep(), template.filter(|name| !name.is_empty())),
+            amounts,
         };
         let cluster = placed.unwrap_or(spec.cluster_ref.cluster);
         Self { cluster, holding }
     }
 
-    /// Returns the tenant clusters in a namespace, by name.
-    pub(crate) async fn list(objects: &Objects, namespace: &str) -> Result<BTreeMap<String, Self>, ObjectError> {
-        let pages = objects.pager(&VIRTUAL_CLUSTER_INSTANCES, Some(namespace));
+    /// Returns the instances of `kind` in a namespace, by name.
+    pub(crate) async fn list(
+        objects: &Objects,
+        kind: &KindName,
+        namespace: &str,
+    ) -> Result<BTreeMap<String, Self>, ObjectError> {
+        let pages = objects.pager(kind, Some(namespace));
         let (mut pages, mut instances) = (pages.local().page_size(INSTANCE_PAGE), BTreeMap::new());
         while let Some(list) = pages.next().await? {
             for stored in list.items {
@@ -183,7 +196,9 @@ pub(crate) struct Ledger {
     /// Accounts and their revisions, by the name of the tenant cluster. `None` if the tenant was not counted yet.
     pub(crate) accounts: BTreeMap<String, Option<(Account, i64)>>,
     /// Preconditions that the ledger has not grown.
-    pub(crate) guards: [Op; 2],
+    pub(crate) guards: [Op; 3],
+    /// The project's spaces, by name.
+    pub(crate) spaces: BTreeMap<String, Instance>,
 }
 
 impl Ledger {
@@ -215,11 +230,17 @@ impl Ledger {
                 .filter(|(_, written)| *written >= store.create_revision);
             accounts.insert(name.to_owned(), account);
         }
+        let spaces = Instance::list(objects, &SPACE_INSTANCES, namespace).await?;
         let guards = [
+            Op::none_modified_since(&SPACE_INSTANCES, namespace, revision),
             Op::none_modified_since(&QUOTA_ACCOUNTS, namespace, revision),
             Op::none_created_since(&TENANT_STORES, namespace, revision),
         ];
-        Ok(Self { accounts, guards })
+        Ok(Self {
+            accounts,
+            guards,
+            spaces,
+        })
     }
 
     /// Returns the tenants for which any of `names` is not counted.
@@ -229,11 +250,12 @@ impl Ledger {
         uncounted.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Returns the usage of all tenants but one.
+    /// Returns the usage of all spaces, and of all tenants but one.
     pub(crate) fn others(&self, name: &str) -> Vec<Holding> {
         let others = self.accounts.iter().filter(|(other, _)| *other != name);
         others
             .filter_map(|(_, account)| Some(account.as_ref()?.0.holding()))
+            .chain(self.spaces.values().map(|space| space.holding.clone()))
             .collect()
     }
 }

@@ -2,7 +2,7 @@
 //! which the authorizer and all controllers watch.
 
 use crate::ledger::{Instance, Ledger, load_quotas};
-use hanse_api::kinds::NODE_CLAIMS;
+use hanse_api::kinds::{NODE_CLAIMS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::quota::{Amounts, QuotaStatus, Quotas, add, node_amounts};
 use hanse_api::resources::NodeClaim;
@@ -25,7 +25,7 @@ pub async fn project_quotas(objects: &Objects, namespace: &str) -> Result<Quotas
 /// Returns an error if a read fails.
 pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -> Result<QuotaStatus, ObjectError> {
     let namespace = project_namespace(project);
-    let mut instances = Instance::list(objects, &namespace).await?;
+    let mut instances = Instance::list(objects, &VIRTUAL_CLUSTER_INSTANCES, &namespace).await?;
     if !quotas.compute_limits().is_empty() {
         for (name, account) in Ledger::load(objects, &namespace, 0).await?.accounts {
             if let (Some(instance), Some((account, _))) = (instances.get_mut(&name), account) {
@@ -33,8 +33,10 @@ pub async fn project_status(objects: &Objects, project: &str, quotas: &Quotas) -
             }
         }
     }
+    let spaces = Instance::list(objects, &SPACE_INSTANCES, &namespace).await?;
     let tenants: Vec<_> = instances
         .into_values()
+        .chain(spaces.into_values())
         .map(|tenant| (tenant.cluster, tenant.holding))
         .collect();
     let mut status = QuotaStatus::new(quotas, &tenants);

@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Prefix of every protobuf value that kube-apiserver stores.
 pub(crate) const MAGIC: &[u8] = b"k8s\0";
+/// Label or annotation that makes a vCluster stop syncing a pod. The host then runs it whatever its status says.
+const NOT_SYNCED: &[u8] = b"vcluster.loft.sh/controlled-by";
 /// Objects that the control plane creates for itself. They are not counted, so that it can start at any usage.
 const SYSTEM_KEYS: [&str; 4] = [
     "/registry/services/specs/default/kubernetes",
@@ -194,7 +196,7 @@ pub(crate) fn usage(resource: CountedResource, key: &[u8], value: &Bytes) -> Res
         }
     }
     if resource == CountedResource::PODS {
-        add_pod(&mut amounts, decode(value)?)?;
+        add_pod(&mut amounts, value)?;
     } else if resource == CountedResource::CLAIMS {
         add_claim(&mut amounts, decode(value)?)?;
     } else if resource == CountedResource::SERVICES {
@@ -249,9 +251,11 @@ impl Side {
     }
 }
 
-fn add_pod(amounts: &mut Amounts, pod: Pod) -> Result<(), Undecodable> {
+fn add_pod(amounts: &mut Amounts, value: &Bytes) -> Result<(), Undecodable> {
+    let pod: Pod = decode(value)?;
     let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
-    if status.phase == "Succeeded" || status.phase == "Failed" {
+    let has_ended = status.phase == "Succeeded" || status.phase == "Failed";
+    if has_ended && !value.windows(NOT_SYNCED.len()).any(|text| text == NOT_SYNCED) {
         amounts.remove(CountedResource::PODS.name);
         return Ok(());
     }

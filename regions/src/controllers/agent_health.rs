@@ -117,6 +117,9 @@ impl Reconciler for AgentHealth {
             | Change::Intent(_)
             | Change::Lease(_)
             | Change::Role(_)
+            | Change::Space { .. }
+            | Change::SpaceTemplate(_)
+            | Change::App(_)
             | Change::Observation(_) => Vec::new(),
         }
     }
@@ -308,6 +311,8 @@ fn plan_cluster(cache: &ManagementCache, cluster: &CachedObject<Cluster>, now: T
     if let Some(observation) = cache.observations.get_by_name(name) {
         let reported = &observation.object.spec;
         status.agent_version.clone_from(&reported.version);
+        status.runtime = reported.runtime;
+        status.default_chart_version.clone_from(&reported.default_chart_version);
         status.kubernetes_versions.clone_from(&reported.kubernetes_versions);
         status
             .default_kubernetes_version

@@ -38,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cache::{Change, ManagementCache};
 use crate::controllers::key_rotation::{key_version, set_key_version, total_key_version};
 use crate::template_conditions::awaits_template;
+use crate::tenant_helm;
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -78,6 +79,10 @@ impl Reconciler for IntentCompiler {
     fn affected_keys(&self, cache: &ManagementCache, change: &Change) -> Vec<String> {
         let clusters = match change {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
+            Change::App(change) => change.clusters(),
+            Change::Space { cluster, .. } => Vec::from_iter((!cluster.is_empty()).then(|| cluster.clone())),
+            // The quotas of a space depend on those of its project.
+            Change::Project(project) => cache.spaces.hosts_of_project(project),
             Change::Store(_, clusters) => clusters.clone(),
             Change::Tenant(object_ref) => cache
                 .stores
@@ -87,7 +92,7 @@ impl Reconciler for IntentCompiler {
                 .collect(),
             Change::Region(_) | Change::Role(_) => return self.keys(cache),
             Change::Lease(lease) if lease == self.scope.lease_name() => return self.keys(cache),
-            Change::Project(_)
+            Change::SpaceTemplate(_)
             | Change::Server(_)
             | Change::Lease(_)
             | Change::Observation(_)
@@ -208,11 +213,19 @@ impl Reconciler for IntentCompiler {
 
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
 fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
-    let mut tenants: Vec<TenantIntent> = cache
-        .active_on(cluster)
+    // A sleeping release stays in the intent.
+    let has_releases = tenant_helm::is_helm_host(cache, cluster) || before.iter().any(|old| old.helm.is_some());
+    let hosted: Vec<_> = match has_releases {
+        true => cache.hosted_by(cluster).collect(),
+        false => cache.active_on(cluster).collect(),
+    };
+    let mut tenants: Vec<TenantIntent> = hosted
+        .into_iter()
         .filter_map(|(object_ref, store)| {
             let tenant = cache.tenants.get(object_ref)?;
-            should_run(&tenant.object, &store.object)
+            // The cache may show the `TenantStore` before the status that names the release.
+            let is_stale = has_releases && tenant.object.status.placement.cluster.is_empty();
+            (!is_stale && should_run(&tenant.object, &store.object))
                 .then(|| tenant_intent(cache, object_ref, &tenant.object, &store.object))
         })
         .collect();
@@ -230,6 +243,7 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
     let (mut tenants, starting): (Vec<_>, Vec<_>) = tenants.into_iter().partition(is_running);
     let free = cache.capacity_of(cluster).saturating_sub(tenants.len());
     tenants.extend(starting.into_iter().take(free));
+    tenant_helm::limit_size(&mut tenants, before);
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants
 }
@@ -288,7 +302,7 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
 }
 
 fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
-    !tenant.status.is_asleep()
+    (!tenant.status.is_asleep() || tenant.status.helm.is_some())
         && tenant.metadata.deletion_timestamp.is_none()
         && tenant.metadata.uid == store.spec.tenant
         && !awaits_template(tenant)
@@ -302,6 +316,12 @@ pub(crate) fn tenant_intent(
     tenant: &VirtualClusterInstance,
     store: &TenantStore,
 ) -> TenantIntent {
+    if let Some(intent) = crate::external_tenants::intent(object_ref, tenant, store) {
+        return intent;
+    }
+    if let Some(intent) = tenant_helm::intent(cache, object_ref, tenant, store) {
+        return intent;
+    }
     let config = cache.config(object_ref);
     let intent = TenantIntent {
         private_nodes: config.private_nodes.is_some(),
@@ -337,6 +357,8 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
     let upgrade = stored.and_then(|stored| stored.object.status.agent_upgrade.as_ref());
     IntentSpec {
         epoch: before.epoch,
+        apps: cache.apps.tasks(cluster),
+        spaces: cache.spaces.intents(&cache.projects, cluster),
         roles: role_definitions(cache, (&tenants, &cluster_roles), &before.roles),
         tenants,
         cluster_roles,

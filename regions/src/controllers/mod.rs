@@ -2,6 +2,7 @@
 
 pub mod agent_health;
 pub mod agent_upgrades;
+pub mod apps;
 pub mod auto_deletion;
 pub mod expiry;
 pub mod failover;
@@ -12,6 +13,7 @@ pub mod placement;
 pub mod retention;
 pub mod rollouts;
 pub mod sleep;
+pub mod spaces;
 pub mod templates;
 pub mod tenant_lifecycle;
 

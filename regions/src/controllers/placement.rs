@@ -18,6 +18,8 @@
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::external::{ExternalRelease, is_external};
+use hanse_api::intent::BackingStore;
 use hanse_api::kinds::{ANNOTATION_REQUESTED_REGION, CLUSTERS, FINALIZER_TENANT, PROJECTS, TENANT_STORES};
 use hanse_api::limits::CLUSTER_TENANTS;
 use hanse_api::meta::{Object, ObjectMeta};
@@ -31,6 +33,7 @@ use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition, RECONCILED, SCHEDULED};
 use crate::controllers::agent_health::AGENT_REVOKED;
 use crate::controllers::key_rotation::{read_key_version, set_key_version};
+use crate::external_tenants;
 use crate::tenant_events::update_tenant;
 use crate::tenant_pki;
 use crate::tenant_placement;
@@ -91,6 +94,7 @@ impl Reconciler for Placement {
             {
                 vec![object_ref.clone()]
             }
+            Change::Observation(cluster) if external_tenants::has_registrations(cache, cluster) => self.keys(cache),
             // A deleted tenant frees capacity.
             Change::Store(object_ref, _) if cache.stores.get(object_ref).is_none() => self.keys(cache),
             Change::Tenant(_)
@@ -98,6 +102,9 @@ impl Reconciler for Placement {
             | Change::Server(_)
             | Change::Lease(_)
             | Change::Role(_)
+            | Change::Space { .. }
+            | Change::SpaceTemplate(_)
+            | Change::App(_)
             | Change::Observation(_)
             | Change::Template { .. }
             | Change::SessionState(_) => Vec::new(),
@@ -193,6 +200,9 @@ struct Unschedulable {
 struct ChosenHost<'a> {
     project: &'a CachedObject<Project>,
     cluster: &'a CachedObject<Cluster>,
+    backing_store: BackingStore,
+    /// The vCluster, if the tenant cluster is external.
+    external: Option<&'a ExternalRelease>,
 }
 
 fn find_host<'a>(
@@ -215,6 +225,9 @@ fn find_host<'a>(
             "project {name:?} does not exist; placement continues once it is created"
         ))
     })?;
+    if is_external(tenant) {
+        return find_external_host(cache, project, tenant);
+    }
     let request = PlacementRequest {
         cluster: Some(tenant.spec.cluster_ref.cluster.clone()).filter(|c| !c.is_empty()),
         region: tenant
@@ -243,7 +256,27 @@ fn find_host<'a>(
         message: format!("cluster {} no longer exists", chosen.cluster),
     };
     let cluster = cache.clusters.get_by_name(&chosen.cluster).ok_or_else(vanished)?;
-    Ok(ChosenHost { project, cluster })
+    Ok(ChosenHost {
+        project,
+        cluster,
+        backing_store: rules.backing_store.unwrap_or_default(),
+        external: None,
+    })
+}
+
+fn find_external_host<'a>(
+    cache: &'a ManagementCache,
+    project: &'a CachedObject<Project>,
+    tenant: &VirtualClusterInstance,
+) -> Result<ChosenHost<'a>, Unschedulable> {
+    let found = external_tenants::locate(cache, &project.object, tenant);
+    let (cluster, release) = found.map_err(|(reason, message)| Unschedulable { reason, message })?;
+    Ok(ChosenHost {
+        project,
+        cluster,
+        backing_store: BackingStore::Cluster,
+        external: Some(release),
+    })
 }
 
 /// Returns the reason and the remedy for an `error` from [`choose`].
@@ -283,6 +316,10 @@ fn plan_assignment(
     let cluster = &choice.cluster.object.metadata.name;
     let mut hosted = tenant.object.as_ref().clone();
     let before = hosted.spec.cluster_ref.clone();
+    match choice.external {
+        Some(release) => external_tenants::bind(&mut hosted, release),
+        None => crate::tenant_helm::assign(cache, &mut hosted, &choice.cluster.object, choice.backing_store),
+    }
     let host = &mut hosted.spec.cluster_ref;
     host.cluster.clone_from(cluster);
     if host.namespace.is_empty() {

@@ -21,6 +21,7 @@ mod deletion;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
+use hanse_api::external::is_external;
 use hanse_api::intent::TenantState;
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::limits::CLUSTER_TENANTS;
@@ -38,6 +39,7 @@ use crate::controllers::intents::tenant_intent;
 use crate::template_conditions::start_blocker;
 use crate::tenant_conditions::{HostState, deployed, isolated, online, ready};
 use crate::tenant_events::update_tenant;
+use crate::tenant_helm;
 use crate::tenant_sleep;
 use crate::upgrades;
 
@@ -91,9 +93,14 @@ impl Reconciler for TenantLifecycle {
                 .collect(),
             Change::Region(_) => return self.keys(cache),
             Change::Template { .. } | Change::Policy(_) => Vec::new(),
-            Change::Project(_) | Change::Server(_) | Change::Lease(_) | Change::Role(_) | Change::SessionState(_) => {
-                Vec::new()
-            }
+            Change::Project(_)
+            | Change::Server(_)
+            | Change::Lease(_)
+            | Change::Role(_)
+            | Change::Space { .. }
+            | Change::SpaceTemplate(_)
+            | Change::App(_)
+            | Change::SessionState(_) => Vec::new(),
         };
         object_refs.retain(|object_ref| cache.scope_of_tenant(object_ref) == self.scope);
         object_refs
@@ -307,11 +314,11 @@ fn compute_status(
         tenant,
         report,
     ));
-    match limits_condition(&tenant.metadata, spec.limits) {
+    match limits_condition(&tenant.metadata, spec.limits).filter(|_| !is_external(tenant)) {
         Some(condition) => observed.push(condition),
         None => conditions::clear(&mut tenant.status.conditions, STORE_LIMITED),
     }
-    match report {
+    match report.filter(|_| tenant.status.helm.is_none() && !is_external(tenant)) {
         Some(report) => observed.push(isolated(&host, report)),
         None => conditions::clear(&mut tenant.status.conditions, ISOLATED),
     }
@@ -320,7 +327,12 @@ fn compute_status(
         tenant.status.kubernetes_version.clone_from(version);
     }
     tenant_sleep::explain(&host, tenant, &mut observed);
-    match upgrades::observe(cache, object_ref, (&mut *tenant, &store.object), report) {
+    let applied = match tenant.status.helm {
+        Some(_) => tenant_helm::observe(cache, object_ref, (&mut *tenant, &store.object), report),
+        None if is_external(tenant) => None,
+        None => upgrades::observe(cache, object_ref, (&mut *tenant, &store.object), report),
+    };
+    match applied {
         Some(condition) => observed.push(condition),
         None => conditions::clear(&mut tenant.status.conditions, upgrades::CONFIGURATION_APPLIED),
     }
@@ -345,7 +357,9 @@ fn synced_condition(
         let message = format!("{}: {}; the default is used", error.field, error.message);
         return ObservedCondition::no(SYNCED, "InvalidAnnotation", message);
     }
-    if let Some(blocker) = start_blocker(tenant) {
+    if let Some(blocker) =
+        start_blocker(tenant).or_else(|| tenant_helm::install_blocker(cache, object_ref, tenant, store))
+    {
         return blocker;
     }
     let desired = tenant_intent(cache, object_ref, tenant, store);

@@ -1,7 +1,7 @@
 //! HTTPS client for everything that Hanse requests from outside the tunnel: the CLI's API calls, identity providers and
 //! audit webhooks. It is a thin layer over `reqwest`.
 //!
-//! The client speaks HTTP/1.1 over TLS only, and pools its connections. It never follows a redirect, and never repeats
+//! The client speaks HTTP/1.1 over TLS, and pools its connections. It never follows a redirect, and never repeats
 //! a request that may have been sent: [`FailureStage`] tells the caller whether a retry is safe. Errors contain neither
 //! the URL nor the body, which may hold secrets.
 //!
@@ -14,7 +14,7 @@ mod tests;
 mod tls;
 
 pub use error::{ConfigError, FailureStage, TransportError};
-pub use reqwest::Body;
+pub use reqwest::{Body, Url};
 pub use tls::{Trust, tls_config};
 
 use crate::clock::{SharedClock, timeout};
@@ -23,6 +23,7 @@ use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 use proxy::ProxySettings;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Time after which an idle connection is no longer reused. It is below the 5 s after which some common servers close
@@ -56,6 +57,25 @@ impl Client {
         Self::with_proxy(trust, connect_timeout, &proxy, clock)
     }
 
+    /// Creates a client for downloads from `host`, which also accepts `http` URLs. Unless `addresses` is empty, it
+    /// connects to them and does not look `host` up. A proxy still does its own lookup.
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`Client::new`].
+    pub fn for_download(
+        trust: &Trust,
+        connect_timeout: Duration,
+        (host, addresses): (&str, &[SocketAddr]),
+        clock: SharedClock,
+    ) -> Result<Self, ConfigError> {
+        let mut client = Self::new(trust, connect_timeout, clock)?;
+        client.settings.allows_http = true;
+        client.settings.pinned = (!addresses.is_empty()).then(|| (host.to_owned(), addresses.to_vec()));
+        client.pool = Mutex::new(client.settings.new_pool()?);
+        Ok(client)
+    }
+
     fn with_proxy(
         trust: &Trust,
         connect_timeout: Duration,
@@ -66,6 +86,8 @@ impl Client {
             tls: tls_config(trust)?,
             proxy: proxy.to_proxy()?,
             connect_timeout,
+            allows_http: false,
+            pinned: None,
         };
         let pool = Mutex::new(settings.new_pool()?);
         Ok(Self { settings, pool, clock })
@@ -91,7 +113,7 @@ impl Client {
     ///
     /// Fails if the request is invalid or gets no response. An error status is not an error.
     pub async fn send(&self, request: Request<impl Into<Body>>) -> Result<StreamingResponse, TransportError> {
-        let request = convert_request(request)?;
+        let request = convert_request(request, self.settings.allows_http)?;
         let pool = self.pool.lock().clone();
         let response = pool.execute(request).await.map_err(TransportError::from_reqwest)?;
         if response.status().is_server_error() || response.status() == StatusCode::TOO_MANY_REQUESTS {
@@ -151,6 +173,9 @@ struct Settings {
     tls: rustls::ClientConfig,
     proxy: Option<reqwest::Proxy>,
     connect_timeout: Duration,
+    allows_http: bool,
+    /// A host name, and the addresses that replace its lookup.
+    pinned: Option<(String, Vec<SocketAddr>)>,
 }
 
 impl Settings {
@@ -168,14 +193,18 @@ impl Settings {
             Some(proxy) => builder.proxy(proxy.clone()),
             None => builder.no_proxy(),
         };
+        let builder = match &self.pinned {
+            Some((host, addresses)) => builder.resolve_to_addrs(host, addresses),
+            None => builder,
+        };
         builder.build().map_err(|error| ConfigError::Tls(error.to_string()))
     }
 }
 
-fn convert_request(request: Request<impl Into<Body>>) -> Result<reqwest::Request, TransportError> {
+fn convert_request(request: Request<impl Into<Body>>, allows_http: bool) -> Result<reqwest::Request, TransportError> {
     let invalid = |reason: &str| TransportError::new(FailureStage::Resolve, reason);
     let uri = request.uri().clone();
-    if uri.scheme_str() != Some("https") {
+    if uri.scheme_str() != Some("https") && !(allows_http && uri.scheme_str() == Some("http")) {
         return Err(invalid("the URL scheme is not https"));
     }
     let request = reqwest::Request::try_from(request).map_err(|_| invalid("the URL is invalid"))?;

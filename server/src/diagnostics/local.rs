@@ -57,7 +57,10 @@ pub async fn collect(path: &Path, clock: &SharedClock) -> InstallationFacts {
         // The error may quote the file, which must not reach a support bundle.
         facts.problems.push(Problem {
             check: Check::Configuration,
-            message: format!("{} is unreadable, or is not a valid server configuration", path.display()),
+            message: format!(
+                "{} is unreadable, or is not a valid server configuration",
+                path.display()
+            ),
             remedy: format!("Run `hanse config check {}` to see why.", path.display()),
         });
         return facts;

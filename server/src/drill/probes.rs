@@ -52,7 +52,10 @@ impl Tenant {
 pub(super) fn select_tenants(drills: &Drills, clusters: &[String]) -> Vec<Tenant> {
     drills.cache.read(|cache| {
         let ready = |object_ref: &ObjectRef| {
-            let (vci, store) = cache.placed(object_ref)?;
+            // An external tenant cluster never fails over.
+            let (vci, store) = cache
+                .placed(object_ref)
+                .filter(|(vci, _)| !hanse_api::external::is_external(&vci.object))?;
             (vci.object.status.phase == Phase::Ready && !vci.object.status.is_asleep()).then(|| Tenant {
                 object_ref: object_ref.clone(),
                 id: store.spec.tenant.clone(),

@@ -26,6 +26,8 @@ export interface Resource<T extends KubeObject = KubeObject> {
 }
 
 export type Tenant = ObjectOf<'sh.loft.management.v1.VirtualClusterInstance'>;
+/** A space has a subset of a tenant cluster's fields, so the two share the code for status, sleep and sharing. */
+export type Space = ObjectOf<'sh.loft.management.v1.SpaceInstance'>;
 export type Template = ObjectOf<'sh.loft.management.v1.VirtualClusterTemplate'>;
 export type Project = ObjectOf<'sh.loft.management.v1.Project'>;
 export type ProjectSecret = ObjectOf<'sh.loft.management.v1.ProjectSecret'>;
@@ -50,6 +52,7 @@ const LOFT = 'management.loft.sh/v1';
 const HANSE = 'hanse.dev/v1';
 
 export const TENANTS = resource<Tenant>(LOFT, 'VirtualClusterInstance', 'virtualclusterinstances');
+export const SPACES = resource<Space>(LOFT, 'SpaceInstance', 'spaceinstances');
 export const TEMPLATES = resource<Template>(LOFT, 'VirtualClusterTemplate', 'virtualclustertemplates');
 export const PROJECTS = resource<Project>(LOFT, 'Project', 'projects');
 export const PROJECT_SECRETS = resource<ProjectSecret>(LOFT, 'ProjectSecret', 'projectsecrets');
@@ -75,6 +78,11 @@ function segment(value: string): string {
 /** Returns the path of a tenant cluster's Kubernetes API. */
 export function tenantApi(project: string, name: string): string {
   return `/kubernetes/project/${segment(project)}/virtualcluster/${segment(name)}`;
+}
+
+/** Returns the path of a space's Kubernetes API. */
+export function spaceApi(project: string, name: string): string {
+  return `/kubernetes/project/${segment(project)}/space/${segment(name)}`;
 }
 
 /** Returns the same kind inside a tenant cluster. */

@@ -10,13 +10,14 @@ import {
   Plus,
   Search,
   Server,
+  SquareDashed,
   SunMoon,
   User,
   type LucideIcon,
 } from 'lucide-react';
 import { useEffect, useMemo, useRef, useState } from 'react';
 import { useList } from '@/api/live';
-import { CLUSTERS, PROJECTS, TEMPLATES, TENANTS, USERS, type KubeObject } from '@/api/resources';
+import { CLUSTERS, PROJECTS, SPACES, TEMPLATES, TENANTS, USERS, type KubeObject } from '@/api/resources';
 import { openDialog } from '@/components/dialogHost';
 import { isPlainKeyPress } from '@/lib/keyboard';
 import { useGo } from '@/lib/navigation';
@@ -52,6 +53,7 @@ function search(entries: Entry[], query: string): Entry[] {
 /** Returns an entry for each object that the user can see. They are requested only while the palette is open. */
 function useObjectEntries(enabled: boolean): Entry[] {
   const tenants = useList(TENANTS, { enabled }).items;
+  const spaces = useList(SPACES, { enabled }).items;
   const projects = useList(PROJECTS, { enabled }).items;
   const templates = useList(TEMPLATES, { enabled }).items;
   const clusters = useList(CLUSTERS, { enabled }).items;
@@ -67,11 +69,17 @@ function useObjectEntries(enabled: boolean): Entry[] {
         icon: Boxes,
         run: paths.tenant(projectOf(tenant), tenant.metadata.name),
       })),
+      ...spaces.map((space) => ({
+        label: space.metadata.name,
+        detail: `Space in ${projectOf(space)} · ${tenantState(space)}`,
+        icon: SquareDashed,
+        run: paths.space(projectOf(space), space.metadata.name),
+      })),
       ...named(templates, 'Template', LayoutTemplate, paths.template),
       ...named(clusters, 'Connected cluster', Server, paths.cluster),
       ...named(users, 'User', User, paths.user),
     ];
-  }, [tenants, projects, templates, clusters, users]);
+  }, [tenants, spaces, projects, templates, clusters, users]);
 }
 
 /** The command palette, and the keyboard shortcuts that work on every page. */

@@ -9,10 +9,12 @@ import {
   LayoutTemplate,
   LifeBuoy,
   LogIn,
+  Package,
   ScrollText,
   Server,
   ShieldCheck,
   ShieldQuestionMark,
+  SquareDashed,
   User,
   Users,
   type LucideIcon,
@@ -29,6 +31,11 @@ export const ROUTES: Record<string, Load> = {
   '/tenants': () => import('@/pages/tenants/TenantsPage'),
   '/tenants/new': () => import('@/pages/create-tenant/CreateTenantPage'),
   '/tenants/$project/$name/{-$tab}': () => import('@/pages/tenant/TenantPage'),
+
+  '/spaces': () => import('@/pages/spaces/SpacesPage'),
+  '/spaces/$project/$name/{-$tab}': () => import('@/pages/spaces/SpacePage'),
+  '/apps/{-$tab}': () => import('@/pages/apps/AppsPage'),
+  '/apps/$project/$name/{-$tab}': () => import('@/pages/apps/AppInstancePage'),
 
   '/projects': () => import('@/pages/projects/ProjectsPage'),
   '/projects/$name/{-$tab}': () => import('@/pages/projects/ProjectPage'),
@@ -81,6 +88,8 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
     items: [
       { label: 'Overview', to: '/', icon: LayoutDashboard, key: 'o' },
       { label: 'Tenant clusters', to: '/tenants', icon: Boxes, key: 't' },
+      { label: 'Spaces', to: '/spaces', icon: SquareDashed, key: 's' },
+      { label: 'Apps', to: '/apps', icon: Package },
       { label: 'Projects', to: '/projects', icon: FolderKanban, key: 'p' },
       { label: 'Templates', to: '/templates', icon: LayoutTemplate, key: 'm' },
     ],

@@ -13,6 +13,8 @@ export function withSearch(base: string, search: Record<string, string | undefin
 export const paths = {
   tenant: (project: string, name: string, tab?: string) => path('tenants', project, name, tab),
   newTenant: (search: { project?: string; template?: string } = {}) => withSearch('/tenants/new', search),
+  space: (project: string, name: string, tab?: string) => path('spaces', project, name, tab),
+  appInstance: (project: string, name: string, tab?: string) => path('apps', project, name, tab),
   project: (name: string, tab?: string) => path('projects', name, tab),
   template: (name: string, tab?: string) => path('templates', name, tab),
   cluster: (name: string, tab?: string) => path('clusters', name, tab),

@@ -26,6 +26,23 @@ export function hostOf({ spec, status }: Tenant): string | undefined {
   return status?.placement?.cluster || spec?.clusterRef?.cluster;
 }
 
+/** Returns true for a vCluster that was installed by other means. Hanse gives access to it, but does not manage it. */
+export function isExternal({ spec, status }: Tenant): boolean {
+  // Earlier servers ignored the flag, and a tenant cluster to which they gave a control plane keeps it.
+  return spec?.external === true && (!status?.placement?.cluster || Boolean(status.serviceUID));
+}
+
+/** Returns what runs the control plane, or undefined until the tenant cluster has a host. */
+export function runtimeOf(tenant: Tenant): 'process' | 'helm' | 'external' | undefined {
+  if (isExternal(tenant)) return 'external';
+  return tenant.status?.runtime ?? (tenant.status?.placement?.cluster ? 'process' : undefined);
+}
+
+/** Returns true if the pods run on the nodes of the connected cluster, and not on private or simulated nodes. */
+export function usesHostNodes(tenant: Tenant): boolean {
+  return (runtimeOf(tenant) ?? 'process') !== 'process';
+}
+
 export function findCondition(tenant: Tenant, type: string) {
   return tenant.status?.conditions?.find((condition) => condition.type === type);
 }

@@ -1,6 +1,6 @@
 //! Writes the container image as an archive in the OCI image layout, without a container daemon.
 //!
-//! Its one layer has the binary, and this machine's libraries, CA certificates and time zones. It has no shell.
+//! Its one layer has the binary, helm, and this machine's libraries, CA certificates and time zones. It has no shell.
 
 use std::fs;
 use std::path::Path;
@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 use super::archive::{sha256, stdout, tar};
 
 const PROGRAM: &str = "/usr/local/bin/hanse";
+/// The agent installs vClusters and apps with it. It is statically linked.
+const HELM: &str = "/usr/local/bin/helm";
 /// Locations of the system trust store: on Debian and in the image, and on Fedora.
 const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 /// Sleep schedules name time zones.
@@ -23,14 +25,14 @@ const FILES: [(&str, &str); 3] = [
 ];
 
 /// Writes the image `localhost/hanse:VERSION` to `archive`. `scratch` is a directory for intermediate files.
-pub(super) fn write(binary: &Path, version: &str, scratch: &Path, archive: &Path) -> Result<()> {
+pub(super) fn write(binary: &Path, helm: &Path, version: &str, scratch: &Path, archive: &Path) -> Result<()> {
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => bail!("cannot build an image on {other}"),
     };
     let (root, layout, blob) = (scratch.join("root"), scratch.join("layout"), scratch.join("blob"));
-    fill_root(binary, &root)?;
+    fill_root(binary, helm, &root)?;
     fs::create_dir_all(layout.join("blobs/sha256"))?;
     let add_json = |kind: &str, content: Value| {
         fs::write(&blob, content.to_string())?;
@@ -75,7 +77,7 @@ fn add_blob(layout: &Path, kind: &str, file: &Path) -> Result<Value> {
     Ok(json!({ "mediaType": media_type, "digest": format!("sha256:{digest}"), "size": size }))
 }
 
-fn fill_root(binary: &Path, root: &Path) -> Result<()> {
+fn fill_root(binary: &Path, helm: &Path, root: &Path) -> Result<()> {
     let target = |path: &str| {
         let path = root.join(path.trim_start_matches('/'));
         fs::create_dir_all(path.parent().unwrap_or(root)).map(|()| path)
@@ -89,6 +91,7 @@ fn fill_root(binary: &Path, root: &Path) -> Result<()> {
     for library in libraries(&stdout(Command::new("ldd").arg(binary).env_remove("LD_LIBRARY_PATH"))?)? {
         fs::copy(library, target(library)?).with_context(|| format!("copy {library}"))?;
     }
+    fs::copy(helm, target(HELM)?).context("copy helm")?;
     let bundle = CA_BUNDLES.into_iter().find(|file| Path::new(file).is_file());
     fs::copy(
         bundle.context("install the package ca-certificates")?,

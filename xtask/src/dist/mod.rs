@@ -60,7 +60,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
     };
     let dist = target.join("dist");
-    for file in package(&binary, &dist)? {
+    for file in package(&binary, &tools::programs::helm()?, &dist)? {
         println!("{}", dist.join(file).display());
     }
     Ok(())
@@ -69,11 +69,22 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 /// Packages the unoptimized binary into the directory `dist` next to it, where the end-to-end tests look.
 pub(crate) fn package_dev() -> Result<()> {
     let binary = cargo::build_binary("hanse", Profile::Dev)?;
-    package(&binary, &binary.with_file_name("dist")).map(drop)
+    package(&binary, &tools::programs::helm()?, &binary.with_file_name("dist")).map(drop)
+}
+
+/// Writes only the image of `binary`, as `localhost/hanse:VERSION`.
+pub(crate) fn write_image(binary: &Path, archive: &Path) -> Result<()> {
+    let (helm, scratch) = (tools::programs::helm()?, archive.with_extension("part"));
+    let step = Step::start("Hanse image", "writing");
+    tools::cache::remove_dir(&scratch)?;
+    image::write(binary, &helm, VERSION, &scratch, archive).context("write the image")?;
+    tools::cache::remove_dir(&scratch)?;
+    step.finish("written");
+    Ok(())
 }
 
 /// Replaces `dist` with the binary, the image, the charts, the systemd units and their checksums. Returns their names.
-fn package(binary: &Path, dist: &Path) -> Result<Vec<String>> {
+fn package(binary: &Path, helm: &Path, dist: &Path) -> Result<Vec<String>> {
     let step = Step::start("packages", "writing the image and the charts");
     let (out, deploy) = (dist.with_extension("part"), cargo::root().join("deploy"));
     let scratch = out.join("scratch");
@@ -81,7 +92,7 @@ fn package(binary: &Path, dist: &Path) -> Result<Vec<String>> {
     fs::create_dir_all(&scratch).with_context(|| format!("create {}", scratch.display()))?;
     fs::copy(binary, out.join("hanse")).with_context(|| format!("copy {}", binary.display()))?;
     let image = format!("hanse-{VERSION}.oci.tar");
-    image::write(&out.join("hanse"), VERSION, &scratch, &out.join(&image)).context("write the image")?;
+    image::write(&out.join("hanse"), helm, VERSION, &scratch, &out.join(&image)).context("write the image")?;
     tools::cache::remove_dir(&scratch)?;
     let mut files = vec!["hanse".to_owned(), image];
     for chart in CHARTS {
@@ -183,7 +194,8 @@ mod tests {
     fn packages_are_reproducible() {
         let dist = std::env::temp_dir().join(format!("hanse-dist-{}", std::process::id()));
         let checksums = || {
-            package(Path::new("/usr/bin/true"), &dist).unwrap();
+            let program = Path::new("/usr/bin/true");
+            package(program, program, &dist).unwrap();
             fs::read_to_string(dist.join("SHA256SUMS")).unwrap()
         };
         let first = checksums();

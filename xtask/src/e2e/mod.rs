@@ -3,12 +3,15 @@
 //! A Rust test belongs to a suite if it is in a module named `e2e_<suite>`. `cargo xtask test` compiles such tests but
 //! does not run them.
 
+use std::path::Path;
+
 use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::{chaos, test, tools, web};
 
 mod etcd;
+mod vcluster;
 
 /// Selection of end-to-end tests.
 #[derive(clap::Args)]
@@ -21,7 +24,7 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Suite {
-    /// The unmodified vcluster CLI against an installation
+    /// vClusters, spaces and apps on real Kubernetes clusters, and the unmodified vcluster CLI. Needs root
     Vcluster,
     /// etcd's own end-to-end tests against `hanse store`
     Etcd,
@@ -41,7 +44,10 @@ enum Suite {
 
 /// Runs the selected suites in order, and stops at the first that fails.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if matches!(options.suite, Some(Suite::Chaos | Suite::Checkers | Suite::Install)) {
+    if matches!(
+        options.suite,
+        None | Some(Suite::Vcluster | Suite::Chaos | Suite::Checkers | Suite::Install)
+    ) {
         chaos::require_root()?;
     }
     tools::ensure_build_dependencies()?;
@@ -55,8 +61,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     {
         match suite {
             Suite::Vcluster => {
-                tools::programs::vcluster()?;
-                run_module("e2e_vcluster", name)?;
+                vcluster::with_installation(|home| {
+                    run_module_with("e2e_vcluster", name, &[(vcluster::HOME_VARIABLE, home)])
+                })?;
             }
             Suite::Operations => run_module("e2e_operations", name)?,
             Suite::Etcd => etcd::run(name)?,
@@ -87,9 +94,13 @@ fn run_chaos_module(module: &str, name: Option<&str>) -> Result<()> {
 }
 
 fn run_module(module: &str, name: Option<&str>) -> Result<()> {
+    run_module_with(module, name, &[])
+}
+
+fn run_module_with(module: &str, name: Option<&str>, env: &[(&str, &Path)]) -> Result<()> {
     let filter = format!("--filterset=test(/(^|::){module}::/)");
     let args = ["--workspace", "--ignore-default-filter", &filter]
         .into_iter()
         .chain(name);
-    test::nextest(&Vec::from_iter(args.map(str::to_owned)))
+    test::nextest(&Vec::from_iter(args.map(str::to_owned)), env)
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -10,10 +11,12 @@ use super::{cache, kubernetes, programs};
 use crate::cargo;
 
 const INSTALLER: &str = "deploy/examples/nodes/local/install.sh";
+/// Functions that the scripts which build images share.
+const LIBRARY: &str = "deploy/examples/nodes/local/oci.sh";
 const FILES: [&str; 3] = ["bin/kubelet", "bin/containerd", "images/kube-proxy.tar"];
 
 /// Installs the files for the default Kubernetes version, and points `local-node/current` in the cache at them.
-pub(crate) fn ensure() -> Result<()> {
+pub(crate) fn ensure() -> Result<PathBuf> {
     let candidates = kubernetes::ensure_default()?.into_iter();
     let mut candidates = candidates.flat_map(|dir| [dir.join("bin"), dir.join("env/bin")]);
     let kubernetes = candidates.find(|dir| dir.join("kubelet").is_file()).context(
@@ -21,14 +24,23 @@ pub(crate) fn ensure() -> Result<()> {
          whose bin/ also has kubelet and kube-proxy",
     )?;
     let (installer, probe) = (cargo::root().join(INSTALLER), programs::node_probe()?);
-    let script = fs::read(&installer).with_context(|| format!("read {INSTALLER}"))?;
-    let mut inputs = DefaultHasher::new();
-    (script, &kubernetes, &probe).hash(&mut inputs);
-    let (parent, key) = (cache::root()?.join("local-node"), format!("{:016x}", inputs.finish()));
+    let (parent, key) = (
+        cache::root()?.join("local-node"),
+        cache_key(INSTALLER, &(&kubernetes, &probe))?,
+    );
     let dir = cache::ensure("local node", &parent, &key, &FILES, |step, out| {
         step.report("unpacking Debian packages and building images");
         let installed = step.run(Command::new(&installer).arg(out).arg(&kubernetes).arg(&probe));
         installed.context("install the programs of a node; this needs apt-get, after `apt-get update`")
     })?;
-    cache::relink(&parent.join("current"), &dir)
+    cache::relink(&parent.join("current"), &dir)?;
+    Ok(dir)
+}
+
+/// Returns a key that changes with a script that builds images, and with its arguments.
+pub(super) fn cache_key(script: &str, arguments: &impl Hash) -> Result<String> {
+    let read = |file| fs::read(cargo::root().join(file)).with_context(|| format!("read {file}"));
+    let mut inputs = DefaultHasher::new();
+    (read(script)?, read(LIBRARY)?, arguments).hash(&mut inputs);
+    Ok(format!("{:016x}", inputs.finish()))
 }

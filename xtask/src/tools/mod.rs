@@ -15,6 +15,7 @@ mod oidc_provider;
 pub(crate) mod packages;
 pub(crate) mod programs;
 pub(crate) mod rocksdb;
+pub(crate) mod vcluster_images;
 mod versions;
 
 /// Installs what Cargo needs to build the workspace.

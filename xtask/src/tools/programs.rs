@@ -85,6 +85,14 @@ pub(crate) fn vcluster() -> Result<PathBuf> {
     )
 }
 
+/// Installs the control plane of the open-source vCluster.
+pub(super) fn vcluster_syncer() -> Result<PathBuf> {
+    let version = Versions::read()?.go.vcluster;
+    let flags = format!("-X github.com/loft-sh/vcluster/pkg/telemetry.SyncerVersion={version}");
+    let package = "github.com/loft-sh/vcluster/cmd/vcluster";
+    from_go("vcluster-syncer", &version, "vcluster", package, &flags)
+}
+
 pub(crate) fn helm() -> Result<PathBuf> {
     let Versions { prebuilt, go, .. } = Versions::read()?;
     prebuilt_or("helm", "kubernetes-helm", &prebuilt.helm, || {

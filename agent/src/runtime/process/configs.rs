@@ -7,15 +7,11 @@ use crate::error::AgentError;
 use crate::files;
 use crate::paths::{Slot, TenantDir};
 use crate::runtime::KubernetesVersions;
+use crate::runtime::failure::Failure;
 use hanse_api::Timestamp;
 use hanse_api::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_api::kubernetes_version::{Version, choose};
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
-
-/// Bounds of the time after which a failed configuration is tried again. The cause may have been the host or the store.
-const RETRY_MIN: Duration = Duration::from_secs(600);
-const RETRY_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A configuration whose Kubernetes version is resolved to a release.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,15 +49,6 @@ impl Config {
             control_plane: intent.control_plane.clone(),
         })
     }
-}
-
-/// A desired configuration that did not become ready.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Failure {
-    pub(super) digest: String,
-    pub(super) error: String,
-    attempts: u32,
-    pub(super) retry_at: Timestamp,
 }
 
 /// The configurations of one tenant.
@@ -122,14 +109,7 @@ impl Configs {
 
     /// Records that the configuration with `digest` did not become ready.
     pub(super) fn fail(&mut self, digest: &str, error: String, now: Timestamp) {
-        let earlier = self.failure.as_ref().filter(|failure| failure.digest == digest);
-        let attempts = earlier.map_or(0, |failure| failure.attempts);
-        self.failure = Some(Failure {
-            digest: digest.to_owned(),
-            error,
-            attempts: attempts.saturating_add(1),
-            retry_at: now.plus(RETRY_MIN.saturating_mul(1 << attempts.min(16)).min(RETRY_MAX)),
-        });
+        self.failure = Some(Failure::after(self.failure.as_ref(), digest, error, now));
     }
 
     /// Returns the configurations after `candidate` has taken over.
@@ -164,7 +144,9 @@ impl Configs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::failure::RETRY_MIN;
     use hanse_api::intent::PreviousConfig;
+    use std::time::Duration;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 

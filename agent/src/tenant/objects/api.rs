@@ -4,6 +4,7 @@
 use crate::tenant::lines::Lines;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use hanse_api::access::Principal;
 use hanse_api::tenant_config::objects::ObjectId;
 use hanse_runtime::clock::{SharedClock, timeout};
 use http::Method;
@@ -15,6 +16,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Label of every object that the agent applies.
@@ -52,7 +54,7 @@ pub(crate) enum ApiError {
 }
 
 /// Turns the error for an object that does not exist into `None`.
-pub(super) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+pub(crate) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match result {
         Err(ApiError::Rejected { code: 404, .. }) => Ok(None),
         other => other.map(Some),
@@ -62,8 +64,8 @@ pub(super) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiE
 /// The metadata that the agent reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Metadata {
-    pub(super) name: String,
+pub(crate) struct Metadata {
+    pub(crate) name: String,
     pub(super) namespace: String,
     pub(super) uid: String,
     pub(super) resource_version: String,
@@ -128,16 +130,52 @@ impl Resource {
     }
 }
 
-/// Client of one tenant's API server.
+/// The namespace to which a client is limited, and the identity that it impersonates there.
+pub(crate) struct Confinement {
+    pub(crate) namespace: String,
+    pub(crate) identity: Principal,
+}
+
+impl Confinement {
+    /// Returns true for a request that is sent with the agent's own identity. Quotas and limit ranges only restrict,
+    /// and an identity that could write them could pass that permission on to users with a RoleBinding.
+    fn is_exempt(&self, path: &str) -> bool {
+        let rest = path.strip_prefix(&format!("/api/v1/namespaces/{}/", self.namespace));
+        matches!(
+            rest.and_then(|rest| rest.split(['/', '?']).next()),
+            Some("resourcequotas" | "limitranges")
+        )
+    }
+}
+
+/// Client of the API server of one tenant or space.
 #[derive(Clone)]
 pub(crate) struct TenantApi {
     client: Client,
     pub(super) clock: SharedClock,
+    confinement: Option<Arc<Confinement>>,
 }
 
 impl TenantApi {
     pub(crate) const fn new(client: Client, clock: SharedClock) -> Self {
-        Self { client, clock }
+        Self {
+            client,
+            clock,
+            confinement: None,
+        }
+    }
+
+    /// Returns the client for the objects of a space.
+    pub(crate) fn confined(self, confinement: Confinement) -> Self {
+        Self {
+            confinement: Some(Arc::new(confinement)),
+            ..self
+        }
+    }
+
+    /// Returns the namespace to which the client is limited, if any.
+    pub(super) fn namespace(&self) -> Option<&str> {
+        Some(&self.confinement.as_ref()?.namespace)
     }
 
     /// Returns the resource for the kind of `id`, or `None` if the API server does not serve it.
@@ -174,13 +212,13 @@ impl TenantApi {
         Ok(object.metadata)
     }
 
-    /// Lists at most `limit` objects.
-    pub(super) async fn list(&self, resource: &Resource, limit: usize) -> Result<Vec<Metadata>, ApiError> {
+    /// Lists at most `limit` objects at the path `collection`.
+    pub(crate) async fn list(&self, collection: &str, limit: usize) -> Result<Vec<Metadata>, ApiError> {
         #[derive(Deserialize)]
         struct List {
             items: Option<Vec<Object>>,
         }
-        let path = format!("{}?limit={limit}", resource.collection());
+        let path = format!("{collection}?limit={limit}");
         let list: List = self.call(Method::GET, &path, METADATA_LIST, None).await?;
         Ok(list
             .items
@@ -248,10 +286,11 @@ impl TenantApi {
         only_applied: bool,
     ) -> Result<BoxStream<'static, Change>, ApiError> {
         let selector = if only_applied { APPLIED_LABEL } else { "" };
-        let path = format!(
-            "{}?watch=true&resourceVersion=0&labelSelector={selector}",
-            resource.collection()
-        );
+        let collection = match self.namespace() {
+            Some(namespace) => format!("{}/namespaces/{namespace}/{}", resource.prefix, resource.plural),
+            None => resource.collection(),
+        };
+        let path = format!("{collection}?watch=true&resourceVersion=0&labelSelector={selector}");
         let started = timeout(
             &*self.clock,
             REQUEST_TIMEOUT,
@@ -293,7 +332,13 @@ impl TenantApi {
         }
         let content_type = body.map_or(JSON, |(content_type, _)| content_type);
         let bytes = body.map(|(_, body)| body.to_string().into_bytes()).unwrap_or_default();
-        let request = http::Request::builder().method(method).uri(path);
+        let mut request = http::Request::builder().method(method).uri(path);
+        if let Some(Confinement { identity, .. }) = self.confinement.as_deref().filter(|c| !c.is_exempt(path)) {
+            request = request.header("impersonate-user", &identity.user);
+            for group in &identity.groups {
+                request = request.header("impersonate-group", group);
+            }
+        }
         let request = request
             .header(ACCEPT, accept)
             .header(CONTENT_TYPE, content_type)

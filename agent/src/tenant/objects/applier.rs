@@ -39,6 +39,13 @@ impl DesiredObjects {
         })
     }
 
+    /// Moves all objects into the namespace of a space.
+    pub(super) fn confine(&mut self, namespace: &str) {
+        for manifest in &mut self.manifests {
+            namespace.clone_into(&mut manifest.id.namespace);
+        }
+    }
+
     fn ids(&self) -> BTreeSet<ObjectId> {
         let all = self.manifests.iter().chain(&self.limit_range);
         all.map(|manifest| manifest.id.clone()).collect()
@@ -180,9 +187,9 @@ impl Applier {
 
     async fn load(&mut self, inventory: &mut Inventory) -> Result<(), String> {
         if self.recorded.is_none() {
-            let stored = optional(self.api.get::<inventory::Stored>(&inventory_path()).await);
-            let mut recorded = Inventory::default();
-            if let Some(stored) = stored.map_err(|error| describe("read", &inventory::id(), error))? {
+            let stored = optional(self.api.get::<inventory::Stored>(&inventory_path(inventory)).await);
+            let mut recorded = Inventory::new(self.api.namespace());
+            if let Some(stored) = stored.map_err(|error| describe("read", &inventory.id(), error))? {
                 recorded.merge(&stored);
             }
             inventory.ids.extend(recorded.ids.iter().cloned());
@@ -195,13 +202,13 @@ impl Applier {
     async fn record(&mut self, inventory: &Inventory) -> Result<(), String> {
         let has_changed = self.recorded.as_ref() != Some(&inventory.ids);
         if has_changed {
-            self.applied.remove(&inventory_path());
+            self.applied.remove(&inventory_path(inventory));
         }
         if !inventory.ids.is_empty() {
             self.apply(&inventory.manifest()).await?;
         } else if has_changed {
-            let removed = self.delete(&inventory_path()).await;
-            removed.map_err(|error| describe("remove", &inventory::id(), error))?;
+            let removed = self.delete(&inventory_path(inventory)).await;
+            removed.map_err(|error| describe("remove", &inventory.id(), error))?;
         }
         self.recorded = Some(inventory.ids.clone());
         Ok(())
@@ -210,7 +217,7 @@ impl Applier {
     async fn apply_everywhere(&mut self, limit_range: &Manifest) -> Result<(), String> {
         let resource = Resource::core("namespaces", false);
         self.watch(&resource, false).await;
-        let namespaces = self.api.list(&resource, MAX_NAMESPACES + 1).await;
+        let namespaces = self.api.list(&resource.collection(), MAX_NAMESPACES + 1).await;
         let namespaces = namespaces.map_err(|error| format!("cannot list the namespaces: {error}"))?;
         let too_many = namespaces.len() > MAX_NAMESPACES;
         let mut first_error = too_many.then(|| format!("only {MAX_NAMESPACES} namespaces can get the LimitRange"));
@@ -236,6 +243,9 @@ impl Applier {
                 "kind {kind} of {version} is missing; create its CustomResourceDefinition"
             ));
         };
+        if !self.can_have(&resource) {
+            return Err(format!("a space cannot have {id}, because it is not namespaced"));
+        }
         let is_watched = self.watch(&resource, true).await;
         let path = resource.path(&id.namespace, &id.name);
         if self.applied.contains_key(&path) {
@@ -262,8 +272,12 @@ impl Applier {
         Ok(())
     }
 
+    fn can_have(&self, resource: &Resource) -> bool {
+        resource.is_namespaced || self.api.namespace().is_none()
+    }
+
     async fn prune(&mut self, id: &ObjectId, wanted: &BTreeSet<ObjectId>) -> Result<(), ApiError> {
-        let Some(resource) = self.resource(id).await? else {
+        let Some(resource) = self.resource(id).await?.filter(|resource| self.can_have(resource)) else {
             return Ok(());
         };
         let path = resource.path(&id.namespace, &id.name);
@@ -276,7 +290,7 @@ impl Applier {
             Removal::Delete if *id == limit_range_id("default") => {
                 let namespaces = self
                     .api
-                    .list(&Resource::core("namespaces", false), MAX_NAMESPACES)
+                    .list(&Resource::core("namespaces", false).collection(), MAX_NAMESPACES)
                     .await?;
                 for namespace in namespaces {
                     self.delete(&resource.path(&namespace.name, &id.name)).await?;
@@ -336,8 +350,8 @@ impl Applier {
     }
 }
 
-fn inventory_path() -> String {
-    Resource::core("configmaps", true).path(inventory::NAMESPACE, INVENTORY_NAME)
+fn inventory_path(inventory: &Inventory) -> String {
+    Resource::core("configmaps", true).path(&inventory.id().namespace, INVENTORY_NAME)
 }
 
 fn describe(verb: &str, id: &ObjectId, error: ApiError) -> String {

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-/// Namespace of the ConfigMap.
-pub(super) const NAMESPACE: &str = "kube-system";
+/// Namespace of the ConfigMap in a tenant cluster.
+const NAMESPACE: &str = "kube-system";
 /// Maximum number of entries that wait to be pruned. Further ones are forgotten, and their objects remain.
 const MAX_STALE: usize = 2 * MAX_OBJECTS;
 
@@ -31,11 +31,6 @@ pub(super) fn limit_range_id(namespace: &str) -> ObjectId {
     core_id("LimitRange", namespace, LIMIT_RANGE_NAME)
 }
 
-/// Returns the ID of the ConfigMap.
-pub(super) fn id() -> ObjectId {
-    core_id("ConfigMap", NAMESPACE, INVENTORY_NAME)
-}
-
 fn core_id(kind: &str, namespace: &str, name: &str) -> ObjectId {
     ObjectId {
         api_version: "v1".to_owned(),
@@ -49,13 +44,35 @@ fn core_id(kind: &str, namespace: &str, name: &str) -> ObjectId {
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     pub(super) ids: BTreeSet<ObjectId>,
+    /// For a space, the namespace of the ConfigMap and of all entries.
+    namespace: Option<String>,
 }
 
 impl Inventory {
+    pub(super) fn new(namespace: Option<&str>) -> Self {
+        Self {
+            ids: BTreeSet::new(),
+            namespace: namespace.map(str::to_owned),
+        }
+    }
+
+    /// Returns the ID of the ConfigMap.
+    pub(super) fn id(&self) -> ObjectId {
+        core_id(
+            "ConfigMap",
+            self.namespace.as_deref().unwrap_or(NAMESPACE),
+            INVENTORY_NAME,
+        )
+    }
+
     /// Adds the valid entries of the ConfigMap.
     pub(super) fn merge(&mut self, stored: &Stored) {
         let ids: Vec<ObjectId> = serde_json::from_str(&stored.data.objects).unwrap_or_default();
-        let valid = ids.into_iter().filter(|entry| entry.check().is_ok() && *entry != id());
+        let own_id = self.id();
+        let is_inside = |entry: &ObjectId| self.namespace.as_ref().is_none_or(|only| *only == entry.namespace);
+        let valid = ids
+            .into_iter()
+            .filter(|entry| entry.check().is_ok() && *entry != own_id && is_inside(entry));
         self.ids.extend(valid.take(MAX_OBJECTS + MAX_STALE));
     }
 
@@ -75,7 +92,7 @@ impl Inventory {
             "metadata": { "name": INVENTORY_NAME },
             "data": { "objects": json!(self.ids).to_string() },
         });
-        Manifest { id: id(), body }
+        Manifest { id: self.id(), body }
     }
 }
 
@@ -115,6 +132,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn inventory_of_a_space_ignores_other_namespaces() {
+        let own = core_id("ResourceQuota", "own", "a");
+        let ids = BTreeSet::from([own.clone(), core_id("ResourceQuota", "other", "a")]);
+        let mut inventory = Inventory::new(Some("own"));
+        inventory.merge(&serde_json::from_value(Inventory { ids, namespace: None }.manifest().body).unwrap());
+        assert_eq!(inventory.ids, BTreeSet::from([own]));
+    }
+
+    #[test]
     fn object_that_is_still_needed_is_never_deleted() {
         let widget = |version: &str, namespace: &str| ObjectId {
             api_version: format!("a.example/{version}"),
@@ -137,8 +163,12 @@ mod tests {
     #[test]
     fn edited_inventory_is_validated_and_bounded() {
         let mut ids = BTreeSet::from_iter((0..5000).map(|n| core_id("Secret", "a", &n.to_string())));
-        ids.extend([id(), core_id("Node", "a", ".."), core_id("Node", "../b", "c")]);
-        let stored: Stored = serde_json::from_value(Inventory { ids }.manifest().body).unwrap();
+        ids.extend([
+            Inventory::default().id(),
+            core_id("Node", "a", ".."),
+            core_id("Node", "../b", "c"),
+        ]);
+        let stored: Stored = serde_json::from_value(Inventory { ids, namespace: None }.manifest().body).unwrap();
         let mut inventory = Inventory::default();
         inventory.merge(&stored);
         let wanted = BTreeSet::from([limit_range_id("default")]);

@@ -7,7 +7,7 @@
 //! - `inventory`: the list of applied objects, which is kept in the tenant cluster.
 //! - `applier`: one pass over the objects, and the watches that make the next one necessary.
 
-pub(super) mod api;
+pub(crate) mod api;
 mod applier;
 mod inventory;
 
@@ -73,9 +73,14 @@ impl ObjectSyncer {
     }
 
     /// Runs until the future is dropped or the tenant is no longer managed. Failures are reported and retried.
-    pub(crate) async fn run(mut self, client: Client) -> Result<(), AgentError> {
+    pub(crate) async fn run(self, client: Client) -> Result<(), AgentError> {
         let api = TenantApi::new(client, self.host.clock.clone());
-        let (mut desired, mut inventory) = (self.desired.clone(), Inventory::default());
+        self.run_with(api).await
+    }
+
+    /// Like [`Self::run`], with a client that may be confined to the namespace of a space.
+    pub(crate) async fn run_with(mut self, api: TenantApi) -> Result<(), AgentError> {
+        let (mut desired, mut inventory) = (self.desired.clone(), Inventory::new(api.namespace()));
         loop {
             let target = target_of(desired.borrow_and_update().as_ref());
             let changed = async {
@@ -100,7 +105,10 @@ impl ObjectSyncer {
 
     /// Keeps the objects of `target` in sync. Returns when the API server's health is no longer published.
     async fn sync(&mut self, api: &TenantApi, target: &Target, inventory: &mut Inventory) {
-        let objects = self.fetch(target).await;
+        let mut objects = self.fetch(target).await;
+        if let Some(namespace) = api.namespace() {
+            objects.confine(namespace);
+        }
         let (clock, mut applier) = (self.host.clock.clone(), Applier::new(api.clone()));
         let (mut backoff, mut last_error) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
         while self.health.wait_for(|health| health.ready).await.is_ok() {

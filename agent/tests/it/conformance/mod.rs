@@ -3,6 +3,7 @@
 //!
 //! The rules are checked on one tenant in sequence, because each start of an API server takes seconds.
 
+mod e2e_vcluster;
 mod process;
 
 use hanse_agent::Agent;
@@ -21,12 +22,19 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 /// Timeout of one step.
-const STEP_TIMEOUT: Duration = Duration::from_secs(150);
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 const OLD_VERSION: &str = "1.33";
 const NEW_VERSION: &str = "1.34";
 
 /// What the suite needs to know about a runtime. The agent must offer both versions, and the new one by default.
 trait Harness {
+    /// Number of [`Self::instances`] of a running tenant. If it is one, all components start and fail together.
+    const INSTANCES: usize;
+
+    /// Returns `intent` with its version and settings in the form in which the servers send them to this runtime.
+    fn translate(&self, intent: TenantIntent) -> TenantIntent {
+        intent
+    }
     /// Returns the intent of a tenant without nodes.
     fn tenant(&self) -> TenantIntent;
     /// Starts an agent on the same host and store as its predecessors.
@@ -70,14 +78,41 @@ async fn create_config_map(client: &Client, name: String) -> Result<(), kube::Er
     api.create(&PostParams::default(), &config_map).await.map(|_| ())
 }
 
-impl<H: Harness> Suite<'_, H> {
+impl<'a, H: Harness> Suite<'a, H> {
+    async fn start(harness: &'a H) -> Self {
+        let (agent, supervisor) = harness.start_agent().await;
+        Self {
+            client: connect(harness, &agent).await,
+            harness,
+            agent,
+            supervisor,
+            desired: harness.tenant(),
+            revision: 0,
+            started: Instant::now(),
+        }
+    }
+
+    /// Returns the digest of the desired configuration.
+    fn digest(&self) -> String {
+        self.harness.translate(self.desired.clone()).config_digest()
+    }
+
+    async fn remove(&mut self) {
+        self.send(Vec::new());
+        self.wait("the removal", |report| report.is_none()).await;
+        assert_eq!(self.harness.leftovers(), [""; 0]);
+    }
+
     fn send(&mut self, tenants: Vec<TenantIntent>) {
         self.revision += 1;
         let intent = Intent {
             cluster: "eu".into(),
             epoch: 1,
             revision: self.revision,
-            tenants,
+            tenants: tenants
+                .into_iter()
+                .map(|tenant| self.harness.translate(tenant))
+                .collect(),
             ..Intent::default()
         };
         self.agent.intent("eu-1", serde_json::to_vec(&intent).unwrap().into());
@@ -110,13 +145,13 @@ impl<H: Harness> Suite<'_, H> {
             report.state == TenantState::Ready && report.config_digest == digest && report.upgrade.is_none()
         };
         self.wait(what, |report| {
-            report.is_some_and(is_serving) && self.harness.instances().len() == 3
+            report.is_some_and(is_serving) && self.harness.instances().len() == H::INSTANCES
         })
         .await
     }
 
     async fn wait_failed(&self, what: &str) -> TenantReport {
-        let digest = self.desired.config_digest();
+        let digest = self.digest();
         let has_failed = |report: &TenantReport| report.failed_config.as_ref().is_some_and(|f| f.digest == digest);
         self.wait(what, |report| report.is_some_and(has_failed)).await
     }
@@ -174,7 +209,7 @@ impl<H: Harness> Suite<'_, H> {
 
     async fn starts_the_requested_version(&mut self) {
         self.request(|tenant| tenant.kubernetes_version = OLD_VERSION.into());
-        self.wait_serving("the start", &self.desired.config_digest()).await;
+        self.wait_serving("the start", &self.digest()).await;
         create_config_map(&self.client, "data".into()).await.unwrap();
         self.assert_version_and_data(OLD_VERSION).await;
     }
@@ -184,17 +219,16 @@ impl<H: Harness> Suite<'_, H> {
         self.request(|_| {});
         // Without a requested version, the tenant keeps its own, although the default is newer.
         self.request(|tenant| tenant.kubernetes_version.clear());
-        self.wait_serving("an equivalent intent", &self.desired.config_digest())
-            .await;
+        self.wait_serving("an equivalent intent", &self.digest()).await;
         let suite = self.restart_agent().await;
-        suite.wait_serving("adoption", &suite.desired.config_digest()).await;
+        suite.wait_serving("adoption", &suite.digest()).await;
         assert_eq!(suite.harness.instances(), before);
         suite.assert_version_and_data(OLD_VERSION).await;
         suite
     }
 
     async fn failed_configuration_never_serves(mut self) -> Self {
-        let (before, working) = (self.harness.instances(), self.desired.config_digest());
+        let (before, working) = (self.harness.instances(), self.digest());
         let writes = self.write_continuously();
         self.request(|tenant| {
             tenant.kubernetes_version = NEW_VERSION.into();
@@ -222,9 +256,7 @@ impl<H: Harness> Suite<'_, H> {
         self.wait("the upgrade", |report| report.is_some_and(is_starting)).await;
         let mut suite = self.restart_agent().await;
         suite.wait("its return", |report| report.is_some_and(is_starting)).await;
-        suite.send(Vec::new());
-        suite.wait("the removal", |report| report.is_none()).await;
-        assert_eq!(suite.harness.leftovers(), [""; 0]);
+        suite.remove().await;
         suite
     }
 
@@ -239,8 +271,13 @@ impl<H: Harness> Suite<'_, H> {
         self.wait("the return", |report| report.is_some_and(is_ready)).await;
         self.assert_version_and_data(OLD_VERSION).await;
         let writes = self.write_continuously();
+        if H::INSTANCES == 1 {
+            // A pod may need longer to start than the minute after which the API server ends a request.
+            let has_started = |report: &TenantReport| report.upgrade == Some(UpgradeStage::Verifying);
+            self.wait("the new pod", |report| report.is_some_and(has_started)).await;
+        }
         self.slow_request_spans_the_switch().await;
-        let report = self.wait_serving("the upgrade", &self.desired.config_digest()).await;
+        let report = self.wait_serving("the upgrade", &self.digest()).await;
         writes.await;
         assert_eq!((report.epoch, report.failed_config), (self.desired.epoch, None));
         self.assert_version_and_data(NEW_VERSION).await;
@@ -270,10 +307,19 @@ impl<H: Harness> Suite<'_, H> {
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
 
+    async fn crashing_component_is_rolled_back(&mut self) {
+        let (writes, working) = (self.write_continuously(), self.digest());
+        self.request(|tenant| tenant.control_plane.controller_manager_args = vec!["--no-such-flag=true".into()]);
+        let error = self.wait_failed("the rollback").await.failed_config.unwrap().error;
+        assert!(error.contains("no-such-flag"), "{error}");
+        self.wait_serving("the old configuration", &working).await;
+        writes.await;
+    }
+
     async fn crashing_component_is_a_failure(&mut self) {
         let writes = self.write_continuously();
         self.request(|tenant| tenant.control_plane.scheduler_args = vec!["--no-such-flag=true".into()]);
-        let digest = self.desired.config_digest();
+        let digest = self.digest();
         let has_ended = |report: &TenantReport| report.config_digest == digest && report.upgrade.is_none();
         let report = self
             .wait("the reconfiguration", |report| report.is_some_and(has_ended))
@@ -288,17 +334,8 @@ impl<H: Harness> Suite<'_, H> {
 }
 
 /// Runs the suite.
-async fn run(harness: &impl Harness) {
-    let (agent, supervisor) = harness.start_agent().await;
-    let mut suite = Suite {
-        client: connect(harness, &agent).await,
-        harness,
-        agent,
-        supervisor,
-        desired: harness.tenant(),
-        revision: 0,
-        started: Instant::now(),
-    };
+async fn run<H: Harness>(harness: &H) {
+    let mut suite = Suite::start(harness).await;
     suite.starts_the_requested_version().await;
     let suite = suite.equivalent_intent_and_new_agent_restart_nothing().await;
     let suite = suite.failed_configuration_never_serves().await;
@@ -306,9 +343,10 @@ async fn run(harness: &impl Harness) {
     suite
         .returns_as_it_last_ran_and_upgrades_without_a_failed_request()
         .await;
-    suite.crashing_component_is_a_failure().await;
-    suite.send(Vec::new());
-    suite.wait("the removal", |report| report.is_none()).await;
-    assert_eq!(harness.leftovers(), [""; 0]);
+    match H::INSTANCES {
+        1 => suite.crashing_component_is_rolled_back().await,
+        _ => suite.crashing_component_is_a_failure().await,
+    }
+    suite.remove().await;
     suite.supervisor.shut_down(Duration::from_secs(2)).await;
 }

@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 impl Harness for Fixture {
+    const INSTANCES: usize = 3;
+
     fn tenant(&self) -> TenantIntent {
         self.tenant_intent(0)
     }

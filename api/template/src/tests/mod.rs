@@ -4,6 +4,7 @@ mod hostile;
 mod injection;
 mod oracle;
 mod parameters;
+mod privileged;
 mod versions;
 
 use crate::{TemplateError, render, select, validate};

@@ -104,7 +104,11 @@ mod tests {
             args.apply(&mut spec).unwrap();
             let typed: ProjectSpec = serde_json::from_value(spec.clone()).unwrap();
             assert_eq!(objects::item_names(&spec["allowedTemplates"]), expected, "{args:?}");
-            assert_eq!(typed.default_template(), expected_default, "{args:?}");
+            assert_eq!(
+                typed.default_template(hanse_api::resources::InstanceKind::Tenant),
+                expected_default,
+                "{args:?}"
+            );
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::objects;
 use crate::output::progress::{Step, format_duration};
 use crate::tenant;
 use hanse_api::kinds::{
-    CLUSTERS, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    APPS, CLUSTERS, NODE_PROVIDERS, PROJECTS, SERVERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::HostChangeReason;
@@ -322,6 +322,8 @@ impl<'a> Launcher<'a> {
             )
             .await?;
         }
+        let app = templates::sample_app()?;
+        objects::ensure(&self.management, &APPS, objects::name(&app), &app).await?;
         templates::allow_in_project(&self.management, DEFAULT_PROJECT).await?;
         files::write(&marker, b"", files::PRIVATE)
     }

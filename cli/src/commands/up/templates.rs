@@ -1,4 +1,4 @@
-//! The templates and the node provider that `hanse up` installs.
+//! The templates, the node provider and the app that `hanse up` installs.
 
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
@@ -25,6 +25,12 @@ pub(super) fn built_in() -> Result<Vec<Value>> {
 pub(super) fn node_provider() -> Result<Value> {
     serde_saphyr::from_str(include_str!("provider.yaml"))
         .map_err(|e| Error::failed(format!("the built-in node provider is invalid: {e}")))
+}
+
+/// Returns the sample app.
+pub(super) fn sample_app() -> Result<Value> {
+    serde_saphyr::from_str(include_str!("app.yaml"))
+        .map_err(|e| Error::failed(format!("the sample app is invalid: {e}")))
 }
 
 /// Allows all templates in a project that lists none, because it was created before there were templates.

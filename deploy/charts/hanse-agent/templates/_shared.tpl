@@ -60,16 +60,42 @@ storageClassName: {{ quote . }}
 {{- end }}
 
 {{/*
-All objects of an agent. Takes a dict with name, Release, Chart, and Values as in the chart hanse-agent. With
-waitForToken, the pod starts only when the Secret exists.
+The objects that every agent has. Takes a dict with name, Release, Chart, and Values as in the chart hanse-agent. With
+waitForToken, the pod starts only when the Secret exists. With files, it mounts them and reads settings.json.
 */}}
 {{- define "hanse.agent" -}}
 {{- $metadata := include "hanse.metadata" (list . "agent" .name) | nindent 2 }}
 {{- $selector := include "hanse.selector" (list . "agent") | fromYaml }}
 {{- $env := .Values.env }}
+{{- $labels := merge dict $selector .Values.podLabels }}
+{{- $annotations := merge dict .Values.podAnnotations }}
+{{- $tokenSecret := .Values.tokenSecret }}
+{{- /* `vcluster platform add cluster` waits for the container "manager" of a pod with this label. */}}
+{{- if .Values.agentOnly }}
+{{- $_ := set $labels "app" "loft" }}
+{{- end }}
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- $metadata }}
+{{- if .Values.token }}
+{{- $tokenSecret = print .name "-enrolment" }}
+{{- $_ := set $annotations "checksum/token" (sha256sum .Values.token) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "hanse.metadata" (list . "agent" $tokenSecret) | nindent 2 }}
+data:
+  token: {{ b64enc .Values.token }}
+{{- end }}
+{{- if .files }}
+{{- $_ := set $annotations "checksum/settings" (toJson .files | sha256sum) }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- $metadata }}
+data: {{- toYaml .files | nindent 2 }}
+{{- end }}
 {{- if .Values.rbac.clusterAccess }}
 {{- $clusterName := printf "hanse-agent:%s:%s" .Release.Namespace .name }}
 ---
@@ -93,6 +119,13 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [clusterrolebindings]
     verbs: [get, list, create, delete]
+  {{- if .files }}
+  # The UID of this namespace identifies the cluster.
+  - apiGroups: [""]
+    resources: [namespaces]
+    resourceNames: [kube-system]
+    verbs: [get]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -140,13 +173,16 @@ spec:
     matchLabels: {{ toJson $selector }}
   template:
     metadata:
-      labels: {{ merge dict $selector .Values.podLabels | toJson }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      labels: {{ toJson $labels }}
+      annotations: {{ toJson $annotations }}
     spec:
       serviceAccountName: {{ quote .name }}
       {{- include "hanse.pod" . | nindent 6 }}
+      {{- with .Values.hostAliases }}
+      hostAliases: {{ toJson . }}
+      {{- end }}
       containers:
-        - name: agent
+        - name: {{ if .Values.agentOnly }}manager{{ else }}agent{{ end }}
           {{- include "hanse.container" . | nindent 10 }}
           args:
             - agent
@@ -157,6 +193,9 @@ spec:
             {{- with .Values.region }}
             - --region={{ . }}
             {{- end }}
+            {{- if .files }}
+            - --settings=/etc/hanse/settings/settings.json
+            {{- end }}
             - --in-cluster
             - --start
           {{- with $env }}
@@ -165,9 +204,25 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/hanse}
             - {name: token, mountPath: /etc/hanse/enrolment, readOnly: true}
+            {{- if .files }}
+            - {name: settings, mountPath: /etc/hanse/settings, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            {{- end }}
+            {{- range .Values.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         - name: data
           persistentVolumeClaim: {claimName: {{ quote .name }}}
         - name: token
-          secret: {secretName: {{ quote .Values.tokenSecret }}, defaultMode: 0440, optional: {{ not .waitForToken }}}
+          secret: {secretName: {{ quote $tokenSecret }}, defaultMode: 0440, optional: {{ not .waitForToken }}}
+        {{- if .files }}
+        - name: settings
+          configMap: {name: {{ quote .name }}}
+        - name: tmp
+          emptyDir: {sizeLimit: 1Gi}
+        {{- end }}
+        {{- range .Values.volumes }}
+        - {{ toJson . }}
+        {{- end }}
 {{- end }}

@@ -1,4 +1,6 @@
 {{- $release := pick .Values "region" "initialRegion" "addresses" "externalURL" "config" }}
+{{- $defaults := dict "gateway" (dict "agent_values" (dict "image" (pick .Values.image "repository"))) }}
+{{- $_ := set $release "config" (mergeOverwrite $defaults .Values.config) }}
 {{- $_ := set $release "name" .Release.Name }}
 {{- $_ := set $release "joinURL" (.Values.join.url | default .Values.externalURL) }}
 {{- $_ := set $release "tokenSecret" .Values.join.tokenSecret }}

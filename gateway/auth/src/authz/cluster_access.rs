@@ -48,7 +48,7 @@ async fn roles(authorizer: &Authorizer, principal: &Principal, target: &Target<'
 fn role_group(target: &Target<'_>, role: &str) -> String {
     match (target, role) {
         (Target::Cluster { .. }, role) => format!("{GROUP_CLUSTER_ROLE_PREFIX}{role}"),
-        (_, CLUSTER_ADMIN) => GROUP_TENANT_ADMINS.to_owned(),
+        (Target::Tenant { .. }, CLUSTER_ADMIN) => GROUP_TENANT_ADMINS.to_owned(),
         (_, role) => format!("{GROUP_TENANT_ROLE_PREFIX}{role}"),
     }
 }

@@ -26,6 +26,10 @@ pub enum OwnedTarget {
         project: String,
         name: String,
     },
+    Space {
+        project: String,
+        name: String,
+    },
     Cluster {
         name: String,
     },
@@ -49,6 +53,7 @@ impl OwnedTarget {
                 name: Some(name.as_str()).filter(|t| !t.is_empty()),
             },
             Self::Tenant { project, name } => Target::Tenant { project, name },
+            Self::Space { project, name } => Target::Space { project, name },
             Self::Cluster { name } => Target::Cluster { name },
             Self::Path(path) => Target::Path(path),
         }

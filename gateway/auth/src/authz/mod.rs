@@ -91,6 +91,15 @@ impl Authorizer {
         Ok(())
     }
 
+    /// Returns the identity that the proxy would present to `target` for `principal`.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if `principal` may not use `target`.
+    pub async fn identity_in(&self, principal: &Principal, target: &Target<'_>) -> Result<Principal, Box<Status>> {
+        cluster_access::admit(self, (principal, principal), &["use"], target).await
+    }
+
     /// Returns the decision for one action, with its reason.
     pub async fn decision(&self, principal: &Principal, action: &Action<'_>, target: &Target<'_>) -> Decision {
         let roles = roles_for(self, principal, target).await;
@@ -125,6 +134,9 @@ pub fn forbidden(principal: &Principal, verb: &str, target: &Target<'_>) -> Box<
         Target::Path(path) => format!("User {user:?} cannot {verb} path {path:?}"),
         Target::Tenant { project, name } => {
             format!("User {user:?} cannot access tenant cluster {name:?} in project {project:?} (verb {verb:?})")
+        }
+        Target::Space { project, name } => {
+            format!("User {user:?} cannot access space {name:?} in project {project:?} (verb {verb:?})")
         }
         Target::Cluster { name } => format!("User {user:?} cannot access connected cluster {name:?} (verb {verb:?})"),
     };

@@ -5,8 +5,9 @@ use hanse_api::access::{
     GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Role, Roles, Subject, Target,
 };
 use hanse_api::kinds::{
-    CLUSTERS, DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, TEAMS,
-    USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    APP_INSTANCES, APPS, CLUSTERS, DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS,
+    SHARED_SECRETS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::resources::{Project, ProjectSpec, User};
@@ -158,16 +159,18 @@ async fn belongs_to_project(authorizer: &Authorizer, subject: &Owner, project: &
         return true;
     }
     let (management, namespace) = (roles.management().await, project_namespace(project));
-    [VIRTUAL_CLUSTER_INSTANCES, PROJECT_SECRETS].iter().any(|kind| {
-        let target = Target::Resource {
-            group: kind.group,
-            resource: kind.plural,
-            subresource: None,
-            namespace: Some(&namespace),
-            name: None,
-        };
-        management.iter().any(|role| role.allows("create", &target))
-    })
+    [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES, PROJECT_SECRETS]
+        .iter()
+        .any(|kind| {
+            let target = Target::Resource {
+                group: kind.group,
+                resource: kind.plural,
+                subresource: None,
+                namespace: Some(&namespace),
+                name: None,
+            };
+            management.iter().any(|role| role.allows("create", &target))
+        })
 }
 
 /// Reads from the local replica, so that authorization keeps working without a quorum. An unreadable object grants no
@@ -190,7 +193,7 @@ async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey
 }
 
 /// Kinds whose objects carry their own access rules.
-pub const KINDS_WITH_ACCESS_RULES: [&KindName; 8] = [
+pub const KINDS_WITH_ACCESS_RULES: [&KindName; 12] = [
     &CLUSTERS,
     &VIRTUAL_CLUSTER_INSTANCES,
     &VIRTUAL_CLUSTER_TEMPLATES,
@@ -199,6 +202,10 @@ pub const KINDS_WITH_ACCESS_RULES: [&KindName; 8] = [
     &SHARED_SECRETS,
     &USERS,
     &TEAMS,
+    &SPACE_INSTANCES,
+    &SPACE_TEMPLATES,
+    &APPS,
+    &APP_INSTANCES,
 ];
 
 /// Returns the access rules of the object that `target` names, if its kind has any. Projects are covered by
@@ -222,6 +229,7 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
                 .find(|k| (k.group, k.plural, k.namespaced) == (group, resource, namespace.is_some()))?;
             ObjectKey::new(kind, namespace.unwrap_or_default(), name)
         }
+        Target::Space { project, name } => ObjectKey::new(&SPACE_INSTANCES, project_namespace(project), name),
         Target::Cluster { name } => ObjectKey::new(&CLUSTERS, "", name),
         Target::Resource { .. } | Target::Path(_) => return None,
     };
@@ -244,7 +252,16 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
 /// Extracts the access rules from a stored object of `kind`. The rules in a template's definition apply to its tenant
 /// clusters, not to the template.
 pub fn object_access(kind: &KindName, object: &Value) -> ObjectAccess {
-    match [USERS, TEAMS, VIRTUAL_CLUSTER_TEMPLATES].contains(kind) {
+    match [
+        APPS,
+        APP_INSTANCES,
+        USERS,
+        TEAMS,
+        SPACE_TEMPLATES,
+        VIRTUAL_CLUSTER_TEMPLATES,
+    ]
+    .contains(kind)
+    {
         true => ObjectAccess::from_non_cluster_spec(&object["spec"]),
         false => ObjectAccess::from_object(object),
     }
@@ -252,7 +269,7 @@ pub fn object_access(kind: &KindName, object: &Value) -> ObjectAccess {
 
 fn project_of<'a>(target: &Target<'a>) -> Option<&'a str> {
     match *target {
-        Target::Tenant { project, .. } => Some(project),
+        Target::Tenant { project, .. } | Target::Space { project, .. } => Some(project),
         Target::Resource {
             namespace: Some(namespace),
             ..

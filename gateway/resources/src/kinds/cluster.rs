@@ -6,7 +6,7 @@ use super::grants::admit_grants;
 use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::access::changes_grants;
-use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::cluster;
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::backend::Backend;
@@ -152,6 +152,8 @@ impl KindHooks for Clusters {
         backend
             .ensure_unused(&VIRTUAL_CLUSTER_INSTANCES, &prefix, hosted)
             .await?;
+        let prefix = format!("cluster {name:?} still hosts spaces");
+        backend.ensure_unused(&SPACE_INSTANCES, &prefix, hosted).await?;
         // Revoke the agent, because a new cluster may reuse the name.
         Ok(DeletePlan {
             guards: vec![agent_revocation::revocation_op(backend, name).await?],

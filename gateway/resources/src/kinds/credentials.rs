@@ -201,7 +201,7 @@ pub(crate) async fn kubeconfig(
     }))
 }
 
-/// Returns an access key for a tenant cluster's own components.
+/// Returns an access key for a tenant cluster's own components, or the registration token of an external one.
 pub(crate) async fn instance_key(
     context: &Context,
     caller: &Identity,
@@ -209,7 +209,11 @@ pub(crate) async fn instance_key(
 ) -> Result<Value, Box<Status>> {
     tenant.ensure_exists(&context.backend).await?;
     let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
-    let key = tenant.create_key(context, caller, params).await?;
+    let token = super::external_tenant::issue_token(&context.backend, &caller.principal, tenant.namespace, tenant.name);
+    let key = match Box::pin(token).await? {
+        Some(token) => token.into(),
+        None => tenant.create_key(context, caller, params).await?,
+    };
     Ok(json!({
         "kind": "VirtualClusterAccessKey",
         "apiVersion": "management.loft.sh/v1",

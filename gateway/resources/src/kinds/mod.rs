@@ -5,6 +5,7 @@
 
 pub(crate) mod access_key;
 pub(crate) mod access_review;
+mod apps;
 mod audit;
 mod builtin;
 pub(crate) mod cluster;
@@ -15,6 +16,7 @@ pub(crate) mod deleted_virtual_cluster;
 mod deletion_protection;
 pub(crate) mod dispatch;
 mod drill;
+mod external_tenant;
 pub(crate) mod force_deletion;
 mod grants;
 mod identity;
@@ -33,6 +35,7 @@ pub(crate) mod scoped_token;
 mod secret;
 pub(crate) mod self_review;
 pub(crate) mod server;
+mod space;
 pub(crate) mod special;
 mod storage_alias;
 mod team;
@@ -40,11 +43,14 @@ mod template;
 mod template_admission;
 pub(crate) mod template_preview;
 mod tenant_deletion;
+mod tenant_helm;
 mod tenant_sleep;
 #[cfg(test)]
 mod tests;
 pub(crate) mod user;
 mod virtual_cluster_instance;
+
+pub use apps::build_job as build_app_job;
 
 use crate::admission::KindHooks;
 use hanse_api::kinds::KindName;
@@ -71,6 +77,8 @@ static KINDS: &[&dyn KindHooks] = &[
     &virtual_cluster_instance::VirtualClusterInstances,
     // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.
     &deleted_virtual_cluster::DeletedVirtualClusters,
+    &space::SpaceInstances,
+    &space::SpaceTemplates,
     &nodes::claim::NodeClaims,
     &nodes::derived::ENVIRONMENTS,
     &nodes::derived::POOL_SETS,
@@ -79,6 +87,8 @@ static KINDS: &[&dyn KindHooks] = &[
     &nodes::profile::NodeProfiles,
     &nodes::reservation::GpuReservations,
     &template::VirtualClusterTemplates,
+    &apps::catalog::Apps,
+    &apps::instance::AppInstances,
     &secret::PROJECT,
     &secret::SHARED,
     &user::Users,
@@ -92,6 +102,8 @@ static KINDS: &[&dyn KindHooks] = &[
     &storage_alias::CLUSTERS,
     &storage_alias::PROJECTS,
     &storage_alias::SHARED_SECRETS,
+    &storage_alias::SPACE_INSTANCES,
+    &storage_alias::SPACE_TEMPLATES,
     &storage_alias::TEAMS,
     &storage_alias::USERS,
     &storage_alias::VIRTUAL_CLUSTER_INSTANCES,

@@ -165,6 +165,7 @@ impl KindHooks for Projects {
                 .require("update", &PROJECTS, Some(field), ("", Some(object::name(new))))
                 .await?;
         }
+        super::tenant_helm::admit_quotas(authz_context.backend, old, new).await?;
         admit_owner(authz_context, Some(object::name(new)), Some(old), new).await
     }
 

@@ -6,6 +6,7 @@ use super::cluster_access::ClusterAccesses;
 use super::cluster_role_template::ClusterRoleTemplates;
 use super::project::Projects;
 use super::secret;
+use super::space::{SpaceInstances, SpaceTemplates};
 use super::team::Teams;
 use super::template::VirtualClusterTemplates;
 use super::user::Users;
@@ -55,6 +56,14 @@ pub(super) static PROJECTS: StorageAlias = StorageAlias {
 pub(super) static SHARED_SECRETS: StorageAlias = StorageAlias {
     names: &in_storage_group(&kinds::SHARED_SECRETS),
     inner: &secret::SHARED,
+};
+pub(super) static SPACE_INSTANCES: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::SPACE_INSTANCES),
+    inner: &SpaceInstances,
+};
+pub(super) static SPACE_TEMPLATES: StorageAlias = StorageAlias {
+    names: &in_storage_group(&kinds::SPACE_TEMPLATES),
+    inner: &SpaceTemplates,
 };
 pub(super) static TEAMS: StorageAlias = StorageAlias {
     names: &in_storage_group(&kinds::TEAMS),

@@ -91,39 +91,48 @@ impl KindHooks for VirtualClusterTemplates {
         old: Option<&Value>,
         new: &Value,
     ) -> Result<(), Box<Status>> {
-        let kind = &VIRTUAL_CLUSTER_TEMPLATES;
-        let (before, after) = (old.map(own_grants), own_grants(new));
-        if old.is_some() || changes_grants(&Value::Null, &after["spec"]) {
-            admit_grants(authz_context, kind, before.as_ref(), &after).await?;
-        }
-        if old.is_some_and(|old| old["spec"] == new["spec"]) {
-            return Ok(());
-        }
-        let change = TypedChange::<VirtualClusterTemplate>::decode(old, new)?;
-        let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
-            let all = spec.definitions();
-            all.map(|definition| instance_metadata::entries(definition, "annotations"))
-                .collect()
-        };
-        let (existing, requested) = (annotations(&change.old.spec), annotations(&change.new.spec));
-        let spec = change.new.spec;
-        let errors = authz_context
-            .templates
-            .run(move || hanse_template::validate(&spec))
-            .await?;
-        if !errors.is_empty() {
-            return Err(Box::new(Status::invalid(
-                kind.group,
-                kind.kind,
-                object::name(new),
-                errors,
-            )));
-        }
-        for added in requested.difference(&existing) {
-            limits::admit_template_annotations(authz_context, added).await?;
-        }
-        Ok(())
+        admit_template(authz_context, &VIRTUAL_CLUSTER_TEMPLATES, old, new).await
     }
+}
+
+/// Admits a change of a template of tenant clusters or spaces.
+pub(super) async fn admit_template(
+    authz_context: AuthzContext<'_>,
+    kind: &KindName,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Box<Status>> {
+    let (before, after) = (old.map(own_grants), own_grants(new));
+    if old.is_some() || changes_grants(&Value::Null, &after["spec"]) {
+        admit_grants(authz_context, kind, before.as_ref(), &after).await?;
+    }
+    if old.is_some_and(|old| old["spec"] == new["spec"]) {
+        return Ok(());
+    }
+    let change = TypedChange::<VirtualClusterTemplate>::decode(old, new)?;
+    let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
+        let all = spec.definitions();
+        all.map(|definition| instance_metadata::entries(definition, "annotations"))
+            .collect()
+    };
+    let (existing, requested) = (annotations(&change.old.spec), annotations(&change.new.spec));
+    let spec = change.new.spec;
+    let errors = authz_context
+        .templates
+        .run(move || hanse_template::validate(&spec))
+        .await?;
+    if !errors.is_empty() {
+        return Err(Box::new(Status::invalid(
+            kind.group,
+            kind.kind,
+            object::name(new),
+            errors,
+        )));
+    }
+    for added in requested.difference(&existing) {
+        limits::admit_template_annotations(authz_context, added).await?;
+    }
+    Ok(())
 }
 
 /// Returns a template with only the fields that grant access to the template itself.

@@ -1,4 +1,5 @@
-//! Admission of a tenant cluster against its template and its project's allow-lists (docs/design/0033-templates.md).
+//! Admission of a tenant cluster or a space against its template and its project's allow-lists
+//! (docs/design/0033-templates.md).
 //!
 //! Only what a request changes is checked, so a tenant cluster can still be updated after its template was deleted or
 //! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.
@@ -9,13 +10,13 @@ use crate::admission::{AuthzContext, TypedChange};
 use crate::context::Context;
 use hanse_api::access::{Action, ObjectAccess, Principal, Target};
 use hanse_api::deletion::auto;
-use hanse_api::kinds::{
-    ANNOTATION_NON_DELETABLE, CLUSTERS, KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
-};
+use hanse_api::kinds::{ANNOTATION_NON_DELETABLE, CLUSTERS, KindName, PROJECTS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::instance_metadata::{self, DefinitionChange};
-use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
-use hanse_api::resources::{Cluster, Project, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate};
+use hanse_api::resources::virtual_cluster_instance::{definition, replace_rendered, template_name};
+use hanse_api::resources::{
+    Cluster, InstanceKind, Project, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate,
+};
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::get_typed;
@@ -25,7 +26,6 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const KIND: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
 /// Subresource whose `create` permission allows tenant clusters that do not follow a template.
 pub(super) const RESTRICTED: &str = "restricted";
 
@@ -50,9 +50,10 @@ pub(super) async fn admit(
     new: &mut Value,
 ) -> Result<(), Box<Status>> {
     let name = object::name(new).to_owned();
+    let instance_kind = InstanceKind::named(kind.names().kind);
     if old.is_none() {
         // The handler validates a create only later, and the name is an input of the template.
-        reject_invalid(&name, validation_errors(kind, None, new))?;
+        reject_invalid(instance_kind, &name, validation_errors(kind, None, new))?;
     }
     let TypedChange {
         old: before,
@@ -78,13 +79,17 @@ pub(super) async fn admit(
     // Validate the tenant cluster as it will be once the controller has stored the new definition.
     let mut future = new.clone();
     if template_name(&admission.tenant).is_some() {
-        future["status"]["virtualCluster"] = definition(&admission.tenant).clone();
+        future["status"][instance_kind.rendered_field()] = definition(&admission.tenant).clone();
+    }
+    if instance_kind == InstanceKind::Space {
+        return reject_invalid(instance_kind, &name, validation_errors(kind, old, &future));
     }
     admit_auto_deletion(AuthzContext::new(context, principal), old, &future).await?;
-    reject_invalid(&name, validation_errors(kind, old, &future))?;
+    reject_invalid(instance_kind, &name, validation_errors(kind, old, &future))?;
     if old.is_some() {
         // For a create, the later admission sees the definition itself.
         admit_version(&context.backend, old, &future).await?;
+        super::tenant_helm::admit_release(&context.backend, old, &future).await?;
     }
     Ok(())
 }
@@ -122,11 +127,12 @@ fn validation_errors(kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<C
     errors
 }
 
-fn reject_invalid(name: &str, errors: Vec<Cause>) -> Result<(), Box<Status>> {
+fn reject_invalid(kind: InstanceKind, name: &str, errors: Vec<Cause>) -> Result<(), Box<Status>> {
     if errors.is_empty() {
         return Ok(());
     }
-    Err(Box::new(Status::invalid(KIND.group, KIND.kind, name, errors)))
+    let names = kind.instances();
+    Err(Box::new(Status::invalid(names.group, names.kind, name, errors)))
 }
 
 /// One create or update that is being admitted.
@@ -142,6 +148,14 @@ struct Admission<'a> {
 }
 
 impl Admission<'_> {
+    fn kind(&self) -> InstanceKind {
+        InstanceKind::of(&self.tenant)
+    }
+
+    fn names(&self) -> &'static KindName {
+        self.kind().instances()
+    }
+
     /// Rejects a connected cluster that the project does not allow.
     async fn check_cluster(&self) -> Result<(), Box<Status>> {
         let cluster = &self.tenant.spec.cluster_ref.cluster;
@@ -174,7 +188,8 @@ impl Admission<'_> {
                 let reason = format!(
                     "User {:?} cannot create resource \"{}/{RESTRICTED}\": the project requires a template, unless an \
                      administrator sets its spec.requireTemplate.disabled to true",
-                    self.principal.user, KIND.plural
+                    self.principal.user,
+                    self.names().plural
                 );
                 return Err(self.forbidden("spec.templateRef", &reason));
             }
@@ -207,7 +222,7 @@ impl Admission<'_> {
             return Ok(());
         }
         let project = self.project().await?;
-        if let Some(default) = project.spec.default_template() {
+        if let Some(default) = project.spec.default_template(self.kind()) {
             default.clone_into(&mut self.tenant.spec.template_ref.get_or_insert_default().name);
         }
         Ok(())
@@ -233,7 +248,7 @@ impl Admission<'_> {
             let message = "Forbidden: parameters need a template in spec.templateRef";
             errors.push(cause("FieldValueForbidden", "spec.parameters", message));
         }
-        reject_invalid(&self.tenant.metadata.name, errors)
+        reject_invalid(self.kind(), &self.tenant.metadata.name, errors)
     }
 
     /// Resolves the version, and renders the definition into the status.
@@ -254,7 +269,8 @@ impl Admission<'_> {
             if reference.version.is_empty() {
                 selected.version.clone_into(&mut reference.version);
             }
-            tenant.status.virtual_cluster = hanse_template::render(selected, &tenant, cluster.as_ref())?;
+            let rendered = hanse_template::render(selected, &tenant, cluster.as_ref())?;
+            replace_rendered(&mut tenant, rendered);
             Ok::<_, hanse_template::TemplateError>(Box::new(tenant))
         };
         match self.context.templates.run(work).await? {
@@ -263,15 +279,19 @@ impl Admission<'_> {
                 Ok(())
             }
             Err(error) if error.causes.is_empty() => Err(self.invalid("spec.templateRef", &error.message)),
-            Err(error) => reject_invalid(&self.tenant.metadata.name, error.causes),
+            Err(error) => reject_invalid(self.kind(), &self.tenant.metadata.name, error.causes),
         }
     }
 
     /// Returns the template. The allow-list comes first, so that members cannot probe for other templates.
     async fn allowed_template(&self) -> Result<VirtualClusterTemplate, Box<Status>> {
         let (name, project) = (template_name(&self.tenant).unwrap_or_default(), self.project().await?);
-        let remedy = format!("see `hanse template list --project {}`", project.metadata.name);
-        if !project.spec.allows_template(name) {
+        let command = match self.kind() {
+            InstanceKind::Tenant => "hanse template list",
+            InstanceKind::Space => "hanse space templates",
+        };
+        let remedy = format!("see `{command} --project {}`", project.metadata.name);
+        if !project.spec.allows_template(self.kind(), name) {
             let reason = format!(
                 "project {:?} does not allow template {name:?}; {remedy}, or ask an administrator to add it to the \
                  project's spec.allowedTemplates",
@@ -279,7 +299,7 @@ impl Admission<'_> {
             );
             return Err(self.forbidden("spec.templateRef.name", &reason));
         }
-        let template: Option<VirtualClusterTemplate> = self.read(&VIRTUAL_CLUSTER_TEMPLATES, name).await?;
+        let template: Option<VirtualClusterTemplate> = self.read(self.kind().templates(), name).await?;
         let missing = format!("{name:?}: the template does not exist; {remedy}");
         template.ok_or_else(|| self.invalid("spec.templateRef.name", &missing))
     }
@@ -290,7 +310,9 @@ impl Admission<'_> {
         if is_redefined && !self.is_create && access(&self.before) != access(&self.tenant) {
             let object = (self.namespace.as_str(), Some(self.tenant.metadata.name.as_str()));
             let authz_context = AuthzContext::new(self.context, self.principal);
-            authz_context.require("update", KIND, Some("access"), object).await?;
+            authz_context
+                .require("update", self.names(), Some("access"), object)
+                .await?;
         }
         let roles = |vci: &VirtualClusterInstance| {
             let rules = vci.spec.other.get("extraAccessRules");
@@ -353,11 +375,11 @@ impl Admission<'_> {
         let is_applied = template_name(&self.before).is_some() && self.before.status.applied_template.is_some();
         if template_name(tenant).is_some() && !is_applied {
             let status = object::member_mut(object, "status");
-            status.insert("virtualCluster".into(), tenant.status.virtual_cluster.clone());
+            status.insert(self.kind().rendered_field().into(), definition(tenant).clone());
             status.remove("appliedTemplate");
         } else if template_name(tenant).is_none() && template_name(&self.before).is_some() {
             let status = object::member_mut(object, "status");
-            status.remove("virtualCluster");
+            status.remove(self.kind().rendered_field());
             status.remove("appliedTemplate");
         }
     }
@@ -365,8 +387,8 @@ impl Admission<'_> {
     /// Returns true if the caller must follow a template. Owning a tenant cluster does not lift that.
     async fn is_limited(&self) -> bool {
         let target = Target::Resource {
-            group: KIND.group,
-            resource: KIND.plural,
+            group: self.names().group,
+            resource: self.names().plural,
             subresource: Some(RESTRICTED),
             namespace: Some(&self.namespace),
             name: None,
@@ -394,8 +416,8 @@ impl Admission<'_> {
     fn invalid(&self, field: &str, reason: &str) -> Box<Status> {
         let causes = vec![cause("FieldValueInvalid", field, &format!("Invalid value: {reason}"))];
         Box::new(Status::invalid(
-            KIND.group,
-            KIND.kind,
+            self.names().group,
+            self.names().kind,
             &self.tenant.metadata.name,
             causes,
         ))
@@ -403,7 +425,12 @@ impl Admission<'_> {
 
     fn forbidden(&self, field: &str, reason: &str) -> Box<Status> {
         let name = &self.tenant.metadata.name;
-        let mut status = Status::forbidden(KIND.group, KIND.plural, name, &format!("{field}: {reason}"));
+        let mut status = Status::forbidden(
+            self.names().group,
+            self.names().plural,
+            name,
+            &format!("{field}: {reason}"),
+        );
         status.details.get_or_insert_default().causes = vec![cause("FieldValueForbidden", field, reason)];
         Box::new(status)
     }

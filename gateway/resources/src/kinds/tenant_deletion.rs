@@ -61,8 +61,16 @@ pub(super) fn track_first_owner(old: Option<&Value>, new: &mut Value) {
 
 /// Returns the warning that tells the client until when the deletion can be undone, if it can.
 pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> Result<Option<String>, Box<Status>> {
-    if !typed::<VirtualClusterInstance>(object).is_ok_and(|vci| retention::has_run(&vci)) {
+    let Some(vci) = typed::<VirtualClusterInstance>(object).ok().filter(retention::has_run) else {
         return Ok(None);
+    };
+    if hanse_api::external::is_external(&vci) {
+        return Ok(Some("it is external, so its vCluster keeps running".to_owned()));
+    }
+    if vci.status.has_state_in_cluster() {
+        return Ok(Some(
+            "its state is stored in its host, so it cannot be restored".to_owned(),
+        ));
     }
     let project = project_of_namespace(object::meta_str(object, "namespace")).unwrap_or_default();
     let values = limits::load(&backend.objects, &PROJECTS, project).await;
@@ -72,5 +80,6 @@ pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> Result
         backend.clock.wall().plus(Duration::from_secs(seconds)),
     );
     let notice = format!("its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`");
-    Ok((seconds > 0).then_some(notice))
+    let exception = vci.status.helm.map_or("", |_| "; its persistent volumes are not kept");
+    Ok((seconds > 0).then_some(notice + exception))
 }

@@ -10,10 +10,11 @@ use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::{Action, Principal, Target, decide};
+use hanse_api::external;
 use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance as rules;
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::status::{Cause, Status};
 use hanse_api::tenant_config::admission as config_rules;
 use hanse_apiserver::backend::Backend;
@@ -62,7 +63,8 @@ impl Kind for VirtualClusterInstances {
                 name: "accesskey",
                 kind: "VirtualClusterAccessKey",
                 verbs: &["get"],
-                description: "Creates an access key that is scoped to this tenant cluster.",
+                description: "Creates an access key that is scoped to this tenant cluster, or the registration token \
+                     of an external one.",
             },
             Subresource {
                 name: "forcedeletion",
@@ -151,12 +153,7 @@ impl Kind for VirtualClusterInstances {
     }
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
-        // Keep the placement if the client omits it.
-        let old_ref = old["spec"]["clusterRef"].as_object().cloned().unwrap_or_default();
-        let cluster_ref = object::member_mut(spec_mut(new), "clusterRef");
-        for (key, value) in old_ref {
-            cluster_ref.entry(key).or_insert(value);
-        }
+        keep_cluster_ref(old, new);
         keep_owner(old, new);
         track_first_owner(Some(old), new);
         template_admission::keep_version(old, new);
@@ -167,21 +164,21 @@ impl Kind for VirtualClusterInstances {
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |new| {
-            [rules::validate(new), config_rules::validate(None, new)].concat()
-        })
+        check(object, validate_new)
     }
 
     fn validate_update(&self, old: &Value, new: &Value) -> Vec<Cause> {
         match (typed(old), typed(new)) {
             (Ok(old), Ok(new)) => [
                 rules::validate_update(&old, &new),
+                external::validate(&new),
+                external::validate_change(&old, &new),
                 config_rules::validate(Some(&old), &new),
                 validate_placement(&old, &new),
             ]
             .concat(),
             // An undecodable stored object must remain repairable.
-            (Err(_), Ok(new)) => [rules::validate(&new), config_rules::validate(None, &new)].concat(),
+            (Err(_), Ok(new)) => validate_new(&new),
             (_, Err(error)) => vec![error],
         }
     }
@@ -210,6 +207,7 @@ impl KindHooks for VirtualClusterInstances {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         admit_auto_deletion(authz_context, old, new).await?;
         admit_version(authz_context.backend, old, new).await?;
+        super::tenant_helm::admit_release(authz_context.backend, old, new).await?;
         super::placement::policy::admit_tenant(authz_context.backend, old, new).await?;
         super::project::quotas::admit_owner(authz_context, old, new).await?;
         admit_grants(authz_context, kind, old, new).await
@@ -245,12 +243,17 @@ impl KindHooks for VirtualClusterInstances {
             let project = project_of_namespace(&namespace).unwrap_or_default();
             let roles = roles.for_object(Some(project), Some(&*object)).await;
             let allows = |verb, target: &Target<'_>| decide(caller.principal, &Action { verb }, target, &roles).allowed;
-            let can_use = allows("use", &Target::Tenant { project, name: &name });
+            // Spaces are decorated in the same way.
+            let kind = InstanceKind::named(object["kind"].as_str().unwrap_or_default());
+            let can_use = match kind {
+                InstanceKind::Tenant => allows("use", &Target::Tenant { project, name: &name }),
+                InstanceKind::Space => allows("use", &Target::Space { project, name: &name }),
+            };
             let can_update = allows(
                 "update",
                 &Target::Resource {
                     group: VIRTUAL_CLUSTER_INSTANCES.group,
-                    resource: VIRTUAL_CLUSTER_INSTANCES.plural,
+                    resource: kind.instances().plural,
                     subresource: None,
                     namespace: Some(&namespace),
                     name: Some(&name),
@@ -260,7 +263,7 @@ impl KindHooks for VirtualClusterInstances {
             // `vcluster describe` reads the definition here, even if it is inline.
             let definition = object["spec"].get("template").cloned().unwrap_or_else(|| json!({}));
             let status = object::member_mut(object, "status");
-            status.entry("virtualCluster").or_insert(definition);
+            status.entry(kind.rendered_field()).or_insert(definition);
             status.insert("canUse".into(), can_use.into());
             status.insert("canUpdate".into(), can_update.into());
             status.entry("online").or_insert(false.into());
@@ -268,8 +271,24 @@ impl KindHooks for VirtualClusterInstances {
     }
 }
 
+fn validate_new(new: &VirtualClusterInstance) -> Vec<Cause> {
+    [
+        rules::validate(new),
+        external::validate(new),
+        config_rules::validate(None, new),
+    ]
+    .concat()
+}
+
 /// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.
 fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
+    if (old.status.runtime, &old.status.helm) != (new.status.runtime, &new.status.helm) {
+        return vec![Cause {
+            reason: "FieldValueForbidden".into(),
+            message: "Forbidden: only the server writes the runtime and the release".into(),
+            field: "status.helm".into(),
+        }];
+    }
     if old.status.placement == new.status.placement {
         return Vec::new();
     }
@@ -278,6 +297,15 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
         message: "Forbidden: only the server writes it; use `hanse move` to change the host".into(),
         field: "status.placement".into(),
     }]
+}
+
+/// Keeps the fields of `spec.clusterRef` that an update omits.
+pub(super) fn keep_cluster_ref(old: &Value, new: &mut Value) {
+    let old_ref = old["spec"]["clusterRef"].as_object().cloned().unwrap_or_default();
+    let cluster_ref = object::member_mut(spec_mut(new), "clusterRef");
+    for (key, value) in old_ref {
+        cluster_ref.entry(key).or_insert(value);
+    }
 }
 
 fn spec_mut(object: &mut Value) -> &mut Value {

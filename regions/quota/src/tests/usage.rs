@@ -72,6 +72,20 @@ fn pod_counts_as_in_kubernetes() {
 }
 
 #[test]
+fn pod_that_a_vcluster_does_not_sync_counts_whatever_its_phase() {
+    use crate::usage::{Envelope, MAGIC};
+    use prost::Message as _;
+    let finished = changed(|_, status| status.phase = Bytes::from_static(b"Succeeded"));
+    let pod = Envelope::decode(finished.slice(MAGIC.len()..)).unwrap().raw;
+    // The field `metadata`, with one label.
+    let metadata = b"\x0a\x25\x5a\x23\x0a\x1evcluster.loft.sh/controlled-by\x12\x01x";
+    let raw = [&metadata[..], &pod].concat().into();
+    let value = [MAGIC, &Envelope { raw }.encode_to_vec()].concat().into();
+    let amounts = usage(CountedResource::PODS, &pod_key("a"), &value).unwrap();
+    assert_eq!(amounts["requests.cpu"].to_string(), "3");
+}
+
+#[test]
 fn every_container_must_state_what_is_limited() {
     let names: BTreeSet<String> = ["cpu", "limits.memory", "pods", "requests.nvidia.com/gpu"]
         .map(String::from)

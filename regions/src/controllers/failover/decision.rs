@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_api::external::is_external;
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{Candidate, PlacementRequest, Rules, check_target, choose};
 use hanse_api::resources::{HostChangeReason, Project, TenantStore, VciStatus, VirtualClusterInstance};
@@ -29,9 +30,9 @@ const STARTUP_GRACE: Duration = Duration::from_secs(30);
 /// Interval at which a tenant cluster checks whether it is its turn.
 const PACING_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval at which a blocked tenant cluster checks for free capacity.
-const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A tenant cluster that has a host and is not being deleted.
+/// A tenant cluster that has a host, and is neither external nor being deleted.
 pub(super) struct Subject<'a> {
     pub(super) key: &'a ObjectRef,
     pub(super) tenant: &'a CachedObject<VirtualClusterInstance>,
@@ -46,7 +47,7 @@ impl<'a> Subject<'a> {
         let project = project.map(|project| project.object.as_ref());
         // The two kinds have separate watches, so the cache may show only half of a move.
         let (epoch, spec) = (tenant.object.status.placement.epoch, &store.object.spec);
-        let is_usable = !spec.cluster.is_empty() && epoch <= spec.epoch;
+        let is_usable = !spec.cluster.is_empty() && epoch <= spec.epoch && !is_external(&tenant.object);
         is_usable.then_some(Self {
             key,
             tenant,
@@ -67,6 +68,13 @@ impl<'a> Subject<'a> {
     pub(super) fn next_epoch(&self) -> u64 {
         let store = &self.store.object;
         announced_epoch(store).unwrap_or(store.spec.epoch.saturating_add(1))
+    }
+
+    /// Returns true if a change of host for `reason` must not be made while the tenant cluster has volume claims.
+    pub(super) fn protects_volumes(&self, cache: &ManagementCache, reason: HostChangeReason) -> bool {
+        self.status().helm.is_some()
+            && reason != HostChangeReason::Move
+            && !self.rules(cache).is_ok_and(|(_, rules)| rules.discard_volumes)
     }
 
     fn status(&self) -> &'a VciStatus {
@@ -183,7 +191,8 @@ fn failover_due_at(cache: &ManagementCache, subject: &Subject<'_>) -> Option<Tim
     let rules = subject
         .rules(cache)
         .map_or_else(|_| Rules::default(), |(_, rules)| rules);
-    let due_at = session.since.max(cache.observing_since()).plus(rules.failover_after?);
+    let wait = rules.failover_wait(subject.status().runtime.unwrap_or_default())?;
+    let due_at = session.since.max(cache.observing_since()).plus(wait);
     let grace = if cache.has_heard(subject.host()) {
         Duration::ZERO
     } else {

@@ -7,6 +7,7 @@
 //! **Guarantees.** The fence is raised before any host learns of the new epoch, so two epochs never write one key
 //! space. The fence is raised only to an announced epoch, and an announcement is always completed, if necessary by
 //! giving the new epoch to the same host. A tenant is therefore never left behind its fence.
+//! Only a user's request or a policy lets a vCluster leave its `volumes` behind.
 //!
 //! **Assumptions.** Each agent keeps a session with every server.
 //!
@@ -17,6 +18,7 @@ mod decision;
 mod metrics;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::time::Duration;
 
@@ -66,6 +68,8 @@ pub struct Step {
     revision: i64,
     handover: Option<Handover>,
     event: Option<Event>,
+    /// Set if the step may be taken only while the tenant has no volume claims.
+    guard: Option<volumes::Guard>,
 }
 
 /// The start of a host epoch. The new status names its host and number.
@@ -121,6 +125,9 @@ impl Reconciler for Failover {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        let Some(step) = volumes::choose(ctx, step).await? else {
+            return Ok(StepOutcome::Converged);
+        };
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
         let mut ops = vec![Op::Update {
             key: key.clone(),
@@ -138,6 +145,7 @@ impl Reconciler for Failover {
             return ctx.commit(ops).await;
         };
         ops.push(fence(ctx, step, &handover.store).await?);
+        volumes::confirm(ctx, step).await?;
         let (Some((revision, reason)), Some(event)) = (handover.change, &step.event) else {
             return ctx.commit(ops).await;
         };
@@ -203,6 +211,7 @@ fn unchanged(subject: &Subject<'_>) -> Step {
         revision: subject.tenant.revision,
         handover: None,
         event: None,
+        guard: None,
     }
 }
 
@@ -256,6 +265,9 @@ fn plan_move(
     });
     let description = event.message.clone();
     step.event = Some(event);
+    if subject.protects_volumes(cache, reason) {
+        return volumes::plan_guarded(cache, subject, step, now);
+    }
     Plan::one(description, step)
 }
 

@@ -3,20 +3,21 @@
 use std::time::Duration;
 
 use hanse_api::kinds::{
-    ANNOTATION_REQUESTED_REGION, CLUSTERS, EVENTS, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_REQUESTED_REGION, CLUSTERS, EVENTS, PLACEMENT_POLICIES, REGIONS, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::limits::CLUSTER_TENANTS;
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::resources::{HostChangeReason, Phase, VciStatus};
 use hanse_controller::{ObjectRef, Scope};
 use hanse_state::StoreError;
-use hanse_state::objects::ObjectKey;
+use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 use super::decision::{MAX_STARTS_PER_HOST, count_starts, is_upgrading};
 use super::{ANNOTATION_NEXT_EPOCH, refusal};
 use crate::conditions::{self, ObservedCondition};
-use crate::simulation_tests::put;
+use crate::simulation_tests::{put, put_key};
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::{START, tenant_ref};
 use crate::upgrades::{CONFIGURATION_APPLIED, UPGRADING};
@@ -348,4 +349,39 @@ async fn move_is_completed_if_its_server_dies_after_the_fence() {
     sim.run_until_quiet().await;
     assert_eq!(host(&sim).await, "eu 2");
     assert_eq!(status(&sim).await.phase, Phase::Ready);
+}
+
+#[tokio::test]
+async fn volume_claims_keep_a_release_on_its_host_unless_the_policy_discards_them() {
+    let (mut sim, uid) = tenant_in("ap").await;
+    edit_tenant(&sim, |vci| vci["status"]["helm"] = json!({ "release": "demo" })).await;
+    set_drain(&sim, "ap", true).await;
+    advance(&sim, 20).await;
+    assert_eq!(host(&sim).await, "eu 2");
+
+    put_key(&sim, &uid, 2, "/registry/persistentvolumeclaims/default/data")
+        .await
+        .unwrap();
+    set_drain(&sim, "ap", false).await;
+    set_drain(&sim, "eu", true).await;
+    advance(&sim, 20).await;
+    assert_eq!(refusal_reason(&sim).await, "HasVolumes");
+    set_drain(&sim, "eu", false).await;
+    sim.cluster_offline("eu");
+    advance(&sim, 70).await;
+    assert_eq!(refusal_reason(&sim).await, "HasVolumes");
+    put(&sim, &uid, 2).await.unwrap();
+
+    let policy = json!({ "metadata": { "name": "stateless" }, "spec": { "discardVolumes": true } });
+    let (key, value) = (
+        ObjectKey::new(&PLACEMENT_POLICIES, "", "stateless"),
+        policy.to_string().into(),
+    );
+    sim.objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+    edit_tenant(&sim, |vci| {
+        vci["metadata"]["annotations"][ANNOTATION_PLACEMENT_POLICY] = "stateless".into()
+    })
+    .await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "ap 3");
 }

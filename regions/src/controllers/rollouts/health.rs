@@ -75,6 +75,11 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     if has_rejected_version(cache, key, tenant, store) {
         return Health::Failed("InvalidVersion");
     }
+    if tenant.status.helm.is_some()
+        && let Err((reason, _)) = crate::tenant_helm::requested(cache, key, tenant, store)
+    {
+        return Health::Failed(reason);
+    }
     if !HostState::from_cache(cache, &store.spec.cluster).online {
         return Health::Offline;
     }
@@ -91,7 +96,9 @@ fn health(cache: &ManagementCache, key: &ObjectRef, tenant: &VirtualClusterInsta
     match report.state {
         TenantState::Failed | TenantState::Unhealthy => return Health::Down,
         TenantState::Ready if report.config_digest == config_digest && report.upgrade.is_none() => {}
-        TenantState::Ready | TenantState::Starting | TenantState::Stopping => return Health::Pending,
+        TenantState::Ready | TenantState::Starting | TenantState::Stopping | TenantState::Sleeping => {
+            return Health::Pending;
+        }
     }
     match report.objects.as_ref().filter(|o| o.digest == desired.objects_digest) {
         Some(ApplyResult { error, .. }) if !error.is_empty() => Health::ObjectsFailing,

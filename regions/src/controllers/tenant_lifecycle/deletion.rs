@@ -237,7 +237,7 @@ async fn record(
     let (project, limits) = project_limits(ctx, namespace).await?;
     let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
     let has_project = !project.name.is_empty() && project.deletion_timestamp.is_none();
-    if period.is_zero() || !has_project || !retention::has_run(tenant) {
+    if period.is_zero() || !has_project || !retention::has_run(tenant) || tenant.status.has_state_in_cluster() {
         return Ok(None);
     }
     let mut record = retention::record(tenant, &project.uid, ctx.clock.wall(), period);

@@ -68,6 +68,488 @@ export interface components {
             /** @description Unique ID of the object. It is never reused, even for the same name. */
             uid?: string;
         };
+        /** @description A Helm chart or manifests, with typed parameters and optional versions. Every user may read apps, and install them with an AppInstance. */
+        "sh.loft.management.v1.App": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state of an app. */
+            spec?: {
+                /** @description Access list: the verbs that users and teams may use on the object. */
+                access?: {
+                    /** @description Name of the entry. */
+                    name?: string;
+                    /** @description Subresources that the verbs also apply to. */
+                    subresources?: string[];
+                    /** @description Names of teams. */
+                    teams?: string[];
+                    /** @description Names of users. `*` matches all users. */
+                    users?: string[];
+                    /** @description Allowed verbs. */
+                    verbs?: string[];
+                }[];
+                /** @description The chart or the manifests. */
+                config?: {
+                    /** @description A chart in a repository or an OCI registry. */
+                    chart?: {
+                        /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                        insecureSkipTlsVerify?: boolean;
+                        /** @description Name of the chart. */
+                        name?: string;
+                        /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                        password?: string;
+                        /** @description Secret that holds the password. */
+                        passwordRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                        repoURL?: string;
+                        /** @description User name for the repository. */
+                        username?: string;
+                        /** @description Secret that holds the user name. */
+                        usernameRef?: {
+                            /** @description The project secret that holds it. */
+                            projectSecretRef?: {
+                                /** @description Key of the value. It can be empty if the secret has only one. */
+                                key?: string;
+                                /** @description Name of the secret. */
+                                name?: string;
+                                /** @description Name of the project. */
+                                project?: string;
+                            };
+                        };
+                        /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                        version?: string;
+                    };
+                    /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
+                    manifests?: string;
+                    /** @description Helm values as YAML. If the app has parameters, this is a Go template that can read them. */
+                    values?: string;
+                };
+                /** @description Namespace of instances that name none. The default is `default`. */
+                defaultNamespace?: string;
+                /** @description Human-readable description. */
+                description?: string;
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description URL of an icon. */
+                icon?: string;
+                /** @description User or team that owns the object. */
+                owner?: {
+                    /** @description Name of a team. */
+                    team?: string;
+                    /** @description Name of a user. */
+                    user?: string;
+                };
+                /** @description Parameters. Each sets the Helm value that its variable names. */
+                parameters?: {
+                    /** @description Value that is used if none is given, as text. */
+                    defaultValue?: string;
+                    /** @description Human-readable description. */
+                    description?: string;
+                    /** @description Regular expression that the value must not match. */
+                    invalidation?: string;
+                    /** @description Label in forms. */
+                    label?: string;
+                    /**
+                     * Format: int64
+                     * @description Maximum of a number.
+                     */
+                    max?: number;
+                    /**
+                     * Format: int64
+                     * @description Minimum of a number.
+                     */
+                    min?: number;
+                    /** @description Allowed values. */
+                    options?: string[];
+                    /** @description Example that forms show in an empty field. */
+                    placeholder?: string;
+                    /** @description True if a value must be given, unless there is a default. */
+                    required?: boolean;
+                    /** @description Section of the form that contains the parameter. */
+                    section?: string;
+                    /** @description `string` (the default), `multiline`, `boolean`, `number` or `password`. */
+                    type?: string;
+                    /** @description Regular expression that the value must match. */
+                    validation?: string;
+                    /** @description Path of the value below `.Values`, with dots between its parts. */
+                    variable?: string;
+                }[];
+                /** @description Instructions for users. */
+                readme?: string;
+                /** @description Destinations that the app is meant for: `cluster`, `space` or `virtualcluster`. It restricts nothing. */
+                recommendedApp?: string[];
+                /** @description Time to wait for hooks and objects. The default is `5m`, and the maximum is `15m`. */
+                timeout?: string;
+                /** @description Versions of the app. If there are any, instances use one of them. */
+                versions?: {
+                    /** @description The chart or the manifests. */
+                    config?: {
+                        /** @description A chart in a repository or an OCI registry. */
+                        chart?: {
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            version?: string;
+                        };
+                        /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
+                        manifests?: string;
+                        /** @description Helm values as YAML. If the app has parameters, this is a Go template that can read them. */
+                        values?: string;
+                    };
+                    /** @description Namespace of instances that name none. The default is `default`. */
+                    defaultNamespace?: string;
+                    /** @description URL of an icon. */
+                    icon?: string;
+                    /** @description Parameters. Each sets the Helm value that its variable names. */
+                    parameters?: {
+                        /** @description Value that is used if none is given, as text. */
+                        defaultValue?: string;
+                        /** @description Human-readable description. */
+                        description?: string;
+                        /** @description Regular expression that the value must not match. */
+                        invalidation?: string;
+                        /** @description Label in forms. */
+                        label?: string;
+                        /**
+                         * Format: int64
+                         * @description Maximum of a number.
+                         */
+                        max?: number;
+                        /**
+                         * Format: int64
+                         * @description Minimum of a number.
+                         */
+                        min?: number;
+                        /** @description Allowed values. */
+                        options?: string[];
+                        /** @description Example that forms show in an empty field. */
+                        placeholder?: string;
+                        /** @description True if a value must be given, unless there is a default. */
+                        required?: boolean;
+                        /** @description Section of the form that contains the parameter. */
+                        section?: string;
+                        /** @description `string` (the default), `multiline`, `boolean`, `number` or `password`. */
+                        type?: string;
+                        /** @description Regular expression that the value must match. */
+                        validation?: string;
+                        /** @description Path of the value below `.Values`, with dots between its parts. */
+                        variable?: string;
+                    }[];
+                    /** @description Instructions for users. */
+                    readme?: string;
+                    /** @description Time to wait for hooks and objects. The default is `5m`, and the maximum is `15m`. */
+                    timeout?: string;
+                    /** @description Semantic version, such as `1.2.0`. */
+                    version?: string;
+                    /** @description If true, a deployment succeeds only once its objects are ready. */
+                    wait?: boolean;
+                }[];
+                /** @description If true, a deployment succeeds only once its objects are ready. */
+                wait?: boolean;
+            };
+            /** @description Status of an app. It is empty, but clients of vCluster Platform send it. */
+            status?: Record<string, unknown>;
+        };
+        /** @description A Helm release in a tenant cluster, a space or a connected cluster. It is installed with the permissions of its owner, and uninstalled when the object is deleted. */
+        "sh.loft.management.v1.AppInstance": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state of an installed app. */
+            spec?: {
+                /** @description Access list: the verbs that users and teams may use on the object. */
+                access?: {
+                    /** @description Name of the entry. */
+                    name?: string;
+                    /** @description Subresources that the verbs also apply to. */
+                    subresources?: string[];
+                    /** @description Names of teams. */
+                    teams?: string[];
+                    /** @description Names of users. `*` matches all users. */
+                    users?: string[];
+                    /** @description Allowed verbs. */
+                    verbs?: string[];
+                }[];
+                /** @description Human-readable description. */
+                description?: string;
+                /** @description Where the app is installed. It cannot be changed. */
+                destination?: {
+                    /** @description A connected cluster. */
+                    cluster?: {
+                        /** @description Name of the tenant cluster, space or connected cluster. */
+                        name?: string;
+                        /** @description Namespace of the release, which is created if it is missing. It must be empty for a space. */
+                        namespace?: string;
+                        /** @description Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host. */
+                        target?: string;
+                    };
+                    /** @description A space in the instance's project. */
+                    space?: {
+                        /** @description Name of the tenant cluster, space or connected cluster. */
+                        name?: string;
+                        /** @description Namespace of the release, which is created if it is missing. It must be empty for a space. */
+                        namespace?: string;
+                        /** @description Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host. */
+                        target?: string;
+                    };
+                    /** @description A tenant cluster in the instance's project. */
+                    virtualCluster?: {
+                        /** @description Name of the tenant cluster, space or connected cluster. */
+                        name?: string;
+                        /** @description Namespace of the release, which is created if it is missing. It must be empty for a space. */
+                        namespace?: string;
+                        /** @description Empty or `vCluster`. Apps cannot be installed in a tenant cluster's namespace on its host. */
+                        target?: string;
+                    };
+                };
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description User or team that owns the object. */
+                owner?: {
+                    /** @description Name of a team. */
+                    team?: string;
+                    /** @description Name of a user. */
+                    user?: string;
+                };
+                /** @description Values of the app's parameters. */
+                parameters?: Record<string, unknown>;
+                /** @description Name of the Helm release. The default is the name of the instance. It cannot be changed. */
+                releaseName?: string;
+                /** @description A definition that is not in the catalog. */
+                template?: {
+                    /** @description The chart or the manifests. */
+                    config?: {
+                        /** @description A chart in a repository or an OCI registry. */
+                        chart?: {
+                            /** @description If true, certificates are not verified, and registries and credentials may go without TLS. */
+                            insecureSkipTlsVerify?: boolean;
+                            /** @description Name of the chart. */
+                            name?: string;
+                            /** @description Rejected, because it would be stored unsealed. Use `passwordRef`. */
+                            password?: string;
+                            /** @description Secret that holds the password. */
+                            passwordRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description URL of the repository or registry, with the scheme `https`, `http` or `oci`. */
+                            repoURL?: string;
+                            /** @description User name for the repository. */
+                            username?: string;
+                            /** @description Secret that holds the user name. */
+                            usernameRef?: {
+                                /** @description The project secret that holds it. */
+                                projectSecretRef?: {
+                                    /** @description Key of the value. It can be empty if the secret has only one. */
+                                    key?: string;
+                                    /** @description Name of the secret. */
+                                    name?: string;
+                                    /** @description Name of the project. */
+                                    project?: string;
+                                };
+                            };
+                            /** @description Exact version of the chart. If it is empty, each deployment uses the latest. */
+                            version?: string;
+                        };
+                        /** @description Kubernetes manifests. They are rendered as the template of a Helm chart. */
+                        manifests?: string;
+                        /** @description Helm values as YAML. If the app has parameters, this is a Go template that can read them. */
+                        values?: string;
+                    };
+                    /** @description Namespace of instances that name none. The default is `default`. */
+                    defaultNamespace?: string;
+                    /** @description URL of an icon. */
+                    icon?: string;
+                    /** @description Parameters. Each sets the Helm value that its variable names. */
+                    parameters?: {
+                        /** @description Value that is used if none is given, as text. */
+                        defaultValue?: string;
+                        /** @description Human-readable description. */
+                        description?: string;
+                        /** @description Regular expression that the value must not match. */
+                        invalidation?: string;
+                        /** @description Label in forms. */
+                        label?: string;
+                        /**
+                         * Format: int64
+                         * @description Maximum of a number.
+                         */
+                        max?: number;
+                        /**
+                         * Format: int64
+                         * @description Minimum of a number.
+                         */
+                        min?: number;
+                        /** @description Allowed values. */
+                        options?: string[];
+                        /** @description Example that forms show in an empty field. */
+                        placeholder?: string;
+                        /** @description True if a value must be given, unless there is a default. */
+                        required?: boolean;
+                        /** @description Section of the form that contains the parameter. */
+                        section?: string;
+                        /** @description `string` (the default), `multiline`, `boolean`, `number` or `password`. */
+                        type?: string;
+                        /** @description Regular expression that the value must match. */
+                        validation?: string;
+                        /** @description Path of the value below `.Values`, with dots between its parts. */
+                        variable?: string;
+                    }[];
+                    /** @description Instructions for users. */
+                    readme?: string;
+                    /** @description Time to wait for hooks and objects. The default is `5m`, and the maximum is `15m`. */
+                    timeout?: string;
+                    /** @description If true, a deployment succeeds only once its objects are ready. */
+                    wait?: boolean;
+                };
+                /** @description The app from the catalog. Exactly one of `templateRef` and `template` is set. */
+                templateRef?: {
+                    /** @description Name of the app. */
+                    name?: string;
+                    /** @description Version, or a pattern such as `1.x.x`. If it is empty, the instance follows the latest version. */
+                    version?: string;
+                };
+            };
+            /** @description Observed state of an installed app. */
+            status?: {
+                /** @description `Synced`: the app and the destination were found. `Deployed`: the release is up to date. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description Number of failed attempts with the current inputs. */
+                deployAttempts?: number;
+                /** @description UID of the destination. The instance is deleted together with that object. */
+                destinationUID?: string;
+                /** @description True if the instance stands for an entry of `charts` or `apps` in the definition of its destination. */
+                fromTemplate?: boolean;
+                /** @description Digest of the current inputs. */
+                inputDigest?: string;
+                /**
+                 * Format: date-time
+                 * @description Time at which the last attempt ended.
+                 */
+                lastDeployTime?: string;
+                /** @description Human-readable explanation, with a remedy. */
+                message?: string;
+                /**
+                 * Format: int64
+                 * @description Generation of `spec` that the status describes.
+                 */
+                observedGeneration?: number;
+                /** @description The attempt that an agent is asked to make. */
+                operation?: {
+                    /** @description Connected cluster whose agent makes it. */
+                    cluster?: string;
+                    /** @description ID of the attempt. */
+                    id?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time of the request. Earlier requests run first.
+                     */
+                    requestTime?: string;
+                    /** @description True if the release is to be removed. */
+                    uninstall?: boolean;
+                };
+                /**
+                 * @description Summary of the state.
+                 * @enum {string}
+                 */
+                phase?: "Pending" | "Deploying" | "Ready" | "Failed" | "Deleting";
+                /** @description Machine-readable reason why it is not ready. */
+                reason?: string;
+                /** @description Name of the Helm release. */
+                releaseName?: string;
+                /** @description Namespace of the Helm release. It is set before the first deployment, and never changes. */
+                releaseNamespace?: string;
+                /** @description Result of the last attempt with the current inputs. */
+                result?: {
+                    /** @description Human-readable explanation of the failure. */
+                    message?: string;
+                    /** @description Machine-readable reason of the failure. Empty on success. */
+                    reason?: string;
+                    /** @description True if another attempt may succeed. */
+                    retryable?: boolean;
+                    /** @description Helm revision that was deployed. */
+                    revision?: number;
+                };
+                /** @description Helm revision of the last successful deployment. */
+                revision?: number;
+                /** @description Version of the app that is deployed or being deployed. */
+                version?: string;
+            };
+        };
         /** @description A connected cluster, which runs the control planes of tenant clusters. Its agent enrols with a token (subresource `enrolmenttoken`) and dials out to the servers. */
         "sh.loft.management.v1.Cluster": {
             /** @description Group and version of this object. */
@@ -154,8 +636,15 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description Version of the vCluster chart for new tenant clusters that request none. */
+                defaultChartVersion?: string;
                 /** @description Kubernetes version of new tenant clusters that request none. */
                 defaultKubernetesVersion?: string;
+                /**
+                 * @description UID of the namespace `kube-system` of the Kubernetes cluster that the agent runs in. It is unique among
+                 *     connected clusters.
+                 */
+                kubernetesUID?: string;
                 /** @description Kubernetes versions that tenant clusters can run here, newest first. */
                 kubernetesVersions?: string[];
                 /** @description Human-readable explanation of the phase. */
@@ -166,6 +655,11 @@ export interface components {
                 phase?: string;
                 /** @description Machine-readable reason for the phase. */
                 reason?: string;
+                /**
+                 * @description Runtime of the tenant clusters here. Absent if the agent has not reported that it can run any.
+                 * @enum {string}
+                 */
+                runtime?: "process" | "helm";
             };
         };
         /** @description Grants users and teams direct access to connected clusters, as opposed to the tenant clusters that run there. Granting access requires the `bind` permission on each cluster. */
@@ -1174,6 +1668,13 @@ export interface components {
                         /** @description Name of the role. `vcluster` allows the requests that a tenant cluster makes about itself. */
                         role?: string;
                     }[];
+                    /** @description Individual spaces that the key may access. */
+                    spaces?: {
+                        /** @description Name of the project, or `*` for all projects. */
+                        project?: string;
+                        /** @description Name of the space, or `*` for all spaces. */
+                        space?: string;
+                    }[];
                     /** @description Individual tenant clusters that the key may access. */
                     virtualClusters?: {
                         /** @description Name of the project, or `*` for all projects. */
@@ -1433,6 +1934,467 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
+        /** @description A space: a managed namespace in a connected cluster. The server fills in `spec.clusterRef`, which is then immutable. With `?extended=true`, responses include what the caller may do with it. */
+        "sh.loft.management.v1.SpaceInstance": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state of a space. Fields that this version does not implement are preserved. */
+            spec?: {
+                /** @description Access list: the verbs that users and teams may use on the object. */
+                access?: {
+                    /** @description Name of the entry. */
+                    name?: string;
+                    /** @description Subresources that the verbs also apply to. */
+                    subresources?: string[];
+                    /** @description Names of teams. */
+                    teams?: string[];
+                    /** @description Names of users. `*` matches all users. */
+                    users?: string[];
+                    /** @description Allowed verbs. */
+                    verbs?: string[];
+                }[];
+                /** @description Host of the space. Placement fills in empty fields. */
+                clusterRef?: {
+                    /** @description Name of the connected cluster. */
+                    cluster?: string;
+                    /** @description Host namespace. */
+                    namespace?: string;
+                };
+                /** @description Human-readable description. */
+                description?: string;
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description Rules that grant roles inside the space. */
+                extraAccessRules?: {
+                    /** @description ClusterRole that they have in the space. */
+                    clusterRole?: string;
+                    /** @description Names of teams. */
+                    teams?: string[];
+                    /** @description Names of users. `*` matches all users. */
+                    users?: string[];
+                }[];
+                /** @description User or team that owns the object. */
+                owner?: {
+                    /** @description Name of a team. */
+                    team?: string;
+                    /** @description Name of a user. */
+                    user?: string;
+                };
+                /** @description Values of the template's parameters, as YAML. */
+                parameters?: string;
+                /** @description Inline template that defines the space. */
+                template?: {
+                    /** @description Roles inside the space. */
+                    access?: {
+                        /** @description ClusterRole of the users that no rule matches. */
+                        defaultClusterRole?: string;
+                        /** @description Rules that grant roles inside the space. */
+                        rules?: {
+                            /** @description ClusterRole that they have in the space. */
+                            clusterRole?: string;
+                            /** @description Names of teams. */
+                            teams?: string[];
+                            /** @description Names of users. `*` matches all users. */
+                            users?: string[];
+                        }[];
+                    };
+                    /** @description Settings of the VirtualClusterInstance. */
+                    instanceTemplate?: {
+                        /** @description Labels and annotations that are set on the space. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                    };
+                    /** @description Labels and annotations that are set on the space. */
+                    metadata?: {
+                        /** @description Annotations. */
+                        annotations?: {
+                            [key: string]: string;
+                        };
+                        /** @description Labels. */
+                        labels?: {
+                            [key: string]: string;
+                        };
+                    };
+                };
+                /** @description Template that the space is created from. It excludes `template`. */
+                templateRef?: {
+                    /** @description Name of the template. */
+                    name?: string;
+                    /** @description If true, the current content of an unversioned template is applied once, and the field is reset. */
+                    syncOnce?: boolean;
+                    /** @description Version, or a pattern such as `1.x.x`. If it is empty at creation, it is set to the latest version. */
+                    version?: string;
+                };
+            };
+            /** @description Observed state of a space. */
+            status?: {
+                /** @description Template from which the definition was rendered. Absent until the template is resolved for the host. */
+                appliedTemplate?: {
+                    /** @description Digests of the inputs from which the definition was rendered. */
+                    inputs?: {
+                        /** @description Digest of its owner, its host and the host's annotations. */
+                        context?: string;
+                        /** @description Digest of the space's `templateRef` and `parameters`. */
+                        request?: string;
+                        /** @description Digest of the selected version of the template. */
+                        template?: string;
+                    };
+                    /** @description Name of the template. */
+                    name?: string;
+                    /** @description Version of the template. Empty if it is unversioned. */
+                    version?: string;
+                };
+                /** @description True if the caller may update the space. Computed on request. */
+                canUpdate?: boolean;
+                /** @description True if the caller may use the space. Computed on request. */
+                canUse?: boolean;
+                /** @description Conditions that describe the current state. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason. */
+                failedRender?: {
+                    /** @description Digest of its owner, its host and the host's annotations. */
+                    context?: string;
+                    /** @description Digest of the space's `templateRef` and `parameters`. */
+                    request?: string;
+                    /** @description Digest of the selected version of the template. */
+                    template?: string;
+                };
+                /** @description Message of the first failing condition. */
+                message?: string;
+                /**
+                 * Format: int64
+                 * @description Generation of `spec` that the status was computed for.
+                 */
+                observedGeneration?: number;
+                /** @description True if the cluster's API is reachable through its agent. */
+                online?: boolean;
+                /**
+                 * @description Lifecycle phase.
+                 * @enum {string}
+                 */
+                phase?: "Pending" | "Ready" | "Sleeping" | "Failed";
+                /** @description Reason of the first failing condition. */
+                reason?: string;
+                /** @description The part of its project's compute quotas that the space holds. */
+                reservedQuota?: {
+                    [key: string]: string;
+                };
+                /** @description Sleep state and last activity. */
+                sleep?: {
+                    /**
+                     * Format: date-time
+                     * @description End of a `forcedDurationSleep`. If it is absent, only an explicit wake ends such a sleep.
+                     */
+                    forcedUntil?: string;
+                    /** @description Time asleep per day, without the current sleep. */
+                    history?: {
+                        /** @description Seconds asleep on that day and on each following one. */
+                        seconds?: number[];
+                        /**
+                         * Format: date-time
+                         * @description Start of the first day, in UTC.
+                         */
+                        start?: string;
+                    };
+                    /**
+                     * Format: date-time
+                     * @description Time of the last request that counts as activity. It is recorded with a delay.
+                     */
+                    lastActivity?: string;
+                    /** @description The last request that counts as activity. */
+                    lastActivityInfo?: {
+                        /** @description API group of the resource. */
+                        apiGroup?: string;
+                        /** @description Resource, or the path of a request that is not for a resource. */
+                        resource?: string;
+                        /** @description User who sent the request. */
+                        subject?: string;
+                        /** @description Subresource. */
+                        subresource?: string;
+                        /** @description Kubernetes verb. */
+                        verb?: string;
+                    };
+                    /** @description The last time that it was woken. */
+                    lastWake?: {
+                        /**
+                         * @description Cause of the wake.
+                         * @enum {string}
+                         */
+                        cause?: "Request" | "Manual" | "Schedule";
+                        /**
+                         * Format: date-time
+                         * @description Time of the wake.
+                         */
+                        time?: string;
+                        /** @description User who woke it. Empty for a schedule. */
+                        user?: string;
+                        /** @description User agent of that user's client. */
+                        userAgent?: string;
+                    };
+                    /** @description Digest of the schedules and the time zone from which the next times were computed. */
+                    scheduleDigest?: string;
+                    /**
+                     * Format: date-time
+                     * @description Next time of the sleep schedule.
+                     */
+                    scheduledSleep?: string;
+                    /**
+                     * Format: date-time
+                     * @description Next time of the wake schedule.
+                     */
+                    scheduledWakeup?: string;
+                    /**
+                     * @description Reason why it sleeps. Absent while it is awake.
+                     * @enum {string}
+                     */
+                    sleepType?: "inactivitySleep" | "scheduledSleep" | "forcedSleep" | "forcedDurationSleep";
+                    /**
+                     * Format: date-time
+                     * @description Time at which it was put to sleep. Absent while it is awake.
+                     */
+                    sleepingSince?: string;
+                    /**
+                     * @description What its host still has to do after it was put to sleep or woken.
+                     * @enum {string}
+                     */
+                    transition?: "Stopping" | "Restarting" | "Starting";
+                    /** @description Digests of the clients that had a watch open when it was put to sleep manually. */
+                    watchers?: string[];
+                };
+                /** @description Sleep settings and statistics. Computed on request. */
+                sleepModeConfig?: Record<string, unknown>;
+                /** @description Definition that was rendered from the template. */
+                space?: Record<string, unknown>;
+            };
+        };
+        /** @description A reusable definition of spaces, with typed parameters and optional versions. A project lists the templates that it allows, and its members see them through its `templates` subresource. */
+        "sh.loft.management.v1.SpaceTemplate": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Desired state of a template. */
+            spec?: {
+                /** @description Access list: the verbs that users and teams may use on the object. */
+                access?: {
+                    /** @description Name of the entry. */
+                    name?: string;
+                    /** @description Subresources that the verbs also apply to. */
+                    subresources?: string[];
+                    /** @description Names of teams. */
+                    teams?: string[];
+                    /** @description Names of users. `*` matches all users. */
+                    users?: string[];
+                    /** @description Allowed verbs. */
+                    verbs?: string[];
+                }[];
+                /** @description Human-readable description. */
+                description?: string;
+                /** @description Human-readable name. */
+                displayName?: string;
+                /** @description User or team that owns the object. */
+                owner?: {
+                    /** @description Name of a team. */
+                    team?: string;
+                    /** @description Name of a user. */
+                    user?: string;
+                };
+                /** @description Parameters of an unversioned template. */
+                parameters?: {
+                    /** @description Value that is used if none is given, as text. */
+                    defaultValue?: string;
+                    /** @description Human-readable description. */
+                    description?: string;
+                    /** @description Regular expression that the value must not match. */
+                    invalidation?: string;
+                    /** @description Label in forms. */
+                    label?: string;
+                    /**
+                     * Format: int64
+                     * @description Maximum of a number.
+                     */
+                    max?: number;
+                    /**
+                     * Format: int64
+                     * @description Minimum of a number.
+                     */
+                    min?: number;
+                    /** @description Allowed values. */
+                    options?: string[];
+                    /** @description Example that forms show in an empty field. */
+                    placeholder?: string;
+                    /** @description True if a value must be given, unless there is a default. */
+                    required?: boolean;
+                    /** @description Section of the form that contains the parameter. */
+                    section?: string;
+                    /** @description `string` (the default), `multiline`, `boolean`, `number` or `password`. */
+                    type?: string;
+                    /** @description Regular expression that the value must match. */
+                    validation?: string;
+                    /** @description Path of the value below `.Values`, with dots between its parts. */
+                    variable?: string;
+                }[];
+                /** @description Definition of an unversioned template. */
+                template?: {
+                    /** @description Roles inside the space. */
+                    access?: {
+                        /** @description ClusterRole of the users that no rule matches. */
+                        defaultClusterRole?: string;
+                        /** @description Rules that grant roles inside the space. */
+                        rules?: {
+                            /** @description ClusterRole that they have in the space. */
+                            clusterRole?: string;
+                            /** @description Names of teams. */
+                            teams?: string[];
+                            /** @description Names of users. `*` matches all users. */
+                            users?: string[];
+                        }[];
+                    };
+                    /** @description Settings of the VirtualClusterInstance. */
+                    instanceTemplate?: {
+                        /** @description Labels and annotations that are set on the space. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                    };
+                    /** @description Labels and annotations that are set on the space. */
+                    metadata?: {
+                        /** @description Annotations. */
+                        annotations?: {
+                            [key: string]: string;
+                        };
+                        /** @description Labels. */
+                        labels?: {
+                            [key: string]: string;
+                        };
+                    };
+                };
+                /** @description Versions of the template. If there are any, spaces use one of them. */
+                versions?: {
+                    /** @description Parameters of this version. */
+                    parameters?: {
+                        /** @description Value that is used if none is given, as text. */
+                        defaultValue?: string;
+                        /** @description Human-readable description. */
+                        description?: string;
+                        /** @description Regular expression that the value must not match. */
+                        invalidation?: string;
+                        /** @description Label in forms. */
+                        label?: string;
+                        /**
+                         * Format: int64
+                         * @description Maximum of a number.
+                         */
+                        max?: number;
+                        /**
+                         * Format: int64
+                         * @description Minimum of a number.
+                         */
+                        min?: number;
+                        /** @description Allowed values. */
+                        options?: string[];
+                        /** @description Example that forms show in an empty field. */
+                        placeholder?: string;
+                        /** @description True if a value must be given, unless there is a default. */
+                        required?: boolean;
+                        /** @description Section of the form that contains the parameter. */
+                        section?: string;
+                        /** @description `string` (the default), `multiline`, `boolean`, `number` or `password`. */
+                        type?: string;
+                        /** @description Regular expression that the value must match. */
+                        validation?: string;
+                        /** @description Path of the value below `.Values`, with dots between its parts. */
+                        variable?: string;
+                    }[];
+                    /** @description Definition of this version. */
+                    template?: {
+                        /** @description Roles inside the space. */
+                        access?: {
+                            /** @description ClusterRole of the users that no rule matches. */
+                            defaultClusterRole?: string;
+                            /** @description Rules that grant roles inside the space. */
+                            rules?: {
+                                /** @description ClusterRole that they have in the space. */
+                                clusterRole?: string;
+                                /** @description Names of teams. */
+                                teams?: string[];
+                                /** @description Names of users. `*` matches all users. */
+                                users?: string[];
+                            }[];
+                        };
+                        /** @description Settings of the VirtualClusterInstance. */
+                        instanceTemplate?: {
+                            /** @description Labels and annotations that are set on the space. */
+                            metadata?: {
+                                /** @description Annotations. */
+                                annotations?: {
+                                    [key: string]: string;
+                                };
+                                /** @description Labels. */
+                                labels?: {
+                                    [key: string]: string;
+                                };
+                            };
+                        };
+                        /** @description Labels and annotations that are set on the space. */
+                        metadata?: {
+                            /** @description Annotations. */
+                            annotations?: {
+                                [key: string]: string;
+                            };
+                            /** @description Labels. */
+                            labels?: {
+                                [key: string]: string;
+                            };
+                        };
+                    };
+                    /** @description Semantic version, such as `1.2.0`. */
+                    version?: string;
+                }[];
+            };
+            /** @description Observed state. */
+            status?: Record<string, unknown>;
+        };
         /** @description A team. Its members belong to the group `loft:team:NAME` and share its roles and access keys. */
         "sh.loft.management.v1.Team": {
             /** @description Group and version of this object. */
@@ -1582,7 +2544,7 @@ export interface components {
                 description?: string;
                 /** @description Human-readable name. */
                 displayName?: string;
-                /** @description True if the tenant cluster is managed externally. Not supported in this version. */
+                /** @description True for a vCluster that was installed by other means. Immutable. */
                 external?: boolean;
                 /** @description Rules that grant roles inside the tenant cluster. */
                 extraAccessRules?: {
@@ -1593,7 +2555,7 @@ export interface components {
                     /** @description Names of users. `*` matches all users. */
                     users?: string[];
                 }[];
-                /** @description True if the tenant cluster is reached through its own tunnel. Not supported in this version. */
+                /** @description Set together with `external`. Hanse always connects through the host's agent. */
                 networkPeer?: boolean;
                 /** @description User or team that owns the object. */
                 owner?: {
@@ -1731,6 +2693,24 @@ export interface components {
                     /** @description Digest of the selected version of the template. */
                     template?: string;
                 };
+                /** @description Release of the vCluster chart, under the `helm` runtime. */
+                helm?: {
+                    /** @description Chart and values with which the control plane last ran successfully. A new host starts with them. */
+                    applied?: Record<string, unknown>;
+                    /**
+                     * @description Place of the tenant cluster's state. The placement policy sets it once.
+                     * @enum {string}
+                     */
+                    backingStore?: "Platform" | "Cluster";
+                    /** @description Version of the chart that runs. Empty until the control plane is first ready. */
+                    chartVersion?: string;
+                    /** @description Namespace in the connected cluster. */
+                    namespace?: string;
+                    /** @description Name of the release. */
+                    release?: string;
+                    /** @description Version of the chart that is requested, if it is not the one that runs. */
+                    targetChartVersion?: string;
+                };
                 /** @description True if reconciliation is suspended. */
                 ignoreReconciliation?: boolean;
                 /** @description Version that the tenant's API server reports. */
@@ -1797,9 +2777,16 @@ export interface components {
                 };
                 /** @description Reason of the first failing condition. */
                 reason?: string;
+                /** @description Hash of the latest registration token of an external tenant cluster, until an agent has found its vCluster. */
+                registrationHash?: string;
+                /**
+                 * @description Runtime of the control plane. It is that of the first host, and never changes.
+                 * @enum {string}
+                 */
+                runtime?: "process" | "helm";
                 /** @description Address range of Services. It is recorded when the control plane is first deployed, and never changes. */
                 serviceCIDR?: string;
-                /** @description UID of the tenant cluster's Service on the host. */
+                /** @description UID of the Service of an external tenant cluster's vCluster. */
                 serviceUID?: string;
                 /** @description Sleep state and last activity. */
                 sleep?: {
@@ -2559,9 +3546,23 @@ export interface components {
             spec?: {
                 /** @description Regions in which the control plane may run. Empty means all regions. */
                 allowedRegions?: string[];
+                /**
+                 * @description Place of the state of new tenant clusters under the `helm` runtime. The default is `Platform`. A tenant
+                 *     cluster's policy cannot override the project's.
+                 * @enum {string}
+                 */
+                backingStore?: "Platform" | "Cluster";
+                /**
+                 * @description True if a failover or a drain may move a vCluster that has volume claims, which deletes its volumes. The default
+                 *     is false.
+                 */
+                discardVolumes?: boolean;
                 /** @description What happens when the host becomes unreachable. */
                 failover?: {
-                    /** @description Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10. */
+                    /**
+                     * @description Seconds for which the host must be unreachable first, from 5 to 86400. The default is 10, or 60 under the
+                     *     `helm` runtime.
+                     */
                     afterSeconds?: number;
                     /** @description True if the tenant cluster restarts on another connected cluster. The default is true. */
                     enabled?: boolean;
@@ -2966,6 +3967,13 @@ export interface components {
                     roles?: {
                         /** @description Name of the role. `vcluster` allows the requests that a tenant cluster makes about itself. */
                         role?: string;
+                    }[];
+                    /** @description Individual spaces that the key may access. */
+                    spaces?: {
+                        /** @description Name of the project, or `*` for all projects. */
+                        project?: string;
+                        /** @description Name of the space, or `*` for all spaces. */
+                        space?: string;
                     }[];
                     /** @description Individual tenant clusters that the key may access. */
                     virtualClusters?: {

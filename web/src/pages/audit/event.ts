@@ -52,10 +52,11 @@ export function resultOf(event: AuditEvent): Result {
   return code < 400 ? 'Succeeded' : 'Failed';
 }
 
-/** Returns the tenant cluster or connected cluster that the request went to, if it was not for the management API. */
-export function targetOf(event: AuditEvent): { project?: string; tenant?: string; cluster?: string } {
+/** Returns the tenant cluster, space or connected cluster of a request that was not for the management API. */
+export function targetOf(event: AuditEvent): { project?: string; tenant?: string; space?: string; cluster?: string } {
   const [type, first, second] = annotation(event, 'hanse.dev/target').split('/');
   if (type === 'tenant') return { project: first, tenant: second };
+  if (type === 'space') return { project: first, space: second };
   return type === 'cluster' ? { cluster: first } : {};
 }
 
@@ -94,6 +95,9 @@ export function objectOf(event: AuditEvent): string {
 const NOUNS = new Map([
   ['virtualclusterinstances', 'tenant cluster'],
   ['virtualclustertemplates', 'template'],
+  ['spaceinstances', 'space'],
+  ['spacetemplates', 'space template'],
+  ['appinstances', 'installed app'],
   ['clusters', 'connected cluster'],
   ['clusterroletemplates', 'role'],
   ['accesskeys', 'access key'],
@@ -188,8 +192,9 @@ function action(event: AuditEvent): string {
 
 export function sentence(event: AuditEvent): Sentence {
   const { impersonatedUser, objectRef } = event.status;
-  const { project, tenant, cluster } = targetOf(event);
-  const where = cluster ?? (tenant ? slashed(project, tenant) : objectRef?.resource !== 'projects' && projectOf(event));
+  const { project, tenant, space, cluster } = targetOf(event);
+  const where =
+    cluster ?? (project ? slashed(project, tenant ?? space) : objectRef?.resource !== 'projects' && projectOf(event));
   const actor = impersonatedUser?.username ? `${userOf(event)} (as ${impersonatedUser.username})` : userOf(event);
   const signIn = signInPhrase(event);
   if (signIn) return { actor, action: inflect(event, signIn), object: '', place: '' };
@@ -237,11 +242,14 @@ const PAGES = new Map([
 /** Returns the page of the event's object, or of the cluster that contains it, unless the event deleted it. */
 export function objectPage(event: AuditEvent): string | undefined {
   const { resource = '', name = '' } = event.status.objectRef ?? {};
-  const { project, tenant, cluster } = targetOf(event);
+  const { project, tenant, space, cluster } = targetOf(event);
+  if (project && space) return paths.space(project, space);
   if (project && tenant) return paths.tenant(project, tenant, 'workloads');
   if (cluster) return paths.cluster(cluster);
   if (!/^\w/.test(name) || event.status.verb === 'delete' || resultOf(event) !== 'Succeeded') return undefined;
   if (resource === 'virtualclusterinstances') return paths.tenant(projectOf(event), name);
+  if (resource === 'spaceinstances') return paths.space(projectOf(event), name);
+  if (resource === 'appinstances') return paths.appInstance(projectOf(event), name);
   return PAGES.get(resource)?.(name);
 }
 

@@ -10,14 +10,25 @@ import { Badge } from '@/components/Badge';
 import { Conditions, Feed, FeedItem, ObjectEvents } from '@/components/Conditions';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
-import { Card, Facts, ObjectPage, Page, PageTabs, type Fact } from '@/components/Page';
+import { Card, Facts, ObjectPage, Page, PageTabs, type Fact, type Tab } from '@/components/Page';
 import { Owner } from '@/components/Owner';
 import { ErrorState, Loading, Notice } from '@/components/states';
+import { sentence } from '@/lib/format';
 import { useGo, useRouteParams, useSearchParams } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
+import { InstalledApps } from '../apps/InstalledApps';
+import { SpaceTable } from '../spaces/SpaceTable';
 import { TenantTable } from '../tenants/TenantTable';
 import { ClusterMenuItems } from './actions';
-import { clusterState, connectedSince, countTenants, lastTransition, regionOf } from './cluster';
+import {
+  clusterState,
+  connectedSince,
+  countTenants,
+  enrolmentProblem,
+  isKubernetes,
+  lastTransition,
+  regionOf,
+} from './cluster';
 import { ClusterFields } from './ClusterFields';
 import classes from './clusters.module.css';
 import { ClusterStatus } from './ClusterStatus';
@@ -38,9 +49,17 @@ function headerFacts(cluster: Cluster): Fact[] {
   const region = regionOf(cluster);
   return [
     ['Region', region && <AppLink to={withSearch('/regions', { region })}>{region}</AppLink>],
+    ['Runtime', cluster.status?.runtime],
     ['Kubernetes', cluster.status?.defaultKubernetesVersion],
     ['Agent version', cluster.status?.agentVersion],
     ['Agent connected', <Age key="since" time={connectedSince(cluster)} relative />],
+  ];
+}
+
+function kubernetesTabs(name: string): Tab[] {
+  return [
+    { id: 'spaces', label: 'Spaces', content: <SpaceTable cluster={name} /> },
+    { id: 'apps', label: 'Apps', content: <InstalledApps target={{ kind: 'cluster', name }} /> },
   ];
 }
 
@@ -70,6 +89,7 @@ function Loaded({ cluster }: { cluster: Cluster }) {
         tabs={[
           { id: 'overview', label: 'Overview', content: <Overview cluster={cluster} /> },
           { id: 'tenants', label: 'Tenant clusters', count, content: <TenantTable filter={filter} /> },
+          ...(isKubernetes(cluster) ? kubernetesTabs(name) : []),
           { id: 'settings', label: 'Settings', content: <Settings cluster={cluster} /> },
         ]}
       />
@@ -85,14 +105,22 @@ function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => vo
   if (state === 'Offline') {
     return (
       <Notice tone="danger" title="The agent is not connected">
-        It was lost <Age time={lastTransition(cluster)} relative />. Start it on its host, or restore its network.
+        It was lost <Age time={lastTransition(cluster)} relative />.{' '}
+        {isKubernetes(cluster) ? (
+          <>
+            To find out why, run <code>hanse cluster status {cluster.metadata.name} --kube-context CONTEXT</code>.
+          </>
+        ) : (
+          'Start it on its host, or restore its network.'
+        )}
       </Notice>
     );
   }
+  const problem = enrolmentProblem(cluster);
   const requires = { verb: 'create', resource: CLUSTERS, name: cluster.metadata.name, subresource: 'enrolmenttoken' };
   return (
     <Notice
-      tone={state === 'Revoked' ? 'warning' : 'info'}
+      tone={problem || state === 'Revoked' ? 'warning' : 'info'}
       title={state === 'Revoked' ? 'The agent was revoked' : 'No agent has connected yet'}
       action={
         <ActionButton variant="default" requires={requires} onClick={onEnrol}>
@@ -100,7 +128,7 @@ function AgentNotice({ cluster, onEnrol }: { cluster: Cluster; onEnrol: () => vo
         </ActionButton>
       }
     >
-      Tenant clusters can run here once an agent has enrolled with a new token.
+      {problem ? sentence(problem) : 'Tenant clusters can run here once an agent has enrolled with a new token.'}
     </Notice>
   );
 }
@@ -122,6 +150,8 @@ function Overview({ cluster }: { cluster: Cluster }) {
     ['Owner', <Owner key="owner" owner={spec?.owner} />],
     ['Created', <Age key="created" time={metadata.creationTimestamp} relative />],
   ];
+  if (status?.defaultChartVersion) facts.unshift(['Default vCluster version', status.defaultChartVersion]);
+  if (status?.reason) facts.unshift(['Reason', [status.reason, status.message].filter(Boolean).join(': ')]);
   return (
     <div className={classes.columns}>
       <Stack>

@@ -59,6 +59,7 @@ function columnsWith(counts: Map<string, number> | undefined): Column<Cluster>[]
       cell: (cluster) => <ClusterStatus cluster={cluster} />,
     },
     { id: 'region', header: 'Region', facet: true, value: regionOf },
+    { id: 'runtime', header: 'Runtime', width: 88, facet: true, value: ({ status }) => status?.runtime },
     {
       id: 'kubernetes',
       header: 'Kubernetes',
@@ -110,7 +111,11 @@ export default function ClustersPage() {
     </ActionButton>
   );
   return (
-    <Page title="Connected clusters" description="The hosts on which tenant control planes run." actions={connect()}>
+    <Page
+      title="Connected clusters"
+      description="The Kubernetes clusters and machines that host tenant clusters and spaces."
+      actions={connect()}
+    >
       <DataTable
         label="Connected clusters"
         list={clusters}
@@ -141,7 +146,7 @@ function ConnectDrawer({ onClose }: { onClose: () => void }) {
       onSaved={({ metadata }) => go(enrolPath(metadata.name), { replace: true })}
       onClose={onClose}
     >
-      <Text c="dimmed">Describe the cluster here. The next step shows how to start the agent on its host.</Text>
+      <Text c="dimmed">Describe the cluster here. The next step shows how to install its agent.</Text>
       <ClusterFields editor={editor} />
     </FormDrawer>
   );

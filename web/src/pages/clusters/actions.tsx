@@ -8,7 +8,7 @@ import { notifySuccess } from '@/components/notify';
 import { command, plural } from '@/lib/format';
 import { useGo } from '@/lib/navigation';
 import { paths, withSearch } from '@/lib/paths';
-import { clusterState } from './cluster';
+import { clusterState, isKubernetes } from './cluster';
 
 /** Returns the URL of the dialog that enrols a cluster's agent. */
 export function enrolPath(name: string): string {
@@ -37,11 +37,15 @@ function deleteCluster(cluster: Cluster, onDeleted?: () => void): void {
   const { name } = cluster.metadata;
   confirm({
     title: `Delete ${name}?`,
-    body: 'This also revokes its agent, and cannot be undone. Stop the agent on its host afterwards.',
+    body: isKubernetes(cluster)
+      ? 'This also revokes its agent, and cannot be undone. The agent stays installed, unless you use this command instead.'
+      : 'This also revokes its agent, and cannot be undone. Stop the agent on its host afterwards.',
     action: 'Delete cluster',
     danger: true,
     typeToConfirm: name,
-    cli: command('kubectl', '--context', 'hanse_management', 'delete', 'clusters.management.loft.sh', name),
+    cli: isKubernetes(cluster)
+      ? command('hanse', 'cluster', 'disconnect', name, '--kube-context', 'CONTEXT')
+      : command('kubectl', '--context', 'hanse_management', 'delete', 'clusters.management.loft.sh', name),
     run: async () => {
       await remove(CLUSTERS, cluster);
       notifySuccess(`Deleted ${name}.`);

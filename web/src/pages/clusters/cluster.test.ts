@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import type { Cluster } from '@/api/resources';
-import { clusterState, connectedSince, joinCommand } from './cluster';
+import { clusterState, connectCommand, connectedSince, helmCommand, joinCommand } from './cluster';
 
 const LAB: Cluster = { metadata: { name: 'lab', annotations: { 'hanse.dev/region': 'us' } } };
 const TIME = '2026-01-01T00:00:00Z';
@@ -20,4 +20,11 @@ test('the join command names the region only if the cluster has one', () => {
   const url = 'https://hanse.example.com';
   expect(joinCommand(LAB, url)).toContain(`hanse agent join ${url} --token-file lab.token \\\n  --region us`);
   expect(joinCommand({ metadata: { name: 'lab' } }, url)).not.toContain('--region');
+});
+
+test('the commands for Kubernetes name the region only if the cluster has one', () => {
+  const [url, bare] = ['https://hanse.example.com', { metadata: { name: 'lab' } }];
+  expect(connectCommand(LAB)).toBe('hanse cluster connect lab --region us --kube-context CONTEXT');
+  expect(helmCommand(LAB, url)).toMatch(/region=us.*--set-file token=lab.token$/s);
+  expect(connectCommand(bare) + helmCommand(bare, url)).not.toContain('region');
 });

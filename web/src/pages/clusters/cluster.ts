@@ -47,6 +47,42 @@ export function countTenants(tenants: readonly Tenant[]): Map<string, number> {
   return counts;
 }
 
+/** Returns why the last agent was not allowed to enrol. */
+export function enrolmentProblem({ status }: Cluster): string | undefined {
+  return status?.conditions?.find((condition) => condition.type === 'AgentEnrolled' && condition.status === 'False')
+    ?.message;
+}
+
+/** Returns true if the agent runs in a Kubernetes cluster, and not directly on a machine. */
+export function isKubernetes({ status }: Cluster): boolean {
+  return status?.runtime === 'helm' || Boolean(status?.kubernetesUID);
+}
+
+/** Returns the command that installs the agent's chart and waits for the agent. */
+export function connectCommand(cluster: Cluster): string {
+  const region = regionOf(cluster);
+  return command(
+    'hanse',
+    'cluster',
+    'connect',
+    cluster.metadata.name,
+    ...(region ? ['--region', region] : []),
+    '--kube-context',
+    'CONTEXT',
+  );
+}
+
+/** Returns the helm command that installs the agent's chart for the installation at `url`. */
+export function helmCommand(cluster: Cluster, url: string): string {
+  const region = regionOf(cluster);
+  return [
+    'helm upgrade --install hanse-agent hanse-agent-VERSION.tgz',
+    '--namespace hanse-agent --create-namespace --set image.repository=IMAGE',
+    command('--set', `url=${url}`, ...(region ? ['--set-literal', `region=${region}`] : [])),
+    command('--set-file', `token=${cluster.metadata.name}.token`),
+  ].join(' \\\n  ');
+}
+
 /** Returns the command that enrols a cluster's agent with the installation at `url`. */
 export function joinCommand(cluster: Cluster, url: string): string {
   const region = regionOf(cluster);

@@ -47,7 +47,7 @@ export function ParameterFields({ parameters, value, onChange, errorAt, disabled
   );
   return (
     <div className={classes.sections}>
-      {parameters.length === 0 && <Text c="dimmed">This template has no parameters.</Text>}
+      {parameters.length === 0 && <Text c="dimmed">There are no parameters.</Text>}
       {sections(parameters).map(([title, members]) => (
         <fieldset key={title} className={classes.section}>
           {title && <legend>{title}</legend>}
@@ -68,7 +68,7 @@ export function ParameterFields({ parameters, value, onChange, errorAt, disabled
       ))}
       {unknown.length > 0 && (
         <Notice tone="warning" action={removeUnknown}>
-          These values have no parameter in this version of the template: {unknown.join(', ')}.
+          These values have no parameter in this version: {unknown.join(', ')}.
         </Notice>
       )}
     </div>
@@ -97,7 +97,7 @@ function Field({ parameter, value, onChange, error, disabled }: FieldProps) {
       />
     );
   }
-  const defaultText = defaultValue && (type === 'password' ? 'Default of the template' : `${defaultValue} (default)`);
+  const defaultText = defaultValue && (type === 'password' ? 'Default value' : `${defaultValue} (default)`);
   const placeholder = defaultText || parameter.placeholder;
   const input = { ...shared, value, placeholder, required: required && !defaultValue, autoComplete: 'off' };
   const onText = (event: { currentTarget: { value: string } }) => onChange(event.currentTarget.value);

@@ -1,6 +1,15 @@
 import { useQuery } from '@tanstack/react-query';
 import { request } from '@/api/client';
-import { apiPath, PROJECTS, TENANTS, type Cluster, type Project, type Template } from '@/api/resources';
+import {
+  apiPath,
+  PROJECTS,
+  SPACES,
+  TENANTS,
+  type Cluster,
+  type Project,
+  type Resource,
+  type Template,
+} from '@/api/resources';
 import { useCan, useCanEach } from '@/api/session';
 import { getIn } from '@/lib/json';
 import { projectNamespace } from '@/lib/tenant';
@@ -25,17 +34,24 @@ function useSubresource<T>({ metadata }: Project, subresource: string) {
   });
 }
 
-export function useCatalog(project: Project): Catalog {
-  type Templates = { virtualClusterTemplates?: Template[]; defaultVirtualClusterTemplate?: string };
-  const { data, error } = useSubresource<Templates>(project, 'templates');
+/** The `templates` subresource of a project. */
+export interface ProjectTemplates {
+  virtualClusterTemplates?: Template[];
+  defaultVirtualClusterTemplate?: string;
+  spaceTemplates?: Template[];
+  defaultSpaceTemplate?: string;
+}
+
+/** Returns a project's templates for tenant clusters, or for `SPACES`. */
+export function useCatalog(project: Project, resource: Resource = TENANTS): Catalog {
+  const { data, error } = useSubresource<ProjectTemplates>(project, 'templates');
+  const forSpaces = resource === SPACES;
   const namespace = projectNamespace(project.metadata.name);
   const isOptional = getIn(project, 'spec.requireTemplate.disabled') === true;
-  const exempt = useCan(
-    isOptional ? undefined : { verb: 'create', resource: TENANTS, namespace, subresource: 'restricted' },
-  );
+  const exempt = useCan(isOptional ? undefined : { verb: 'create', resource, namespace, subresource: 'restricted' });
   return {
-    templates: data?.virtualClusterTemplates ?? [],
-    defaultTemplate: data?.defaultVirtualClusterTemplate || undefined,
+    templates: (forSpaces ? data?.spaceTemplates : data?.virtualClusterTemplates) ?? [],
+    defaultTemplate: (forSpaces ? data?.defaultSpaceTemplate : data?.defaultVirtualClusterTemplate) || undefined,
     templateRequired: exempt.allowed ? undefined : 'This project requires a template.',
     loading: (!data && !error) || exempt.loading,
     error: data ? undefined : error,
@@ -47,15 +63,15 @@ export function useProjectClusters(project: Project): Cluster[] {
   return useSubresource<{ clusters?: Cluster[] }>(project, 'clusters').data?.clusters ?? [];
 }
 
-/** Returns the requested project, or else one in which the user may create tenant clusters, preferring `default`. */
-export function useProjectChoice(projects: Project[], requested: string | undefined) {
+/** Returns the requested project, or else one in which the user may create `resource`, preferring `default`. */
+export function useProjectChoice(projects: Project[], requested: string | undefined, resource: Resource = TENANTS) {
   const named = projects.find(({ metadata }) => metadata.name === requested);
   const rank = ({ metadata }: Project) => Number(metadata.name !== 'default');
   const candidates = named ? [] : projects.toSorted((a, b) => rank(a) - rank(b));
   const permissions = useCanEach(
     candidates.map(({ metadata }) => ({
       verb: 'create',
-      resource: TENANTS,
+      resource,
       namespace: projectNamespace(metadata.name),
     })),
   );

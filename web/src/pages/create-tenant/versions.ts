@@ -1,31 +1,35 @@
-import type { Template } from '@/api/resources';
 import type { Parameter } from './parameters';
+
+/** A template or an app. */
+export interface Versioned {
+  spec?: { parameters?: Parameter[]; versions?: { version?: string; parameters?: Parameter[] }[] };
+}
 
 const collator = new Intl.Collator('en', { numeric: true });
 const components = (version: string) => version.replace(/^v/, '').split('.');
 
 /** Returns a template's versions, the highest first. */
-export function versionsOf(template: Template): string[] {
+export function versionsOf(template: Versioned): string[] {
   const versions = (template.spec?.versions ?? []).map(({ version = '' }) => version);
   return versions.sort((a, b) => collator.compare(b.replace(/^v/, ''), a.replace(/^v/, '')));
 }
 
 /** Returns the highest version that matches a pattern such as `1.x.x`. Without a pattern, it is the latest. */
-export function resolveVersion(template: Template, pattern: string | undefined): string | undefined {
+export function resolveVersion(template: Versioned, pattern: string | undefined): string | undefined {
   const wanted = components((pattern || 'x.x.x').toLowerCase());
   const matches = (version: string) => components(version).every((part, i) => [part, 'x'].includes(wanted[i] ?? ''));
   return versionsOf(template).find(matches);
 }
 
 /** Returns the parameters of the version that a pattern selects, or those of a template without versions. */
-export function parametersOf(template: Template, pattern: string | undefined): Parameter[] {
+export function parametersOf(template: Versioned, pattern: string | undefined): Parameter[] {
   if (!template.spec?.versions?.length) return template.spec?.parameters ?? [];
   const selected = resolveVersion(template, pattern);
   return template.spec.versions.find(({ version }) => version === selected)?.parameters ?? [];
 }
 
 /** Returns the options of a `Select` for `spec.templateRef.version`: the versions, and patterns to follow. */
-export function versionChoices(template: Template) {
+export function versionChoices(template: Versioned) {
   const versions = versionsOf(template);
   const majors = [...new Set(versions.map((version) => components(version)[0]))];
   const fixed = versions.map((value, index) => ({ value, label: index === 0 ? `${value} (latest)` : value }));

@@ -1,4 +1,4 @@
-import { NumberInput, Select, TagsInput } from '@mantine/core';
+import { NumberInput, Select, Switch, TagsInput } from '@mantine/core';
 import { MapPin, Plus } from 'lucide-react';
 import { useList } from '@/api/live';
 import { objectKey, REGIONS } from '@/api/resources';
@@ -13,7 +13,13 @@ import { NameField } from '../nodes/fields';
 import { EditGuard } from '../projects/EditGuard';
 import { useNames } from '../projects/PolicyFields';
 import { PLACEMENT_POLICIES, type PlacementPolicy } from './kinds';
-import { DEFAULT_WAIT_SECONDS, describeAllowed, describeFailover, describePreferred } from './policy';
+import {
+  DEFAULT_WAIT_SECONDS,
+  describeAllowed,
+  describeFailover,
+  describePreferred,
+  HELM_WAIT_SECONDS,
+} from './policy';
 
 const NEW_POLICY: PlacementPolicy = { metadata: { name: '' }, spec: {} };
 
@@ -60,8 +66,9 @@ export function PoliciesTab() {
         toolbar={create}
         empty={
           <EmptyState icon={MapPin} title="No placement policies">
-            Without a policy, a tenant cluster fails over after {DEFAULT_WAIT_SECONDS} seconds to any connected cluster
-            that its project allows. An administrator can create one, for projects and tenant clusters to select.
+            Without a policy, a tenant cluster fails over after {DEFAULT_WAIT_SECONDS} seconds ({HELM_WAIT_SECONDS}{' '}
+            under the helm runtime) to any connected cluster that its project allows. An administrator can create one,
+            for projects and tenant clusters to select.
           </EmptyState>
         }
       />
@@ -98,10 +105,30 @@ function PolicyDrawer({ policy, onClose }: { policy: PlacementPolicy; onClose: (
           {...editor.list('spec.preferredRegions')}
         />
         <FailoverFields editor={editor} />
+        <Switch
+          label="Discard volumes"
+          description="Lets a failover or a drain move a vCluster that has volume claims, which deletes its volumes. If unset, the project's policy decides."
+          {...editor.flag('spec.discardVolumes')}
+          onChange={({ currentTarget }) => editor.set('spec.discardVolumes', currentTarget.checked)}
+        />
+        <Select
+          label="Backing store"
+          description="Where new tenant clusters under the helm runtime keep their state."
+          placeholder="Default"
+          allowDeselect
+          data={STORE_CHOICES}
+          {...editor.text('spec.backingStore')}
+          value={editor.draft.spec?.backingStore ?? null}
+        />
       </EditGuard>
     </FormDrawer>
   );
 }
+
+const STORE_CHOICES = [
+  { value: 'Platform', label: 'Tenant store of Hanse' },
+  { value: 'Cluster', label: 'Connected cluster (no moves and no failover)' },
+];
 
 // An unset field differs from "On", which overrides a project's policy that turns failover off.
 const FAILOVER_CHOICES = [
@@ -126,7 +153,7 @@ function FailoverFields({ editor }: { editor: Editor<PlacementPolicy> }) {
       <NumberInput
         label="Wait in seconds"
         description="How long the host must be unreachable first."
-        placeholder={String(DEFAULT_WAIT_SECONDS)}
+        placeholder={`${DEFAULT_WAIT_SECONDS}, or ${HELM_WAIT_SECONDS} under the helm runtime`}
         allowDecimal={false}
         allowNegative={false}
         hideControls

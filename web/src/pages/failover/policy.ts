@@ -5,6 +5,8 @@ import type { PlacementPolicy } from './kinds';
 export const POLICY_ANNOTATION = 'hanse.dev/placement-policy';
 /** Seconds for which a host must be unreachable before a failover, unless a policy says otherwise. */
 export const DEFAULT_WAIT_SECONDS = 10;
+/** The same under the `helm` runtime, where a failover loses volumes. */
+export const HELM_WAIT_SECONDS = 60;
 
 export type Rules = NonNullable<PlacementPolicy['spec']>;
 
@@ -24,7 +26,7 @@ export function combinePolicies(
   for (const name of names.filter(Boolean)) {
     const policy = policies.find(({ metadata }) => metadata.name === name);
     if (!policy) return { problem: `The placement policy ${name} does not exist.` };
-    const { allowedRegions = [], preferredRegions = [], failover } = policy.spec ?? {};
+    const { allowedRegions = [], preferredRegions = [], failover, discardVolumes } = policy.spec ?? {};
     const narrowed = allowedRegions.filter((region) => rules.allowedRegions?.includes(region) ?? true);
     if (allowedRegions.length > 0 && narrowed.length === 0) {
       return { problem: `The placement policy ${name} allows no region that the project's policy allows.` };
@@ -33,6 +35,7 @@ export function combinePolicies(
       allowedRegions: narrowed.length > 0 ? narrowed : rules.allowedRegions,
       preferredRegions: preferredRegions.length > 0 ? preferredRegions : rules.preferredRegions,
       failover: { ...rules.failover, ...failover },
+      discardVolumes: discardVolumes ?? rules.discardVolumes,
     };
   }
   return { rules };
@@ -46,7 +49,7 @@ export function describePreferred(rules: Rules | undefined): string | undefined 
   return rules?.preferredRegions?.join(', then ');
 }
 
-export function describeFailover(rules: Rules | undefined): string {
-  const { enabled = true, afterSeconds = DEFAULT_WAIT_SECONDS } = rules?.failover ?? {};
+export function describeFailover(rules: Rules | undefined, defaultWait = DEFAULT_WAIT_SECONDS): string {
+  const { enabled = true, afterSeconds = defaultWait } = rules?.failover ?? {};
   return enabled ? `After ${afterSeconds} s` : 'Off';
 }

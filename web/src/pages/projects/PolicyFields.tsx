@@ -3,7 +3,16 @@ import { useList } from '@/api/live';
 import { CLUSTERS, TEMPLATES, type KubeObject, type Project, type Resource } from '@/api/resources';
 import { useCan } from '@/api/session';
 import type { Editor } from '@/components/editor/useEditor';
-import { ALL, allowedClusters, templatePolicy, toAllowedTemplates, type TemplatePolicy } from './policy';
+import { SPACE_TEMPLATES } from '../spaces/space';
+import {
+  ALL,
+  allowedClusters,
+  allowedSpaceTemplates,
+  templatePolicy,
+  toAllowedTemplates,
+  withSpaceTemplates,
+  type TemplatePolicy,
+} from './policy';
 
 /** Returns the names of the objects of a kind, or none if the user may not list them. */
 export function useNames<T extends KubeObject>(resource: Resource<T>): string[] {
@@ -52,6 +61,7 @@ export function AllowList({ noun, value, suggestions, whenEmpty, error, onChange
 /** The fields for the templates and connected clusters that a project may use. */
 export function PolicyFields({ editor }: { editor: Editor<Project> }) {
   const [templates, clusters] = [useNames(TEMPLATES), useNames(CLUSTERS)];
+  const spaceTemplates = useNames(SPACE_TEMPLATES);
   const { draft } = editor;
   const policy = templatePolicy(draft);
   const setPolicy = (changes: Partial<TemplatePolicy>) =>
@@ -88,6 +98,15 @@ export function PolicyFields({ editor }: { editor: Editor<Project> }) {
         error={editor.errorAt('spec.requireTemplate')}
         onChange={({ currentTarget }) =>
           editor.set('spec.requireTemplate.disabled', !currentTarget.checked || undefined)
+        }
+      />
+      <AllowList
+        noun="space templates"
+        whenEmpty="The project cannot use any space template."
+        value={allowedSpaceTemplates(draft)}
+        suggestions={spaceTemplates}
+        onChange={(names) =>
+          editor.set('spec.allowedTemplates', withSpaceTemplates(draft.spec?.allowedTemplates ?? [], names))
         }
       />
       <AllowList

@@ -46,6 +46,22 @@ export function toAllowedTemplates(
   return [...written, ...entries.filter((entry) => !isTenantTemplate(entry))];
 }
 
+const isSpaceTemplate = ({ kind }: AllowedTemplate) => kind === 'SpaceTemplate';
+
+export function allowedSpaceTemplates(project: Project): string[] {
+  return [...new Set((project.spec?.allowedTemplates ?? []).filter(isSpaceTemplate).map(({ name = '' }) => name))];
+}
+
+/** Returns `spec.allowedTemplates` with these space templates. Entries that remain are unchanged. */
+export function withSpaceTemplates(entries: AllowedTemplate[], names: string[]): AllowedTemplate[] {
+  const existing = entries.filter(isSpaceTemplate);
+  const written = names.map(
+    (name) =>
+      existing.find((entry) => entry.name === name) ?? { kind: 'SpaceTemplate', group: 'storage.loft.sh', name },
+  );
+  return [...entries.filter((entry) => !isSpaceTemplate(entry)), ...written];
+}
+
 export function allowedClusters(project: Project): string[] {
   return [...new Set((project.spec?.allowedClusters ?? []).map(({ name }) => name))];
 }

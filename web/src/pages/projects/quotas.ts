@@ -47,6 +47,8 @@ export function parseQuantity(text: string): number {
 export const QUOTA_LABELS = new Map([
   ['virtualclusterinstances', 'Tenant clusters'],
   ['virtualclusterinstances.active', 'Awake tenant clusters'],
+  ['spaceinstances', 'Spaces'],
+  ['spaceinstances.active', 'Awake spaces'],
   ['requests.cpu', 'CPU requests'],
   ['limits.cpu', 'CPU limits'],
   ['requests.memory', 'Memory requests'],

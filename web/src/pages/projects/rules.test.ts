@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
 import { DEFAULT_ROLE, memberCommand, withRole } from './members';
-import { fromNodeList, toAllowedTemplates, toNodeList } from './policy';
+import { fromNodeList, toAllowedTemplates, toNodeList, withSpaceTemplates } from './policy';
 import { parseQuantity, quotaCommands, quotaLabel, usageFingerprint, usageOf } from './quotas';
 import { decodeValue, encodeValue, redactSecret } from './secrets';
 
@@ -117,3 +117,12 @@ test.each([
   ['nodeclaims', 'Node claims'],
   ['nodeclaims.provider=aws', 'nodeclaims.provider=aws'],
 ])('the limit %s is labelled "%s"', (resource, label) => expect(quotaLabel(resource)).toBe(label));
+
+test('a change of the space templates keeps their default and the templates of tenant clusters', () => {
+  const kept = [{ name: 'small' }, { kind: 'SpaceTemplate', name: 'team', isDefault: true }];
+  const entries = [...kept, { kind: 'SpaceTemplate', name: 'old' }];
+  expect(withSpaceTemplates(entries, ['team', 'small'])).toMatchObject([
+    ...kept,
+    { kind: 'SpaceTemplate', name: 'small' },
+  ]);
+});

@@ -13,22 +13,16 @@ import { command } from '@/lib/format';
 import { projectOf } from '@/lib/tenant';
 import { parseYamlMapping, toYaml } from '@/lib/yaml';
 import { exactDuration } from './sleep';
-import { tenantAction, tenantCommand } from './tenant';
+import { isSpace, tenantAction, tenantCommand } from './tenant';
 
 const LIFETIMES = [3600, 8 * 3600, 86_400].map((seconds) => ({
   value: String(seconds),
   label: exactDuration(seconds),
 }));
 
-/** The ways to point kubectl at a tenant cluster. */
+/** The ways to point kubectl at a tenant cluster or a space. */
 export function ConnectDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
   const { user } = useSelf();
-  const login = command(
-    'hanse',
-    'login',
-    location.origin,
-    ...(user ? ['--user', user.name] : ['--access-key-file', '-']),
-  );
   return (
     <Modal opened onClose={onClose} title={`Connect to ${tenant.metadata.name}`} size={560}>
       <Stack gap={8}>
@@ -38,13 +32,29 @@ export function ConnectDialog({ tenant, onClose }: { tenant: Tenant; onClose: ()
         <Text c="dimmed">
           If the CLI is not logged in yet, run this first.{user && ' For single sign-on, leave out --user.'}
         </Text>
-        <CodeBlock label="login command" code={login} />
-        <Divider my={8} />
-        <Title order={3}>With a kubeconfig file</Title>
-        <KubeconfigDownload tenant={tenant} />
+        <LoginCommand />
+        {!isSpace(tenant) && (
+          <>
+            <Divider my={8} />
+            <Title order={3}>With a kubeconfig file</Title>
+            <KubeconfigDownload tenant={tenant} />
+          </>
+        )}
       </Stack>
     </Modal>
   );
+}
+
+/** The command that logs the CLI in as the current user. */
+export function LoginCommand() {
+  const { user } = useSelf();
+  const login = command(
+    'hanse',
+    'login',
+    location.origin,
+    ...(user ? ['--user', user.name] : ['--access-key-file', '-']),
+  );
+  return <CodeBlock label="login command" code={login} />;
 }
 
 function KubeconfigDownload({ tenant }: { tenant: Tenant }) {

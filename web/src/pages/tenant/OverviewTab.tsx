@@ -1,6 +1,6 @@
 import { Group, Stack } from '@mantine/core';
 import { CircleArrowUp, CircleDashed, Moon, Trash2 } from 'lucide-react';
-import { objectPath, TENANTS, type Tenant } from '@/api/resources';
+import { objectPath, TENANTS, type Space, type Tenant } from '@/api/resources';
 import { write } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { Age, useNow } from '@/components/Age';
@@ -12,11 +12,11 @@ import { confirm } from '@/components/ConfirmDialog';
 import { Card, Facts, type Fact } from '@/components/Page';
 import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
-import { findCondition, outdatedReason, tenantState, waitingFor } from '@/lib/tenant';
+import { findCondition, isExternal, outdatedReason, tenantState, usesHostNodes, waitingFor } from '@/lib/tenant';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
 import { LastActivity } from './SleepTab';
-import { NON_DELETABLE, tenantAction, tenantCommand, tenantPath } from './tenant';
+import { isSpace, NON_DELETABLE, nounOf, tenantAction, tenantCommand, tenantPath } from './tenant';
 import classes from './tenant.module.css';
 import { UpgradeProgress } from './UpgradeTab';
 
@@ -28,6 +28,7 @@ function toneOf({ type = '', status, reason }: { type?: string; status?: string;
   return reason === 'Sleeping' ? 'neutral' : undefined;
 }
 
+/** The state of a tenant cluster or a space. */
 export function OverviewTab({ tenant }: { tenant: Tenant }) {
   const outdated = outdatedReason(tenant);
   const deletion = findCondition(tenant, 'AutoDeletionScheduled');
@@ -36,7 +37,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
     condition.reason === 'Sleeping' ? { ...condition, message: undefined } : condition,
   );
   const review = (
-    <LinkButton variant="default" to={tenantPath(tenant, 'upgrade')}>
+    <LinkButton variant="default" to={tenantPath(tenant, isSpace(tenant) ? 'configuration' : 'upgrade')}>
       Review upgrade
     </LinkButton>
   );
@@ -74,21 +75,28 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
   );
 }
 
-function details(tenant: Tenant): Fact[] {
+function details(tenant: Tenant & Space): Fact[] {
   const { annotations = {}, labels = {} } = tenant.metadata;
   const { sleepAfter, sleepSchedule, deleteAfter } = sleepConfig(tenant).spec ?? {};
   const after = (seconds: unknown) => `after ${exactDuration(Number(seconds))} without activity`;
   const sleeps = [sleepAfter && after(sleepAfter), sleepSchedule && 'on a schedule'].filter(Boolean).join(', and ');
   const shares = grantsOf(tenant.spec?.extraAccessRules).map(({ name }) => (name === '*' ? 'all users' : name));
   const badges = Object.entries(labels).map(([key, value]) => <Badge key={key}>{`${key}=${value}`}</Badge>);
+  const helm = tenant.status?.helm;
+  const external = isExternal(tenant) ? tenant.spec?.clusterRef : undefined;
+  const reserved = Object.entries(tenant.status?.reservedQuota ?? {}).map(([name, amount]) => `${name}: ${amount}`);
   const all: Fact[] = [
     ['Last used', <LastActivity key="activity" tenant={tenant} />],
-    ['Sleeps', sentence(sleeps || 'only manually')],
+    ['Sleeps', !isExternal(tenant) && sentence(sleeps || 'only manually')],
     ['Deletion', annotations[NON_DELETABLE] === 'true' ? 'Protected' : deleteAfter && sentence(after(deleteAfter))],
     ['Shared with', shares.join(', ')],
     ['Requested region', annotations['hanse.dev/requested-region']],
-    ['Simulated nodes', annotations['hanse.dev/simulated-nodes']],
-    ['GPUs per node', annotations['hanse.dev/simulated-gpus-per-node']],
+    ['Host namespace', helm?.namespace ?? external?.namespace],
+    ['Helm release', helm?.release ?? external?.virtualCluster],
+    ['Backing store', helm && (helm.backingStore === 'Cluster' ? 'Connected cluster' : 'Tenant store of Hanse')],
+    ['Reserved quota', reserved.join(', ')],
+    ['Simulated nodes', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-nodes']],
+    ['GPUs per node', !usesHostNodes(tenant) && annotations['hanse.dev/simulated-gpus-per-node']],
     ['Service range', tenant.status?.serviceCIDR],
     [
       'Labels',
@@ -123,13 +131,18 @@ function StateNotice({ tenant }: { tenant: Tenant }) {
       );
     case 'Failed':
       return (
-        <Notice tone="danger" title="This tenant cluster has failed">
+        <Notice tone="danger" title={`This ${nounOf(tenant)} has failed`}>
           {message}
         </Notice>
       );
     case 'Terminating':
       return (
-        <Notice tone="warning" icon={Trash2} title="Being deleted" action={<ForceDeletion tenant={tenant} />}>
+        <Notice
+          tone="warning"
+          icon={Trash2}
+          title="Being deleted"
+          action={!isSpace(tenant) && <ForceDeletion tenant={tenant} />}
+        >
           {message}
         </Notice>
       );

@@ -13,7 +13,14 @@ import { withSearch } from '@/lib/paths';
 import { findCondition, hostOf, projectOf } from '@/lib/tenant';
 import { KIND_ICONS } from '../failover/icons';
 import { PLACEMENT_POLICIES } from '../failover/kinds';
-import { combinePolicies, describeAllowed, describeFailover, describePreferred, policyName } from '../failover/policy';
+import {
+  combinePolicies,
+  describeAllowed,
+  describeFailover,
+  describePreferred,
+  HELM_WAIT_SECONDS,
+  policyName,
+} from '../failover/policy';
 import { PolicySelect } from '../failover/PolicySelect';
 import { describeHost, KIND_TONES, outcome, relocationsOf } from '../failover/timeline';
 import { EditGuard } from '../projects/EditGuard';
@@ -98,12 +105,17 @@ function Current({ tenant }: { tenant: Tenant }) {
     ["Project's policy", project.data ? policyLink(inherited) : 'Unknown'],
     ['Own policy', policyLink(own)],
   ];
-  if (rules) {
+  const helm = tenant.status?.helm;
+  if (helm?.backingStore === 'Cluster') {
+    facts.push(['Failover', 'Off, because its state is stored in its connected cluster']);
+  } else if (rules) {
     facts.push(
       ['Allowed regions', describeAllowed(rules)],
       ['Preferred regions', describePreferred(rules)],
-      ['Failover', describeFailover(rules)],
+      ['Failover', describeFailover(rules, helm ? HELM_WAIT_SECONDS : undefined)],
     );
+    if (helm)
+      facts.push(['With volume claims', rules.discardVolumes ? 'Its volumes are deleted' : 'No failover or drain']);
   }
   return (
     <Stack>

@@ -1,7 +1,7 @@
 import { ActionIcon, Input, Select, Text } from '@mantine/core';
 import { X } from 'lucide-react';
 import { useList } from '@/api/live';
-import { ROLES, TENANTS, type Tenant } from '@/api/resources';
+import { ROLES, type Tenant } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
@@ -11,20 +11,21 @@ import { Notice } from '@/components/states';
 import { projectOf } from '@/lib/tenant';
 import { fromOwner, SubjectSelect, toOwner, type Subject } from '../access/SubjectSelect';
 import { grantsOf, ruleFor, withRole, type Rule } from './sharing';
-import { definitionOf, tenantAction } from './tenant';
+import { definitionOf, isSpace, kindOf, nounOf, tenantAction } from './tenant';
 import classes from './tenant.module.css';
 
 const RULES = 'spec.extraAccessRules';
+const SPACE_ROLES = ['view', 'edit', 'admin'];
 /** The roles that every tenant cluster has. */
-const BUILT_IN_ROLES = ['view', 'edit', 'admin', 'cluster-admin'];
+const BUILT_IN_ROLES = [...SPACE_ROLES, 'cluster-admin'];
 
 export function SharingTab({ tenant }: { tenant: Tenant }) {
   const requires = tenantAction('update', tenant, 'access');
-  const editor = { ...useEditor(TENANTS, tenant), requires };
+  const editor = { ...useEditor(kindOf(tenant), tenant), requires };
   const { allowed, reason } = useCan(requires);
-  const defaultRole = definitionOf(tenant).access?.defaultClusterRole || 'cluster-admin';
+  const defaultRole = definitionOf(tenant).access?.defaultClusterRole || (isSpace(tenant) ? 'admin' : 'cluster-admin');
   return (
-    <Card title="Sharing" description="Who may use this tenant cluster, apart from the project's administrators.">
+    <Card title="Sharing" description={`Who may use this ${nounOf(tenant)}, apart from the project's administrators.`}>
       <ObjectForm editor={editor}>
         {reason && <Notice tone="neutral">{reason}</Notice>}
         <Shares tenant={tenant} editor={editor} disabled={!allowed} />
@@ -48,13 +49,14 @@ function Grantee({ subject }: { subject: Subject }) {
 }
 
 /** Returns the built-in roles, and those defined for tenant clusters if the user may list them. */
-function useTenantRoles(): string[] {
+function useTenantRoles(tenant: Tenant): string[] {
   const { items } = useList(ROLES, { enabled: useCan({ verb: 'list', resource: ROLES }).allowed });
+  if (isSpace(tenant)) return SPACE_ROLES;
   return [...BUILT_IN_ROLES, ...items.filter(({ spec }) => !spec?.management).map(({ metadata }) => metadata.name)];
 }
 
 function Shares({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<Tenant>; disabled: boolean }) {
-  const roles = useTenantRoles();
+  const roles = useTenantRoles(tenant);
   const rules = editor.draft.spec?.extraAccessRules ?? [];
   const grants = grantsOf(rules);
   const setRules = (next: Rule[]) => editor.set(RULES, next.length > 0 ? next : undefined);
@@ -63,7 +65,7 @@ function Shares({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<T
     <>
       <SubjectSelect
         label="Share with"
-        description="They can see the tenant cluster and connect to it, with the Kubernetes role that you choose."
+        description={`They can see the ${nounOf(tenant)} and connect to it, with the Kubernetes role that you choose.`}
         project={projectOf(tenant)}
         value={null}
         exclude={owner ? [...grants, owner] : grants}

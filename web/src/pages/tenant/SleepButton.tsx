@@ -4,16 +4,16 @@ import { Moon, Sun } from 'lucide-react';
 import { useState, type FormEvent } from 'react';
 import { send } from '@/api/client';
 import { refresh } from '@/api/live';
-import { tenantApi, type Tenant } from '@/api/resources';
+import { spaceApi, tenantApi, type Tenant } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { ActionButton } from '@/components/actions';
 import { CodeBlock } from '@/components/CodeBlock';
 import { openDialog } from '@/components/dialogHost';
 import { ErrorNotice } from '@/components/states';
-import { projectOf } from '@/lib/tenant';
+import { projectOf, runtimeOf } from '@/lib/tenant';
 import { sleepTenant, wakeTenant } from './actions';
-import { durationFlag, exactDuration } from './sleep';
-import { tenantAction, tenantCommand, terminatingReason } from './tenant';
+import { durationFlag, exactDuration, SPACE_SLEEP_EFFECT } from './sleep';
+import { isSpace, tenantAction, tenantCommand, terminatingReason } from './tenant';
 
 const DURATIONS = [1, 2, 8, 24, 72].map((hours) => ({
   value: String(hours * 3600),
@@ -22,11 +22,11 @@ const DURATIONS = [1, 2, 8, 24, 72].map((hours) => ({
 
 /** Wakes a tenant cluster with a request, which everyone who may use it can do. */
 async function wakeByRequest(tenant: Tenant): Promise<void> {
-  const api = tenantApi(projectOf(tenant), tenant.metadata.name);
+  const api = (isSpace(tenant) ? spaceApi : tenantApi)(projectOf(tenant), tenant.metadata.name);
   await send(`${api}/api`, { headers: { 'X-Hanse-No-Activity': 'false' } }).finally(refresh);
 }
 
-/** The button that wakes a sleeping tenant cluster, or puts any other to sleep. */
+/** The button that wakes a sleeping tenant cluster or space, or puts any other to sleep. */
 export function SleepButton({ tenant }: { tenant: Tenant }) {
   const requires = tenantAction('patch', tenant);
   const byRequest = !useCan(requires).allowed && tenant.status?.canUse;
@@ -47,6 +47,12 @@ export function SleepButton({ tenant }: { tenant: Tenant }) {
   );
 }
 
+function sleepEffect(tenant: Tenant): string {
+  if (isSpace(tenant)) return SPACE_SLEEP_EFFECT;
+  if (runtimeOf(tenant) === 'helm') return 'The control plane and all pods stop. Objects and volumes are kept.';
+  return 'The control plane stops and all data is kept.';
+}
+
 function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
   const [until, setUntil] = useState('request');
   const [duration, setDuration] = useState('7200');
@@ -61,11 +67,13 @@ function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
     <Modal opened onClose={close} title={`Put ${tenant.metadata.name} to sleep?`} size={500}>
       <form onSubmit={submit}>
         <Stack>
-          <Text>The control plane stops and all data is kept. Open watches and terminals are disconnected.</Text>
+          <Text>{sleepEffect(tenant)} Open watches and terminals are disconnected.</Text>
           <Radio.Group aria-label="Length of the sleep" value={until} onChange={setUntil}>
             <Stack gap="xs">
               <Radio value="request" label="Until the next request" description="Any kubectl command wakes it." />
-              <Radio value="time" label="For a set time" description="Requests are rejected until then." />
+              {!isSpace(tenant) && (
+                <Radio value="time" label="For a set time" description="Requests are rejected until then." />
+              )}
               {until === 'time' && (
                 <Select
                   aria-label="Time"

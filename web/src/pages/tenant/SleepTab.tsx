@@ -1,5 +1,5 @@
 import { Autocomplete, Text } from '@mantine/core';
-import { TENANTS, type Tenant } from '@/api/resources';
+import type { Tenant } from '@/api/resources';
 import { Age } from '@/components/Age';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor } from '@/components/editor/useEditor';
@@ -7,14 +7,14 @@ import { Card, Facts, type Fact } from '@/components/Page';
 import { sentence } from '@/lib/format';
 import { DurationSelect } from './DurationSelect';
 import { autoSleepFlags, describeSchedule, isLocked, SLEEP_SETTINGS, sleepConfig, type SleepSetting } from './sleep';
-import { annotation, tenantCommand } from './tenant';
+import { annotation, isSpace, kindOf, nounOf, tenantCommand } from './tenant';
 
 const LIMITS = [10, 30, 60, 120, 240, 480, 1440, 4320].map((minutes) => minutes * 60);
 const TIME_ZONES = Intl.supportedValuesOf('timeZone');
 const CRON_HELP = 'Cron format: minute, hour, day, month, weekday';
 
 export function SleepTab({ tenant }: { tenant: Tenant }) {
-  const editor = useEditor(TENANTS, tenant);
+  const editor = useEditor(kindOf(tenant), tenant);
   const source = tenant.spec?.templateRef?.name ? 'The template' : 'The vcluster.yaml';
   const field = (setting: SleepSetting, describe: (value: string) => string) => {
     const bound = editor.text(annotation(SLEEP_SETTINGS[setting].annotation));
@@ -24,14 +24,19 @@ export function SleepTab({ tenant }: { tenant: Tenant }) {
     return { ...bound, value, disabled: true, description };
   };
   const explain = (cron: string) => `${sentence(describeSchedule(cron) ?? CRON_HELP)}.`;
-  const cli = tenantCommand('auto-sleep', tenant, ...autoSleepFlags(editor.original, editor.draft));
+  const cli = isSpace(tenant)
+    ? undefined
+    : tenantCommand('auto-sleep', tenant, ...autoSleepFlags(editor.original, editor.draft));
   return (
     <>
       <Card title="Activity">
         <Facts inline facts={activity(tenant)} />
       </Card>
-      <Card title="Automatic sleep" description="A sleeping tenant cluster keeps its data, and wakes within seconds.">
-        <ObjectForm editor={editor} cli={cli} defaultView="CLI">
+      <Card
+        title="Automatic sleep"
+        description={`A sleeping ${nounOf(tenant)} keeps its data, and the next request wakes it.`}
+      >
+        <ObjectForm editor={editor} cli={cli} defaultView={cli && 'CLI'}>
           <DurationSelect
             label="Sleep after inactivity"
             choices={LIMITS}

@@ -1,20 +1,23 @@
 import { useQuery } from '@tanstack/react-query';
 import { request } from '@/api/client';
-import { apiPath, PROJECTS, type Template, type Tenant } from '@/api/resources';
+import { apiPath, PROJECTS, type Tenant } from '@/api/resources';
 import type { Editor } from '@/components/editor/useEditor';
 import { Loading, Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { findCondition, projectOf } from '@/lib/tenant';
+import type { ProjectTemplates } from '../create-tenant/catalog';
 import { ParameterFields } from '../create-tenant/ParameterFields';
 import { parametersOf } from '../create-tenant/versions';
+import { isSpace } from './tenant';
 
-/** Returns the templates that the tenant cluster's project allows. */
+/** Returns the templates that the project of a tenant cluster or a space allows. */
 export function useTemplates(tenant: Tenant) {
   const path = apiPath(PROJECTS, { name: projectOf(tenant), subresource: 'templates' });
   return useQuery({
     // The subresource cannot be watched, but the condition changes when the template does.
     queryKey: [path, findCondition(tenant, 'TemplateSynced')?.message],
-    queryFn: async () => (await request<{ virtualClusterTemplates?: Template[] }>(path)).virtualClusterTemplates ?? [],
+    queryFn: () => request<ProjectTemplates>(path),
+    select: (all) => (isSpace(tenant) ? all.spaceTemplates : all.virtualClusterTemplates) ?? [],
     placeholderData: (previous) => previous,
   });
 }
@@ -30,7 +33,7 @@ export function TemplateParameters({ tenant, editor }: { tenant: Tenant; editor:
       <Notice tone="neutral" title="The parameters cannot be shown">
         {error
           ? sentence(error.message)
-          : `The template ${templateRef?.name} does not exist, or the project does not allow it. Choose another under Upgrade.`}
+          : `The template ${templateRef?.name} does not exist, or the project does not allow it. Choose another${isSpace(tenant) ? '' : ' under Upgrade'}.`}
       </Notice>
     );
   }

@@ -10,9 +10,11 @@ import { Card } from '@/components/Page';
 import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { getIn } from '@/lib/json';
-import { findCondition, hostOf, projectOf, tenantState } from '@/lib/tenant';
+import { findCondition, hostOf, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { parametersOf, resolveVersion, versionChoices, versionsOf } from '../create-tenant/versions';
+import { ChartChange, ChartVersion } from './ChartVersion';
 import { DefinitionPreview } from './DefinitionPreview';
+import { ValuesField } from './fields';
 import { TemplateParameters, useTemplates } from './TemplateParameters';
 import { carryOver, changeCommands, KUBERNETES_VERSION, pinnedVersion, selectVersion, upgradeBlocker } from './upgrade';
 
@@ -44,8 +46,10 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
   const props = { tenant, editor };
   const { name } = tenant.metadata;
   const isAsleep = tenantState(tenant) === 'Sleeping';
+  const hasChart = runtimeOf(tenant) === 'helm';
   const preview = (
     <Stack gap="sm">
+      {hasChart && <ChartChange {...props} />}
       <KubernetesChange {...props} />
       {editor.draft.spec?.templateRef?.name && <DefinitionPreview {...props} />}
     </Stack>
@@ -61,7 +65,9 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
           submitLabel="Upgrade"
           onSaved={() => notifySuccess(isAsleep ? `${name} is upgraded when it wakes.` : `Upgrading ${name}.`)}
         >
+          {hasChart && <ChartVersion {...props} />}
           <KubernetesVersion {...props} />
+          {hasChart && !tenant.spec?.templateRef?.name && <ValuesField editor={editor} />}
           {tenant.spec?.templateRef?.name && (
             <>
               <TemplateVersion {...props} />
@@ -135,13 +141,16 @@ function KubernetesChange({ tenant, editor }: FieldsProps) {
   return (
     <Notice tone="warning" title={`Kubernetes ${from} → ${to}`}>
       {tenantState(tenant) === 'Sleeping' && 'The upgrade begins when the tenant cluster wakes. '}
-      Requests keep succeeding, but watches, followed logs and terminals are disconnected once. If the new API server
-      does not become ready, the old one keeps serving. A finished upgrade cannot be undone.
+      {runtimeOf(tenant) === 'helm'
+        ? 'The control plane restarts, and is rolled back if it does not become ready. '
+        : 'Requests keep succeeding, but watches, followed logs and terminals are disconnected once. If the new API server does not become ready, the old one keeps serving. '}
+      A finished upgrade cannot be undone.
     </Notice>
   );
 }
 
-function TemplateVersion({ tenant, editor }: FieldsProps) {
+/** The fields that change the template of a tenant cluster or a space, and its version. */
+export function TemplateVersion({ tenant, editor }: FieldsProps) {
   const { data: templates = [] } = useTemplates(tenant);
   const { name = '', version } = editor.draft.spec?.templateRef ?? {};
   const find = (wanted: string) => templates.find(({ metadata }) => metadata.name === wanted);

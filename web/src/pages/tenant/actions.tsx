@@ -10,23 +10,33 @@ import { confirm } from '@/components/ConfirmDialog';
 import { notifySuccess } from '@/components/notify';
 import { ErrorNotice } from '@/components/states';
 import { useGo } from '@/lib/navigation';
-import { tenantState } from '@/lib/tenant';
-import { sleepAnnotations, wakeAnnotations } from './sleep';
-import { deleteBlocker, tenantAction, tenantCommand, tenantPath, terminatingReason } from './tenant';
+import { isExternal, runtimeOf, tenantState } from '@/lib/tenant';
+import { sleepAnnotations, SPACE_SLEEP_EFFECT, wakeAnnotations } from './sleep';
+import { deleteBlocker, isSpace, kindOf, tenantAction, tenantCommand, tenantPath, terminatingReason } from './tenant';
 
 /** Puts a tenant cluster to sleep. With `seconds`, requests cannot wake it for that long, or at all if it is 0. */
 export function sleepTenant(tenant: Tenant, seconds?: number): Promise<Tenant> {
-  return patch(TENANTS, tenant, { metadata: { annotations: sleepAnnotations(tenant, seconds) } });
+  return patch(kindOf(tenant), tenant, { metadata: { annotations: sleepAnnotations(tenant, seconds) } });
+}
+
+function confirmSleepSpace(space: Tenant): void {
+  confirm({
+    title: `Put ${space.metadata.name} to sleep?`,
+    body: SPACE_SLEEP_EFFECT,
+    action: 'Sleep',
+    cli: tenantCommand('sleep', space),
+    run: () => sleepTenant(space),
+  });
 }
 
 /** Ends any sleep of a tenant cluster. */
 export function wakeTenant(tenant: Tenant): Promise<Tenant> {
-  return patch(TENANTS, tenant, { metadata: { annotations: wakeAnnotations(tenant, Date.now()) } });
+  return patch(kindOf(tenant), tenant, { metadata: { annotations: wakeAnnotations(tenant, Date.now()) } });
 }
 
 /** Deletes a tenant cluster without asking. */
 export function deleteTenant(tenant: Tenant): Promise<void> {
-  return remove(TENANTS, tenant);
+  return remove(kindOf(tenant), tenant);
 }
 
 /** Asks the user to type the tenant cluster's name, and then deletes it. */
@@ -34,7 +44,7 @@ export function confirmDeleteTenant(tenant: Tenant, onDeleted?: () => void): voi
   const { name } = tenant.metadata;
   confirm({
     title: `Delete ${name}?`,
-    body: <DeletionEffect tenant={tenant} />,
+    body: deletionEffect(tenant),
     action: 'Delete',
     danger: true,
     typeToConfirm: name,
@@ -45,6 +55,12 @@ export function confirmDeleteTenant(tenant: Tenant, onDeleted?: () => void): voi
       onDeleted?.();
     },
   });
+}
+
+function deletionEffect(tenant: Tenant) {
+  if (isSpace(tenant)) return 'Its namespace is deleted with everything in it. This cannot be undone.';
+  if (isExternal(tenant)) return 'Access through Hanse ends. The vCluster keeps running, with all of its data.';
+  return <DeletionEffect tenant={tenant} />;
 }
 
 /** Returns the time until which a deletion could be undone. A dry run reports it in a warning. */
@@ -60,6 +76,7 @@ function DeletionEffect({ tenant }: { tenant: Tenant }) {
     <Stack gap="xs">
       <Text>
         The control plane stops, everything in the tenant cluster is deleted, and its kubeconfigs stop working.
+        {runtimeOf(tenant) === 'helm' && ' Its persistent volumes cannot be restored.'}
       </Text>
       <Text mih="1lh" fw={deadline ? undefined : 600}>
         {deadline && (
@@ -89,7 +106,7 @@ export function DeleteMenuItem({ tenant, onDeleted }: { tenant: Tenant; onDelete
   );
 }
 
-/** The actions on a tenant cluster, for a `MoreMenu`. */
+/** The actions on a tenant cluster or a space, for a `MoreMenu`. */
 export function TenantMenuItems({ tenant }: { tenant: Tenant }) {
   const go = useGo();
   const change = { requires: tenantAction('patch', tenant), disabledReason: terminatingReason(tenant) };
@@ -108,13 +125,21 @@ export function TenantMenuItems({ tenant }: { tenant: Tenant }) {
           Wake up
         </ActionMenuItem>
       ) : (
-        <ActionMenuItem icon={Moon} {...change} onClick={() => sleepTenant(tenant)}>
-          Sleep
+        !isExternal(tenant) && (
+          <ActionMenuItem
+            icon={Moon}
+            {...change}
+            onClick={() => (isSpace(tenant) ? confirmSleepSpace(tenant) : sleepTenant(tenant))}
+          >
+            Sleep
+          </ActionMenuItem>
+        )
+      )}
+      {!isExternal(tenant) && !isSpace(tenant) && (
+        <ActionMenuItem icon={CircleArrowUp} {...change} onClick={() => go(tenantPath(tenant, 'upgrade'))}>
+          Upgrade
         </ActionMenuItem>
       )}
-      <ActionMenuItem icon={CircleArrowUp} {...change} onClick={() => go(tenantPath(tenant, 'upgrade'))}>
-        Upgrade
-      </ActionMenuItem>
       <ActionMenuItem icon={Settings2} {...change} onClick={() => go(tenantPath(tenant, 'configuration'))}>
         Configure
       </ActionMenuItem>

@@ -1,9 +1,10 @@
 import { expect, test } from 'vitest';
 import type { Tenant } from '@/api/resources';
+import { runtimeOf } from '@/lib/tenant';
 import { renderParts, typedValues } from './preview';
 import { grantsOf, withRole } from './sharing';
 import { autoSleepFlags, describeSchedule, isLocked, sleepAnnotations, wakeAnnotations } from './sleep';
-import { carryOver, changeCommands, selectVersion, upgradeBlocker } from './upgrade';
+import { carryOver, changeCommands, selectVersion, upgradeBlocker, withChartVersion } from './upgrade';
 
 function tenant(annotations?: Record<string, string>, rest: Omit<Tenant, 'metadata'> = {}): Tenant {
   return { metadata: { name: 'dev', namespace: 'p-shop', ...(annotations && { annotations }) }, ...rest };
@@ -102,4 +103,31 @@ test('a preview renders only the parts with actions', async () => {
   const source = { objects: 'a: b', access: { defaultClusterRole: '{{ "view" }}' } };
   const parts = await renderParts(source, async (text) => text.replace('{{ "view" }}', 'view').replace('a: b', 'x'));
   expect(Object.values(parts)).toEqual(['', 'a: b', 'access:\n  defaultClusterRole: view\n']);
+});
+
+test.each<[Omit<Tenant, 'metadata'>, string | undefined]>([
+  [{}, undefined],
+  [{ status: { runtime: 'helm' } }, 'helm'],
+  [{ spec: { external: true } }, 'external'],
+  [{ spec: { external: true }, status: { placement: { cluster: 'eu' }, serviceUID: '1' } }, 'external'],
+  [{ spec: { external: true }, status: { placement: { cluster: 'eu' } } }, 'process'],
+])('the runtime of %j is %s', (rest, runtime) => {
+  expect(runtimeOf(tenant(undefined, rest))).toBe(runtime);
+});
+
+test('the chart version goes into the inline definition, or else into an annotation', () => {
+  const old = { 'hanse.dev/chart-version': '0.36.1' };
+  const inline = tenant(old, { spec: { template: {} } });
+  const templated = tenant(old, { spec: { templateRef: { name: 'small' } } });
+  const template = { helmRelease: { chart: { version: '0.36.2' } } };
+  expect(withChartVersion(inline, '0.36.2')).toEqual({ ...tenant(), spec: { template } });
+  expect(withChartVersion(inline, undefined).spec).toEqual({ template: {} });
+  expect(withChartVersion(templated, '0.36.2')).toEqual(
+    tenant({ 'hanse.dev/chart-version': '0.36.2' }, { spec: templated.spec }),
+  );
+  for (const from of [inline, templated]) {
+    expect(changeCommands(from, withChartVersion(from, '0.36.2'))).toBe(
+      'hanse upgrade dev --project shop --chart-version 0.36.2',
+    );
+  }
 });

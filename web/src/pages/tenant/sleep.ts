@@ -5,6 +5,9 @@ const FORCE = 'sleepmode.loft.sh/force';
 const FORCE_DURATION = 'sleepmode.loft.sh/force-duration';
 const LAST_ACTIVITY = 'sleepmode.loft.sh/last-activity';
 
+/** What the user confirms before a space sleeps. */
+export const SPACE_SLEEP_EFFECT = 'Its pods are deleted. Only those with a controller return when it wakes.';
+
 /** A merge patch of annotations. */
 type Annotations = Record<string, string | null>;
 

@@ -7,6 +7,22 @@ import { annotation, definitionOf, tenantCommand } from './tenant';
 /** Path of the Kubernetes version that the owner requests. */
 export const KUBERNETES_VERSION = annotation('hanse.dev/kubernetes-version');
 
+/** Paths of the requested version of the vCluster chart, with and without a template. */
+export const CHART_ANNOTATION = annotation('hanse.dev/chart-version');
+export const INLINE_CHART_VERSION = 'spec.template.helmRelease.chart.version';
+
+export function requestedChartVersion(manifest: Tenant): string {
+  return String(getIn(manifest, INLINE_CHART_VERSION) || getIn(manifest, CHART_ANNOTATION) || '');
+}
+
+/** Returns the manifest with another chart version. Without one, the version that runs stays. */
+export function withChartVersion(manifest: Tenant, version: string | undefined): Tenant {
+  if (manifest.spec?.templateRef?.name) return setIn(manifest, CHART_ANNOTATION, version);
+  // The annotation may not contradict the definition, and an empty definition differs from none.
+  const template = setIn(manifest.spec?.template, 'helmRelease.chart.version', version);
+  return setIn(setIn(manifest, CHART_ANNOTATION, undefined), 'spec.template', template);
+}
+
 const numbers = (version: string) => version.replace(/^v/, '').split('.').map(Number);
 
 /** Returns why a tenant cluster cannot go from one Kubernetes version to another, or undefined if it can. */
@@ -36,7 +52,7 @@ export function pinnedVersion(tenant: Tenant): string | undefined {
 
 /** Returns the `hanse` commands that turn one manifest into the other, or undefined if only kubectl can. */
 export function changeCommands(from: Tenant, to: Tenant): string | undefined {
-  const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION];
+  const paths = ['spec.templateRef', 'spec.parameters', KUBERNETES_VERSION, CHART_ANNOTATION, INLINE_CHART_VERSION];
   const rest = (tenant: Tenant) => paths.reduce((left, path) => setIn(left, path, undefined), tenant);
   const [before, after] = [from.spec?.templateRef ?? {}, to.spec?.templateRef ?? {}];
   const isSwitch = before.name !== after.name;
@@ -45,8 +61,10 @@ export function changeCommands(from: Tenant, to: Tenant): string | undefined {
   const values = readValues(String(to.spec?.parameters ?? ''));
   const version = getIn(to, KUBERNETES_VERSION);
   const isUpgrade = version !== getIn(from, KUBERNETES_VERSION);
+  const chart = requestedChartVersion(to);
+  const isChartUpgrade = chart !== requestedChartVersion(from);
   if (!isEqual(rest(from), rest(to)) || !old || !values) return undefined;
-  if ((isSwitch && !after.name) || (isUpgrade && !version)) return undefined;
+  if ((isSwitch && !after.name) || (isUpgrade && !version) || (isChartUpgrade && !chart)) return undefined;
   const flags = [
     isSwitch ? ['--template', after.name] : [],
     after.version && (isSwitch || after.version !== before.version) ? ['--template-version', after.version] : [],
@@ -54,9 +72,13 @@ export function changeCommands(from: Tenant, to: Tenant): string | undefined {
     [...old.keys()].flatMap((name) => (values.has(name) ? [] : ['--unset', name])),
     after.syncOnce ? ['--sync'] : [],
   ].flat();
+  const upgrades = [
+    isUpgrade ? ['--kubernetes', String(version)] : [],
+    isChartUpgrade ? ['--chart-version', chart] : [],
+  ].flat();
   const commands = [
     flags.length > 0 && tenantCommand('update', from, ...flags),
-    isUpgrade && tenantCommand('upgrade', from, '--kubernetes', String(version)),
+    upgrades.length > 0 && tenantCommand('upgrade', from, ...upgrades),
   ];
   return commands.filter(Boolean).join('\n') || undefined;
 }

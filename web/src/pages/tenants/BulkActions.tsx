@@ -6,7 +6,7 @@ import { ActionButton } from '@/components/actions';
 import { confirm } from '@/components/ConfirmDialog';
 import { notifySuccess } from '@/components/notify';
 import { plural } from '@/lib/format';
-import { projectOf, tenantState } from '@/lib/tenant';
+import { isExternal, projectOf, tenantState } from '@/lib/tenant';
 import { deleteTenant, sleepTenant, wakeTenant } from '../tenant/actions';
 import { deleteBlocker, tenantAction, tenantCommand } from '../tenant/tenant';
 import { bulkRun } from './bulk';
@@ -35,8 +35,8 @@ const ACTIONS: BulkAction[] = [
     icon: Moon,
     cli: 'sleep',
     verb: 'patch',
-    appliesTo: (tenant) => !['Sleeping', 'Terminating'].includes(tenantState(tenant)),
-    skipped: 'already asleep or being deleted',
+    appliesTo: (tenant) => !isExternal(tenant) && !['Sleeping', 'Terminating'].includes(tenantState(tenant)),
+    skipped: 'external, already asleep or being deleted',
     effect: 'The control planes stop and keep their data. The next request to one of them wakes it.',
     started: 'Stopping',
     run: (tenant) => sleepTenant(tenant),
@@ -92,6 +92,7 @@ function BulkButton({ action, tenants, onDone }: Props & { action: BulkAction })
             {targets.length > MAX_NAMED && `, and ${targets.length - MAX_NAMED} more`}
           </Text>
           <Text>{action.effect}</Text>
+          {targets.some(isExternal) && <Text>External ones are only unregistered, and keep running.</Text>}
           {skipped > 0 && (
             <Text c="dimmed">
               Left out: {skipped} that {skipped === 1 ? 'is' : 'are'} {action.skipped}.

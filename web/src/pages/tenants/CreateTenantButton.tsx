@@ -1,11 +1,9 @@
 import { Plus } from 'lucide-react';
-import { useList } from '@/api/live';
-import { PROJECTS, TENANTS } from '@/api/resources';
-import { useDenialOfAll } from '@/api/session';
+import { TENANTS } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
 import { useGo } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
-import { projectNamespace } from '@/lib/tenant';
+import { useCreationDenial } from '../projects/useCreationDenial';
 
 interface Props {
   project?: string;
@@ -15,11 +13,7 @@ interface Props {
 
 /** The button that opens Create a tenant cluster. It is disabled if no project lets the user create one. */
 export function CreateTenantButton({ project, template, variant }: Props) {
-  const projects = useList(PROJECTS, { enabled: !project });
-  const names = project ? [project] : projects.items.map(({ metadata }) => metadata.name);
-  const denial = useDenialOfAll(
-    names.map((name) => ({ verb: 'create', resource: TENANTS, namespace: projectNamespace(name) })),
-  );
+  const denial = useCreationDenial(TENANTS, project);
   const go = useGo();
   return (
     <ActionButton

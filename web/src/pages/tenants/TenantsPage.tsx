@@ -1,14 +1,16 @@
 import { Button } from '@mantine/core';
 import { History } from 'lucide-react';
+import { lazy, Suspense } from 'react';
 import { useList } from '@/api/live';
 import { TENANTS } from '@/api/resources';
 import { Page } from '@/components/Page';
 import { decodeFilter } from '@/components/table/model';
 import { useSearchParams } from '@/lib/navigation';
 import { CreateTenantButton } from './CreateTenantButton';
-import { DeletedTenants } from './DeletedTenants';
 import { StateSummary } from './StateSummary';
 import { TenantTable } from './TenantTable';
+
+const DeletedTenants = lazy(async () => ({ default: (await import('./DeletedTenants')).DeletedTenants }));
 
 export default function TenantsPage() {
   const { items, loading } = useList(TENANTS);
@@ -30,7 +32,7 @@ export default function TenantsPage() {
     <Page title="Tenant clusters" actions={actions}>
       {(loading || items.length > 0) && <StateSummary tenants={items} loading={loading} />}
       <TenantTable />
-      {params.deleted && <DeletedTenants onClose={() => update({ deleted: undefined })} />}
+      <Suspense>{params.deleted && <DeletedTenants onClose={() => update({ deleted: undefined })} />}</Suspense>
     </Page>
   );
 }

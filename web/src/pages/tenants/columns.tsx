@@ -4,7 +4,7 @@ import { Age } from '@/components/Age';
 import { Badge, TenantStatus } from '@/components/Badge';
 import { Owner } from '@/components/Owner';
 import type { Column } from '@/components/table/DataTable';
-import { hostOf, outdatedReason, projectOf, tenantState } from '@/lib/tenant';
+import { hostOf, isExternal, outdatedReason, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { CLUSTER_REGION, details, freshness, REQUESTED_REGION, templateVersion } from './rows';
 import classes from './tenants.module.css';
 
@@ -17,7 +17,7 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
     {
       id: 'status',
       header: 'Status',
-      width: 112,
+      width: 118,
       facet: true,
       value: tenantState,
       cell: (tenant) => <TenantStatus tenant={tenant} />,
@@ -37,9 +37,15 @@ export function tenantColumns(clusters: Cluster[], isWide: boolean): Column<Tena
       width: isWide ? 236 : 172,
       facet: true,
       value: ({ spec }) => spec?.templateRef?.name,
-      cell: (tenant) => tenant.spec?.templateRef?.name && <TemplateCell tenant={tenant} />,
+      cell: (tenant) =>
+        isExternal(tenant) ? (
+          <Badge>External</Badge>
+        ) : (
+          tenant.spec?.templateRef?.name && <TemplateCell tenant={tenant} />
+        ),
     },
     { id: 'version', header: 'Version', hidden: true, facet: true, value: freshness },
+    { id: 'runtime', header: 'Runtime', hidden: true, facet: true, value: runtimeOf },
     {
       id: 'cluster',
       header: 'Placement',

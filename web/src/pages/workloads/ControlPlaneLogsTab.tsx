@@ -3,7 +3,7 @@ import { objectPath, TENANTS, type Tenant } from '@/api/resources';
 import { CodeBlock } from '@/components/CodeBlock';
 import { command } from '@/lib/format';
 import { useSearchParams } from '@/lib/navigation';
-import { projectOf } from '@/lib/tenant';
+import { projectOf, runtimeOf } from '@/lib/tenant';
 import { tenantAction } from '../tenant/tenant';
 import { AwakeTenant } from './AwakeTenant';
 import { LogViewer, useLogOptions } from './logs/LogViewer';
@@ -19,9 +19,19 @@ const COMPONENTS = [
 export function ControlPlaneLogsTab({ tenant }: { tenant: Tenant }) {
   const [params, update] = useSearchParams();
   const { tail, follow } = useLogOptions();
-  const component = COMPONENTS.find(({ value }) => value === params.component)?.value ?? 'kube-apiserver';
+  const chosen = COMPONENTS.find(({ value }) => value === params.component)?.value ?? 'kube-apiserver';
+  // All components of a vCluster write to one log.
+  const component = runtimeOf(tenant) === 'helm' ? undefined : chosen;
   const { name } = tenant.metadata;
-  const flags = ['--project', projectOf(tenant), '--component', component, '--tail', tail, follow && '--follow'];
+  const flags = [
+    '--project',
+    projectOf(tenant),
+    component && '--component',
+    component,
+    '--tail',
+    tail,
+    follow && '--follow',
+  ];
   const requires = { ...tenantAction('get', tenant), subresource: 'log' };
   return (
     <AwakeTenant tenant={tenant} subject="logs" requires={requires} beforeReady>
@@ -30,16 +40,18 @@ export function ControlPlaneLogsTab({ tenant }: { tenant: Tenant }) {
           label="Control plane log"
           path={objectPath(TENANTS, tenant, 'log')}
           query={{ container: component }}
-          fileName={`${name}-${component}.log`}
+          fileName={`${name}-${component ?? 'control-plane'}.log`}
           height="max(380px, 100dvh - 290px)"
         >
-          <Select
-            aria-label="Component"
-            w={175}
-            data={COMPONENTS}
-            value={component}
-            onChange={(value) => update({ component: value ?? undefined })}
-          />
+          {component && (
+            <Select
+              aria-label="Component"
+              w={175}
+              data={COMPONENTS}
+              value={component}
+              onChange={(value) => update({ component: value ?? undefined })}
+            />
+          )}
         </LogViewer>
         <CodeBlock label="CLI equivalent" code={command('hanse', 'logs', name, ...flags)} />
       </Stack>

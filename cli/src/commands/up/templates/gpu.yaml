@@ -29,6 +29,8 @@ spec:
                   disruption:
                     consolidateAfter: 15s
         policies:
+          networkPolicy:
+            enabled: true
           resourceQuota:
             enabled: true
             quota:

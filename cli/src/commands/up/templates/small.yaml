@@ -23,6 +23,8 @@ spec:
           auto:
             afterInactivity: 1h
         policies:
+          networkPolicy:
+            enabled: true
           resourceQuota:
             enabled: true
             quota:

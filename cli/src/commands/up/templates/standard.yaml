@@ -22,6 +22,8 @@ spec:
               auto:
                 afterInactivity: 8h
             policies:
+              networkPolicy:
+                enabled: true
               resourceQuota:
                 enabled: true
                 quota:
@@ -54,6 +56,8 @@ spec:
               auto:
                 afterInactivity: 8h
             policies:
+              networkPolicy:
+                enabled: true
               podSecurityStandard: {{ .Values.podSecurity | quote }}
               resourceQuota:
                 enabled: true

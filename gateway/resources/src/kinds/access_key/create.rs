@@ -271,7 +271,14 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
     let Some(parts) = scope.as_object() else {
         return (!scope.is_null()).then(|| "Invalid value: must be an object".to_owned());
     };
-    let supported = ["roles", "projects", "virtualClusters", "clusters", "proxyOnly"];
+    let supported = [
+        "roles",
+        "projects",
+        "virtualClusters",
+        "spaces",
+        "clusters",
+        "proxyOnly",
+    ];
     let is_used = |v: &Value| !(v.is_null() || *v == false || v.as_array().is_some_and(Vec::is_empty));
     if let Some((part, _)) = parts
         .iter()
@@ -290,7 +297,7 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
         return Some("Invalid value: the scope does not restrict anything".into());
     }
     if parsed.proxy_only && !parsed.has_entries() {
-        return Some("Invalid value: proxyOnly needs projects, virtualClusters or clusters".into());
+        return Some("Invalid value: proxyOnly needs projects, virtualClusters, spaces or clusters".into());
     }
     let role = parsed.roles.iter().find(|r| !SCOPE_ROLES.contains(&r.role.as_str()))?;
     Some(format!(

@@ -281,6 +281,11 @@ pub(super) async fn bind_to_tenant(authz_context: AuthzContext<'_>, claim: &mut 
     if tenant.metadata.deletion_timestamp.is_some() {
         return Err(reject("is being deleted"));
     }
+    if tenant.status.helm.is_some() {
+        return Err(reject(
+            "has the helm runtime, which has no private nodes; use one with the process runtime",
+        ));
+    }
     if TenantConfig::of(&tenant).private_nodes.is_none() {
         return Err(reject(
             "has no private nodes; set privateNodes.enabled in its vcluster.yaml",

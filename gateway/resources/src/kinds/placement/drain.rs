@@ -6,7 +6,7 @@ use crate::kinds::nodes::{invalid, list};
 use hanse_api::access::Principal;
 use hanse_api::kinds::{DRILLS, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::placement::{PlacementRequest, choose};
+use hanse_api::placement::{HAS_VOLUMES, PlacementRequest, choose};
 use hanse_api::quorum::check_region_loss;
 use hanse_api::resources::region::{DrainPlan, PlannedMove};
 use hanse_api::resources::virtual_cluster_instance::host;
@@ -130,7 +130,9 @@ async fn plan_tenants(backend: &Backend, region: &str) -> Result<Vec<PlannedMove
     tenants.retain(|tenant| {
         let meta = &tenant.metadata;
         let is_here = hosts.contains(host(tenant)) && meta.deletion_timestamp.is_none();
-        is_here && placed.contains(&(meta.namespace.clone(), meta.name.clone()))
+        is_here
+            && !hanse_api::external::is_external(tenant)
+            && placed.contains(&(meta.namespace.clone(), meta.name.clone()))
     });
     let mut moves = Vec::new();
     for tenant in &tenants {
@@ -163,6 +165,10 @@ fn destination(
     region: &str,
 ) -> Result<String, String> {
     let project = project.ok_or("its project does not exist; delete the tenant cluster")?;
+    // Only the controller reads the volume claims, so this is known once the drain has begun.
+    if let Some(refusal) = tenant.status.conditions.iter().find(|c| c.reason == HAS_VOLUMES) {
+        return Err(refusal.message.clone());
+    }
     let mut candidates = inventory.candidates(project, tenant)?;
     candidates.retain(|candidate| candidate.region != region);
     match choose(&PlacementRequest::default(), &candidates) {

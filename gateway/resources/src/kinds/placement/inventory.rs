@@ -97,6 +97,7 @@ impl Inventory {
         let candidate = |cluster: &Cluster| {
             let load = self.loads.get(&cluster.metadata.name).copied().unwrap_or_default();
             let (tenants, capacity) = match tenant.status.is_asleep() {
+                _ if tenant.status.helm.is_some() => (load.all, capacity(cluster)),
                 true => (load.all, usize::MAX),
                 false => (load.awake, capacity(cluster)),
             };
@@ -104,6 +105,7 @@ impl Inventory {
                 draining: self.drained_regions.iter().any(|name| name == region_of(cluster)),
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
+                runtime_problem: placement::runtime_problem(cluster, (tenant, &config), project, &rules),
                 tenants,
                 capacity,
             };

@@ -114,6 +114,8 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -
     let requested = &tenant.status.placement.requested_cluster;
     let problem = if tenant.metadata.deletion_timestamp.is_some() {
         "is being deleted, so it cannot be moved".to_owned()
+    } else if hanse_api::external::is_external(tenant) {
+        "is external, so Hanse does not have its state and cannot move it".to_owned()
     } else if !has_host {
         "has no host yet; wait until it is placed".to_owned()
     } else if !requested.is_empty() && requested != cluster {

@@ -4,8 +4,9 @@ use crate::admission::AuthzContext;
 use crate::kinds::REGISTRY;
 use crate::kinds::builtin::lease::LEASES;
 use crate::kinds::deletion_protection::check_deletion_protection;
-use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName};
 use hanse_api::name::project_namespace;
+use hanse_api::resources::InstanceKind;
 use hanse_api::status::Status;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::errors::registry_error;
@@ -61,9 +62,13 @@ pub(super) async fn delete_plan(
             ..DeletePlan::default()
         });
     }
+    let mut warnings = Vec::new();
+    for kind in [InstanceKind::Tenant, InstanceKind::Space] {
+        warnings.extend(instance_warning(backend, kind, project, &namespace).await?);
+    }
     Ok(DeletePlan {
         finalizer: Some(FINALIZER_CONTENTS),
-        warning: tenant_warning(backend, project, &namespace).await?,
+        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
         ..DeletePlan::default()
     })
 }
@@ -77,9 +82,14 @@ async fn has_any(backend: &Backend, kind: &KindName, namespace: &str) -> Result<
     Ok(!list.map_err(|e| registry_error(&e))?.items.is_empty())
 }
 
-/// Returns the warning about the tenant clusters that are deleted with a project. Fails if one of them is protected.
-async fn tenant_warning(backend: &Backend, project: &str, namespace: &str) -> Result<Option<String>, Box<Status>> {
-    let kind = &VIRTUAL_CLUSTER_INSTANCES;
+/// Returns the warning about the instances that are deleted with a project. Fails if one of them is protected.
+async fn instance_warning(
+    backend: &Backend,
+    instance_kind: InstanceKind,
+    project: &str,
+    namespace: &str,
+) -> Result<Option<String>, Box<Status>> {
+    let kind = instance_kind.instances();
     let (mut names, mut more) = (Vec::new(), 0_usize);
     let mut pages = backend.objects.pager(kind, Some(namespace));
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
@@ -95,17 +105,17 @@ async fn tenant_warning(backend: &Backend, project: &str, namespace: &str) -> Re
             }
         }
     }
-    Ok((!names.is_empty()).then(|| warning(project, &names, more)))
+    Ok((!names.is_empty()).then(|| warning(instance_kind, project, &names, more)))
 }
 
-fn warning(project: &str, names: &[String], more: usize) -> String {
+fn warning(kind: InstanceKind, project: &str, names: &[String], more: usize) -> String {
     let more = if more == 0 {
         String::new()
     } else {
         format!(" and {more} more")
     };
     let names = names.join(", ");
-    format!("deleting project {project:?} also deletes its tenant clusters and all their data: {names}{more}")
+    format!("deleting project {project:?} also deletes its {kind}s and all their data: {names}{more}")
 }
 
 #[cfg(test)]
@@ -117,6 +127,7 @@ mod tests {
         let plurals: Vec<&str> = PROJECT_KINDS.iter().map(|kind| kind.names().plural).collect();
         for one in [
             "virtualclusterinstances",
+            "appinstances",
             "projectsecrets",
             "secrets",
             "configmaps",
@@ -135,7 +146,7 @@ mod tests {
     #[test]
     fn warning_names_the_first_tenants_and_counts_the_rest() {
         let names = ["a".to_owned(), "b".to_owned()];
-        assert!(warning("x", &names, 0).ends_with(": a, b"));
-        assert!(warning("x", &names, 7).ends_with(": a, b and 7 more"));
+        assert!(warning(InstanceKind::Tenant, "x", &names, 0).ends_with(": a, b"));
+        assert!(warning(InstanceKind::Tenant, "x", &names, 7).ends_with(": a, b and 7 more"));
     }
 }

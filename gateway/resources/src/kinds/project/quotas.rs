@@ -2,9 +2,10 @@
 
 use crate::admission::AuthzContext;
 use hanse_api::access::{ObjectAccess, Owner};
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::PROJECTS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::quota::Quotas;
+use hanse_api::resources::InstanceKind;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
@@ -55,7 +56,8 @@ pub(crate) async fn admit_owner(
             .await;
         (allowed, "its tenant clusters must keep an owner")
     } else {
-        let (kind, target) = (&VIRTUAL_CLUSTER_INSTANCES, (namespace, None));
+        let kind = InstanceKind::named(new["kind"].as_str().unwrap_or_default());
+        let (kind, target) = (kind.instances(), (namespace, None));
         let allowed = authz_context.require("create", kind, Some("access"), target).await;
         (
             allowed,

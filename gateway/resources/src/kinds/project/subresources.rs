@@ -2,7 +2,7 @@
 
 use hanse_api::json;
 use hanse_api::kinds::{CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_TEMPLATES};
-use hanse_api::resources::{Project, VirtualClusterTemplate};
+use hanse_api::resources::{InstanceKind, Project, VirtualClusterTemplate};
 use hanse_api::status::Status;
 use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::errors::registry_error;
@@ -26,19 +26,32 @@ pub(crate) async fn project_clusters(backend: &Backend, name: &str) -> Result<Va
 /// Returns the templates that a project allows. This is how its members see them.
 pub(crate) async fn project_templates(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
+    Ok(json!({
+        "kind": "ProjectTemplates", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
+        "defaultVirtualClusterTemplate": project.spec.default_template(InstanceKind::Tenant).unwrap_or_default(),
+        "virtualClusterTemplates": allowed_templates(backend, &project, InstanceKind::Tenant).await?,
+        "defaultSpaceTemplate": project.spec.default_template(InstanceKind::Space).unwrap_or_default(),
+        "spaceTemplates": allowed_templates(backend, &project, InstanceKind::Space).await?,
+    }))
+}
+
+async fn allowed_templates(
+    backend: &Backend,
+    project: &Project,
+    kind: InstanceKind,
+) -> Result<Vec<Value>, Box<Status>> {
     let mut templates = Vec::new();
-    let mut pages = backend.objects.pager(&VIRTUAL_CLUSTER_TEMPLATES, None);
+    let mut pages = backend.objects.pager(kind.templates(), None);
     while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
-        let allowed = list.items.iter().filter(|t| project.spec.allows_template(&t.name));
+        let allowed = list
+            .items
+            .iter()
+            .filter(|t| project.spec.allows_template(kind, &t.name));
         // An undecodable template cannot be used.
         let decoded = allowed.filter_map(|stored| json::from_slice::<VirtualClusterTemplate>(&stored.value).ok());
         templates.extend(decoded.map(member_view));
     }
-    Ok(json!({
-        "kind": "ProjectTemplates", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
-        "defaultVirtualClusterTemplate": project.spec.default_template().unwrap_or_default(),
-        "virtualClusterTemplates": templates, "spaceTemplates": [],
-    }))
+    Ok(templates)
 }
 
 /// Returns what members need to use a template. Its status may name other projects' tenant clusters, and its
@@ -56,7 +69,7 @@ fn member_view(template: VirtualClusterTemplate) -> Value {
         }
     }
     json!({
-        "apiVersion": VIRTUAL_CLUSTER_TEMPLATES.api_version(), "kind": VIRTUAL_CLUSTER_TEMPLATES.kind,
+        "apiVersion": VIRTUAL_CLUSTER_TEMPLATES.api_version(), "kind": template.kind,
         "metadata": { "name": meta.name, "labels": meta.labels, "creationTimestamp": meta.creation_timestamp },
         "spec": spec,
     })

@@ -43,6 +43,7 @@ export function describeScope(key: AccessKey): string {
   const parts = [
     ...scopeProjects(key).map((project) => `${project}/*`),
     ...scopeTenants(key),
+    ...listOf(scope?.spaces).map(({ project, space }) => `space ${project}/${space}`),
     ...listOf(scope?.clusters).map(({ cluster }) => `cluster ${cluster}`),
     ...listOf(scope?.roles).map(({ role }) => `role ${role}`),
   ];

@@ -12,7 +12,7 @@ const MAX_MESSAGE_CHARS: usize = 200;
 
 /// Parses the documents of `text`, without the empty ones. `max_bytes` limits both the text and, after aliases are
 /// expanded, the total size of its scalars. Scalars follow YAML 1.1, as they do in Kubernetes and Helm.
-pub(super) fn parse(text: &str, max_bytes: usize) -> Result<Vec<Value>, String> {
+pub(crate) fn parse(text: &str, max_bytes: usize) -> Result<Vec<Value>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
     }

@@ -5,12 +5,15 @@
 #
 # It needs etcd, kubeadm, kubectl and the programs of the control plane on PATH, and writes DIRECTORY/kubeconfig.
 # Each line of DIRECTORY/zone has a DNS name and the NAMESPACE/NAME of a Service of type LoadBalancer.
+# If DIRECTORY/charts exists, pods can read its files at http://charts.hanse.test.
 set -euo pipefail
 dir=$1
 pki=/etc/kubernetes/pki
 export KUBECONFIG=/etc/kubernetes/super-admin.conf HOME=/run
 read -r _ _ gateway _ < <(ip route show default)
 address=${gateway%.1}.2
+# Clusters that run at the same time get different ranges, so nothing can rely on a Service keeping its address.
+services=10.96.$(cut -d. -f3 <<<"$address").0/24
 
 # Repeats a command until it succeeds, for at least two minutes.
 wait_for() {
@@ -30,6 +33,29 @@ close_network() {
   ip route add 127.0.0.0/8 via "$gateway"
 }
 
+# The servers of `hanse up` listen on loopback addresses of the machine. This CNI plugin routes those addresses out of
+# each pod, except for 127.0.0.1.
+route_loopback_from_pods() {
+  cp -r "$LOCAL_NODE_TOOLS/cni" /run/cni-plugins
+  install /dev/stdin /run/cni-plugins/route-loopback <<'EOF'
+#!/bin/sh -e
+cat >/dev/null
+[ "$CNI_COMMAND" = ADD ] || exit 0
+nsenter --net="$CNI_NETNS" sh -ec '
+  echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet
+  ip link set lo up
+  ip route delete table local local 127.0.0.0/8'
+echo '{"cniVersion": "1.0.0"}'
+EOF
+  mount --bind /run/cni-plugins "$LOCAL_NODE_TOOLS/cni"
+  sed -i 's/"plugins": \[/&{"type": "route-loopback"}, /' /etc/cni/template
+  echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet
+  ctr --namespace k8s.io run --rm --net-host --privileged --cgroup '' localhost/kube-proxy:local masquerade nft '
+    add table ip machine
+    add chain ip machine out { type nat hook postrouting priority srcnat; }
+    add rule ip machine out oifname eth0 masquerade'
+}
+
 start_control_plane() {
   cat >/run/kubeadm.yaml <<EOF
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -39,13 +65,14 @@ localAPIEndpoint: {advertiseAddress: $address}
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $(kubeadm version --output short)
+networking: {serviceSubnet: $services}
 encryptionAlgorithm: ECDSA-P256
 EOF
   kubeadm init phase certs all --config /run/kubeadm.yaml >/dev/null
   kubeadm init phase kubeconfig all --config /run/kubeadm.yaml >/dev/null
   spawn etcd --data-dir /var/lib/etcd --unsafe-no-fsync
   spawn kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address "$address" \
-    --service-cluster-ip-range 10.96.0.0/16 --authorization-mode Node,RBAC --allow-privileged \
+    --service-cluster-ip-range "$services" --authorization-mode Node,RBAC --allow-privileged \
     --client-ca-file $pki/ca.crt --tls-cert-file $pki/apiserver.crt --tls-private-key-file $pki/apiserver.key \
     --service-account-issuer https://kubernetes.default.svc --service-account-key-file $pki/sa.pub \
     --service-account-signing-key-file $pki/sa.key --kubelet-preferred-address-types InternalIP \
@@ -80,6 +107,12 @@ start_node() {
   static_pod kube-proxy "[/usr/local/bin/kube-proxy, --kubeconfig=$KUBECONFIG, --proxy-mode=nftables, --masquerade-all,
         --conntrack-tcp-timeout-established=0, --conntrack-tcp-timeout-close-wait=0]"
   static_pod dnsmasq "[dnsmasq, --no-daemon, --no-resolv, --no-hosts, '--local=/#/', --hostsdir=/etc/kubernetes/hosts]"
+  if [ -d "$dir/charts" ]; then
+    mkdir /etc/kubernetes/charts
+    mount --bind "$dir/charts" /etc/kubernetes/charts
+    static_pod busybox "[httpd, -f, -h, /etc/kubernetes/charts]"
+    echo "$address charts.hanse.test" >/etc/kubernetes/hosts/charts
+  fi
   cat >/run/kubelet.yaml <<EOF
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -87,6 +120,7 @@ authentication: {x509: {clientCAFile: $pki/ca.crt}}
 authorization: {mode: AlwaysAllow}
 staticPodPath: /etc/kubernetes/manifests
 clusterDNS: [$address]
+clusterDomain: cluster.local
 failSwapOn: false
 nodeStatusUpdateFrequency: 2s
 syncFrequency: 5s
@@ -132,9 +166,19 @@ provision_load_balancers() {
     done
 }
 
+# Gives each Service with a cluster IP its name in the cluster's domain.
+publish_services() {
+  follow services '{.metadata.name}.{.metadata.namespace}.svc.cluster.local {.spec.clusterIP}' |
+    while read -r name ip; do
+      if [[ $ip = 10.* ]]; then echo "$ip $name" >"/etc/kubernetes/hosts/$name"; fi
+    done
+}
+
 start_control_plane
 close_network
+route_loopback_from_pods
 start_node
+spawn publish_services
 spawn provision_volumes
 spawn provision_load_balancers
 wait_for kubectl get serviceaccount default

@@ -1,0 +1,216 @@
+//! Runs the app tasks of the intent with helm (`hanse_api::apps::protocol`).
+//!
+//! The agent keeps no state about apps. The servers choose the tasks, and schedule retries. A task that leaves the
+//! intent is cancelled, and the next attempt recovers its release.
+
+use crate::api_proxy::check_policy;
+use crate::helm::{
+    ChartSource, HelmError, Kubeconfig, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
+};
+use crate::tenant::Host;
+use futures::future::{BoxFuture, FutureExt as _, join_all};
+use hanse_api::apps::digest;
+use hanse_api::apps::protocol::{APP_CALL_PATH, AppCall, AppContent, AppJob, MAX_JOB_BYTES, MAX_TASKS};
+use hanse_api::intent::AppTask;
+use hanse_api::resources::app_instance::AppResult;
+use hanse_runtime::BoxError;
+use hanse_runtime::backoff::Backoff;
+use hanse_runtime::clock::timeout;
+use hanse_runtime::supervisor::TaskKind;
+use hanse_tunnel::{StoreHead, full_body};
+use http::StatusCode;
+use http_body_util::{BodyExt as _, Limited};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Label of a release that identifies its instance. Any other release is neither changed nor removed.
+pub const LABEL_INSTANCE: &str = "hanse.dev/app-instance";
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Bounds of the backoff after a failed call.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(15);
+
+const _: () = assert!(
+    MAX_TASKS < MAX_CONCURRENT_RUNS,
+    "apps must leave capacity for the helm runtime"
+);
+
+/// Starts to run the tasks. `has_cluster_api` is true if the agent is configured to reach its cluster's own API.
+pub(crate) fn start(host: &Arc<Host>, has_cluster_api: bool) {
+    let runner = Runner {
+        host: Arc::clone(host),
+        has_cluster_api,
+    };
+    let stop = host.supervisor.shutdown_token();
+    host.supervisor.spawn(TaskKind::BestEffort, "apps", async move {
+        let mut desired = runner.host.app_tasks.subscribe();
+        let mut running: Vec<(AppTask, BoxFuture<'_, ()>)> = Vec::new();
+        loop {
+            let tasks = desired.borrow_and_update().clone();
+            running.retain(|(task, _)| tasks.contains(task));
+            for task in tasks {
+                if running.len() < MAX_TASKS && !running.iter().any(|(other, _)| *other == task) {
+                    running.push((task.clone(), runner.run(task).boxed()));
+                }
+            }
+            let work: Vec<_> = running.iter_mut().map(|(_, work)| work).collect();
+            tokio::select! {
+                () = stop.cancelled() => return Ok(()),
+                changed = desired.changed() => changed?,
+                () = async { join_all(work).await; std::future::pending().await } => {}
+            }
+        }
+    });
+}
+
+impl From<HelmError> for AppResult {
+    fn from(error: HelmError) -> Self {
+        Self {
+            retryable: error.retryable(),
+            ..Self::failure(error.reason(), error.to_string())
+        }
+    }
+}
+
+struct Runner {
+    host: Arc<Host>,
+    has_cluster_api: bool,
+}
+
+impl Runner {
+    /// Runs `task` once, and then stays pending, so that it is not started again while the intent still lists it.
+    async fn run(&self, task: AppTask) {
+        let mut call = AppCall { task, result: None };
+        if let Some(job) = self.call(&call).await {
+            let result = match Box::pin(self.execute(&call.task, job)).await {
+                Ok(revision) => AppResult {
+                    revision,
+                    ..AppResult::default()
+                },
+                Err(failure) => failure,
+            };
+            // The message is not logged, because helm may quote values.
+            let AppTask { namespace, name, .. } = &call.task;
+            tracing::info!(namespace, name, failure = result.reason, "finished the task of an app");
+            call.result = Some(result);
+            self.call(&call).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Repeats `call` until a server answers it.
+    async fn call(&self, call: &AppCall) -> Option<AppJob> {
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        loop {
+            match timeout(&*self.host.clock, CALL_TIMEOUT, self.call_once(call))
+                .await
+                .unwrap_or_else(|e| Err(e.into()))
+            {
+                Ok(job) => return job,
+                Err(error) => tracing::info!(app = call.task.name, %error, "repeating a call about an app"),
+            }
+            self.host.clock.sleep(backoff.next(&*self.host.rng)).await;
+        }
+    }
+
+    async fn call_once(&self, call: &AppCall) -> Result<Option<AppJob>, BoxError> {
+        let head = StoreHead {
+            // The tunnel requires a tenant, which the server does not read for this path.
+            tenant: "apps".to_owned(),
+            epoch: 0,
+            path: APP_CALL_PATH.to_owned(),
+            headers: http::HeaderMap::new(),
+            needs_leader: false,
+        };
+        let body = full_body(serde_json::to_vec(call)?);
+        let response = self.host.uplink.store_call(head, body).await?;
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::GONE => return Ok(None),
+            status => return Err(format!("the server returned {status}").into()),
+        }
+        let body = Limited::new(response.into_body(), MAX_JOB_BYTES).collect().await?;
+        serde_json::from_slice(&body.to_bytes()).map_err(|_| "the job is not understood".into())
+    }
+
+    /// Runs `job`, and returns the revision that it deployed.
+    async fn execute(&self, task: &AppTask, job: AppJob) -> Result<u32, AppResult> {
+        let (helm, release) = (&self.host.helm, self.release(&job)?);
+        let instance = digest(&format!("{}/{}", task.namespace, task.name));
+        let is_own = helm
+            .labels(&release)
+            .await?
+            .map(|labels| labels.get(LABEL_INSTANCE) == Some(&instance));
+        match (job.content, is_own) {
+            (None, Some(true)) => helm.uninstall(&release).await?,
+            (None, Some(false) | None) => {}
+            (Some(content), Some(true) | None) => return Ok(self.deploy(&release, content, instance).await?),
+            (Some(_), Some(false)) => {
+                let Release { name, namespace, .. } = release;
+                let message =
+                    format!("namespace {namespace} already has a release {name}; remove it or use another name");
+                return Err(AppResult::failure("ReleaseExists", message));
+            }
+        }
+        Ok(0)
+    }
+
+    fn release(&self, job: &AppJob) -> Result<Release, AppResult> {
+        check_policy(&job.identity).map_err(|reason| AppResult::failure("Forbidden", reason))?;
+        let config = match &job.tenant {
+            Some(tenant) => self.host.targets.get(tenant).and_then(|target| target.client_config()),
+            None if self.has_cluster_api => self.host.cluster_access.get().map(|(_, config)| config.clone()),
+            None => {
+                let message = "this host is not a Kubernetes cluster; install the app in one of its tenant clusters";
+                return Err(AppResult {
+                    retryable: false,
+                    ..AppResult::failure("DestinationNotSupported", message)
+                });
+            }
+        };
+        let not_ready = || AppResult::failure("DestinationNotReady", "the agent has not reached its API server yet");
+        let kubeconfig = Kubeconfig::from_config(&config.ok_or_else(not_ready)?);
+        Ok(Release {
+            kubeconfig: kubeconfig.impersonate(&job.identity.user, &job.identity.groups),
+            namespace: job.namespace.clone(),
+            name: job.release.clone(),
+        })
+    }
+
+    async fn deploy(&self, release: &Release, content: AppContent, instance: String) -> Result<u32, HelmError> {
+        let helm = &self.host.helm;
+        let source = match content.manifests.is_empty() {
+            false => ChartSource::Manifests(content.manifests),
+            true => ChartSource::Remote(RemoteChart {
+                repo: content.chart.repo_url,
+                name: content.chart.name,
+                version: content.chart.version,
+                username: content.chart.username,
+                password: content.chart.password,
+                insecure: content.chart.insecure_skip_tls_verify,
+            }),
+        };
+        let reach = match content.trusted_source {
+            true => Reach::Any,
+            false => Reach::Public(self.host.egress.allow.clone()),
+        };
+        let chart = helm.fetch(&source, &reach).await?;
+        let values: Vec<&str> = content.values.iter().map(String::as_str).collect();
+        let mut options = UpgradeOptions {
+            wait: content.wait,
+            timeout: Duration::from_secs(content.timeout_seconds),
+            labels: [(LABEL_INSTANCE.to_owned(), instance)].into(),
+            ..UpgradeOptions::default()
+        };
+        // `--create-namespace` needs the permission even if the namespace exists, so it is not the first choice.
+        let missing = format!("namespaces \"{}\" not found", release.namespace);
+        match helm.upgrade(release, &chart, &values, &options).await {
+            Err(HelmError::Failed(message)) if message.contains(&missing) => {
+                options.create_namespace = true;
+                helm.upgrade(release, &chart, &values, &options).await?;
+            }
+            result => result?,
+        }
+        Ok(helm.status(release).await?.map_or(0, |latest| latest.revision))
+    }
+}

@@ -1,0 +1,174 @@
+//! Runs helm once, in a private directory and with limits on its time, memory and output.
+
+use super::error::HelmError;
+use hanse_runtime::clock::{Clock, timeout};
+use rustix::process::{Pid, Resource, Rlimit, getpid, prlimit};
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::process::{Child, Command};
+
+/// Maximum size of standard output. A run that prints more fails.
+const MAX_STDOUT_BYTES: u64 = 8 << 20;
+/// Bytes of standard error that are kept.
+const MAX_STDERR_BYTES: u64 = 256 << 10;
+/// Limit on helm's writable memory, because a chart's templates can allocate without bound.
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
+/// Timeout of a run that does not wait for objects.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// helm's whole environment, apart from its directories. `KUBERNETES_SERVICE_HOST` is absent, so helm cannot fall back
+/// to the service account of the agent's pod.
+const ENVIRONMENT: [(&str, &str); 5] = [
+    ("HELM_DRIVER", "secret"),
+    ("HELM_NO_PLUGINS", "1"),
+    ("NO_COLOR", "1"),
+    ("GOMAXPROCS", "2"),
+    ("GOMEMLIMIT", "192MiB"),
+];
+
+/// The arguments and input files of one run.
+pub(super) struct Invocation {
+    /// The subcommand, and flags in the form `--name=value`.
+    flags: Vec<String>,
+    /// Arguments after `--`, which helm never reads as flags.
+    operands: Vec<OsString>,
+    files: Vec<(String, String)>,
+    timeout: Duration,
+}
+
+impl Invocation {
+    pub(super) fn new(words: &[&'static str]) -> Self {
+        Self {
+            flags: words.iter().map(|&word| word.to_owned()).collect(),
+            operands: Vec::new(),
+            files: Vec::new(),
+            timeout: DEFAULT_TIMEOUT,
+        }
+    }
+
+    pub(super) fn flag(mut self, name: &'static str, value: impl std::fmt::Display) -> Self {
+        self.flags.push(format!("--{name}={value}"));
+        self
+    }
+
+    pub(super) fn operand(mut self, operand: impl Into<OsString>) -> Self {
+        self.operands.push(operand.into());
+        self
+    }
+
+    /// Adds a flag whose value is a file with `content`.
+    pub(super) fn file(mut self, flag: &'static str, content: impl Into<String>) -> Self {
+        let name = format!("{flag}-{}.yaml", self.files.len());
+        self.files.push((name.clone(), content.into()));
+        self.flag(flag, name)
+    }
+
+    pub(super) fn values(self, documents: &[&str]) -> Self {
+        documents
+            .iter()
+            .fold(self, |this, &document| this.file("values", document))
+    }
+
+    /// Lets helm wait for hooks and objects. It is killed only later, so that it can record its own timeout.
+    pub(super) fn waiting(mut self, limit: Duration) -> Self {
+        self.timeout = limit.saturating_add(DEFAULT_TIMEOUT);
+        self.flag("timeout", format!("{}s", limit.as_secs().max(1)))
+    }
+
+    /// Runs `program` in the empty directory `dir`, and returns its standard output.
+    pub(super) async fn run(&self, program: &Path, dir: &Path, clock: &dyn Clock) -> Result<String, HelmError> {
+        for (name, content) in &self.files {
+            write_new(&dir.join(name), content.as_bytes())?;
+        }
+        let mut command = Command::new(program);
+        command
+            .args(&self.flags)
+            .arg("--")
+            .args(&self.operands)
+            .current_dir(dir);
+        command
+            .env_clear()
+            .envs(ENVIRONMENT)
+            .env("HOME", dir)
+            .env("TMPDIR", dir);
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        let watchdog = start_watchdog()?;
+        if let Some(group) = watchdog.as_ref().and_then(pid) {
+            command.process_group(group.as_raw_nonzero().get());
+        }
+        let mut child = command.kill_on_drop(true).spawn()?;
+        if let Some(pid) = pid(&child) {
+            let limit = Some(MAX_MEMORY_BYTES);
+            prlimit(
+                Some(pid),
+                Resource::Data,
+                Rlimit {
+                    current: limit,
+                    maximum: limit,
+                },
+            )
+            .map_err(io::Error::from)?;
+        }
+        let stdout = read_bounded(child.stdout.take(), MAX_STDOUT_BYTES);
+        let stderr = read_bounded(child.stderr.take(), MAX_STDERR_BYTES);
+        let finished = futures::future::try_join3(child.wait(), stdout, stderr);
+        let finished = timeout(clock, self.timeout, finished).await;
+        let (status, (stdout, is_cut), (stderr, _)) = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
+        match status.code() {
+            Some(0) if is_cut => Err(HelmError::ChartInvalid(format!(
+                "its output exceeds {MAX_STDOUT_BYTES} bytes"
+            ))),
+            Some(0) => Ok(stdout),
+            Some(_) => Err(HelmError::from_output(&stderr)),
+            None => Err(HelmError::Failed(format!("helm ended with {status}"))),
+        }
+    }
+}
+
+/// Creates a file that only the agent's user can read.
+pub(super) fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut options = std::fs::OpenOptions::new();
+    options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(content)
+}
+
+/// Starts the leader of a process group, which kills the group when its input is closed. The kernel closes it however
+/// the agent ends. The first process of a container needs none, because all other processes die with it.
+fn start_watchdog() -> io::Result<Option<Child>> {
+    if getpid().is_init() {
+        return Ok(None);
+    }
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", "read -r line; kill -s KILL 0"]).env_clear();
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    match shell.process_group(0).spawn() {
+        // Only container images have no shell, and the container runtime kills what the agent leaves behind.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        started => started.map(Some),
+    }
+}
+
+fn pid(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
+}
+
+/// Reads `pipe` to its end. Returns the first `limit` bytes, and whether there were more.
+async fn read_bounded(pipe: Option<impl AsyncRead + Unpin>, limit: u64) -> io::Result<(String, bool)> {
+    let mut pipe = pipe.ok_or_else(|| io::Error::other("its output is not a pipe"))?;
+    let mut bytes = Vec::new();
+    (&mut pipe).take(limit).read_to_end(&mut bytes).await?;
+    let rest = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
+    Ok((String::from_utf8_lossy(&bytes).into_owned(), rest > 0))
+}

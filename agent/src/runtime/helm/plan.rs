@@ -1,0 +1,304 @@
+//! The planner: pure functions from what is desired and what is observed to the next step.
+//!
+//! The worker observes again after each step, so a plan never depends on the outcome of an earlier one.
+
+use super::observed::{Instance, NamespaceState, Observed, Problem, Workload};
+use std::net::IpAddr;
+
+/// A change in the connected cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Ensures the namespace and the Secrets that the release needs.
+    Prepare,
+    /// Installs or upgrades the release: with the candidate if there is one, and else with the active configuration.
+    Apply,
+    /// Sets whether a rollout keeps the old pod after the new one is ready.
+    Hold(Workload, bool),
+    DeletePod(Instance),
+    ScaleDown(Workload),
+    ScaleUp(Workload),
+    DeleteSyncedPods,
+    Uninstall,
+    DeleteNamespace,
+}
+
+/// The next step for a tenant that should run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Change(Change),
+    /// Sends the tenant's requests to a pod of the active configuration.
+    Serve(Instance, IpAddr),
+    /// Starts to probe a pod that should take over.
+    Probe(Instance, IpAddr),
+    /// Switches requests to the probed pod, and makes its configuration the active one.
+    Promote,
+    BeginUpgrade,
+    RollBack,
+    Wait,
+}
+
+/// The next step for a tenant that should sleep or be removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    Change(Change),
+    Wait,
+    Done,
+}
+
+/// A pod that the agent probes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Probed<'a> {
+    pub(super) fingerprint: &'a str,
+    pub(super) is_healthy: bool,
+}
+
+/// What the worker knows about a tenant that should run. Configurations are given by their fingerprints.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress<'a> {
+    pub(super) active: &'a str,
+    pub(super) candidate: Option<&'a str>,
+    /// The configuration of the last helm run, if that run succeeded.
+    pub(super) applied: Option<&'a str>,
+    /// True if another configuration should be tried, and the limit on upgrades allows it.
+    pub(super) may_upgrade: bool,
+    /// True if the Secrets of the release were checked recently.
+    pub(super) is_prepared: bool,
+    pub(super) serving: Option<Probed<'a>>,
+    pub(super) standby: Option<Probed<'a>>,
+    /// True while the previous pod finishes its requests.
+    pub(super) is_draining: bool,
+    /// True if the target configuration cannot be applied, or has not become ready in time.
+    pub(super) is_stuck: bool,
+}
+
+impl<'a> Progress<'a> {
+    /// Returns the configuration that the release should have.
+    fn target(&self) -> &'a str {
+        self.candidate.unwrap_or(self.active)
+    }
+}
+
+/// Plans for a tenant that should run, and whose namespace is missing or usable.
+pub(super) fn run(progress: &Progress<'_>, observed: &Observed) -> Step {
+    // Routing comes first, so that a change that keeps failing does not make a running tenant unreachable.
+    if let Some(step) = route(progress, observed) {
+        return step;
+    }
+    let problem = observed.problem(progress.target());
+    let is_failing = progress.is_stuck || problem.is_some_and(|problem| !matches!(problem, Problem::Waiting(_)));
+    if progress.candidate.is_some() && is_failing {
+        return Step::RollBack;
+    }
+    // An upgrade may also be the repair of a configuration that no longer works.
+    let is_healthy = progress.serving.is_some_and(|pod| pod.is_healthy);
+    if progress.may_upgrade && !progress.is_draining && (is_healthy || is_failing) {
+        return Step::BeginUpgrade;
+    }
+    change(progress, observed).map_or(Step::Wait, Step::Change)
+}
+
+fn route(progress: &Progress<'_>, observed: &Observed) -> Option<Step> {
+    let ready = |fingerprint: &str| observed.ready().find(|(pod, _)| pod.fingerprint == fingerprint);
+    match (progress.serving, ready(progress.active)) {
+        (None, Some((pod, address))) => return Some(Step::Serve(pod.clone(), address)),
+        (Some(serving), _) if serving.fingerprint == progress.target() => return None,
+        _ => {}
+    }
+    match progress.standby {
+        Some(standby) => (standby.is_healthy && progress.applied == Some(standby.fingerprint)).then_some(Step::Promote),
+        None => ready(progress.target()).map(|(pod, address)| Step::Probe(pod.clone(), address)),
+    }
+}
+
+fn change(progress: &Progress<'_>, observed: &Observed) -> Option<Change> {
+    let Some(workload) = observed.control_plane() else {
+        return Some(Change::Apply);
+    };
+    if !progress.is_prepared || observed.namespace == NamespaceState::Unprotected {
+        return Some(Change::Prepare);
+    }
+    if let Some(asleep) = observed.workloads.iter().find(|found| found.awake_replicas.is_some()) {
+        return Some(Change::ScaleUp(asleep.clone()));
+    }
+    let needs_hold = !workload.is_stateful && (progress.candidate.is_some() || progress.is_draining);
+    if needs_hold && !workload.is_held {
+        return Some(Change::Hold(workload.clone(), true));
+    }
+    let target = progress.target();
+    if progress.applied != Some(target) || workload.fingerprint.as_deref() != Some(target) {
+        return Some(Change::Apply);
+    }
+    if workload.is_held && !needs_hold {
+        return Some(Change::Hold(workload.clone(), false));
+    }
+    // A StatefulSet may not replace a pod that never became ready (kubernetes/kubernetes#67250).
+    let mut unready = observed
+        .pods
+        .iter()
+        .filter(|pod| pod.ready_address.is_none() && !pod.is_terminating);
+    let stale = unready.find(|pod| workload.is_stateful && pod.instance.fingerprint != target)?;
+    Some(Change::DeletePod(stale.instance.clone()))
+}
+
+/// Plans for a tenant that should sleep. `has_deleted_pods` is true after [`Change::DeleteSyncedPods`].
+pub(super) fn sleep(observed: &Observed, has_deleted_pods: bool) -> Stop {
+    if let Some(awake) = observed.workloads.iter().find(|workload| workload.replicas > 0) {
+        return Stop::Change(Change::ScaleDown(awake.clone()));
+    }
+    // A running vCluster would delete the tenant's own pod objects together with their copies.
+    match (observed.pods.is_empty(), observed.has_synced_pods) {
+        (true, false) => Stop::Done,
+        (true, true) if !has_deleted_pods => Stop::Change(Change::DeleteSyncedPods),
+        _ => Stop::Wait,
+    }
+}
+
+/// Plans for a tenant that should be removed. `is_uninstalled` is true after [`Change::Uninstall`].
+pub(super) fn remove(observed: &Observed, is_uninstalled: bool) -> Stop {
+    match observed.namespace {
+        NamespaceState::Missing | NamespaceState::Foreign => Stop::Done,
+        NamespaceState::Terminating(_) => Stop::Wait,
+        _ if is_uninstalled => Stop::Change(Change::DeleteNamespace),
+        _ => Stop::Change(Change::Uninstall),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::observed::Pod;
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    fn cluster(template: &str, is_held: bool, ready_pods: &[&str]) -> Observed {
+        let pod = |fingerprint: &&str| Pod {
+            instance: Instance {
+                fingerprint: (*fingerprint).into(),
+                ..Instance::default()
+            },
+            ready_address: Some(Ipv4Addr::LOCALHOST.into()),
+            ..Pod::default()
+        };
+        Observed {
+            namespace: NamespaceState::Owned,
+            workloads: vec![Workload {
+                replicas: 1,
+                fingerprint: Some(template.into()),
+                is_held,
+                ..Workload::default()
+            }],
+            pods: ready_pods.iter().map(pod).collect(),
+            has_synced_pods: true,
+            ..Observed::default()
+        }
+    }
+
+    fn healthy(fingerprint: &str) -> Option<Probed<'_>> {
+        Some(Probed {
+            fingerprint,
+            is_healthy: true,
+        })
+    }
+
+    fn steady(active: &str) -> Progress<'_> {
+        Progress {
+            active,
+            applied: Some(active),
+            is_prepared: true,
+            serving: healthy(active),
+            ..Progress::default()
+        }
+    }
+
+    #[test]
+    fn upgrade_keeps_the_old_pod_until_it_is_drained() {
+        let (mut progress, before) = (steady("old"), cluster("old", false, &["old"]));
+        assert_eq!(run(&progress, &before), Step::Wait);
+        progress.may_upgrade = true;
+        assert_eq!(run(&progress, &before), Step::BeginUpgrade);
+        (progress.may_upgrade, progress.candidate) = (false, Some("new"));
+        assert!(matches!(run(&progress, &before), Step::Change(Change::Hold(_, true))));
+        assert_eq!(
+            run(&progress, &cluster("old", true, &["old"])),
+            Step::Change(Change::Apply)
+        );
+        progress.applied = Some("new");
+        let both = cluster("new", true, &["old", "new"]);
+        assert!(matches!(run(&progress, &both), Step::Probe(pod, _) if pod.fingerprint == "new"));
+        progress.standby = healthy("new");
+        assert_eq!(run(&progress, &both), Step::Promote);
+        progress = steady("new");
+        assert!(matches!(run(&progress, &both), Step::Change(Change::Hold(_, false))));
+        progress.is_draining = true;
+        assert_eq!(run(&progress, &both), Step::Wait);
+    }
+
+    #[test]
+    fn failed_candidate_is_replaced_and_never_serves() {
+        let (mut progress, mut observed) = (steady("old"), cluster("new", true, &["new"]));
+        (progress.candidate, progress.applied, progress.serving) = (Some("new"), Some("new"), None);
+        assert!(matches!(run(&progress, &observed), Step::Probe(..)));
+        observed.pods[0].ready_address = None;
+        assert_eq!(run(&progress, &observed), Step::Wait);
+        observed.pods[0].problem = Some(Problem::Fatal(String::new()));
+        assert_eq!(run(&progress, &observed), Step::RollBack);
+        progress.candidate = None;
+        assert_eq!(
+            run(&progress, &cluster("new", true, &["new"])),
+            Step::Change(Change::Apply)
+        );
+        progress.applied = Some("old");
+        observed.workloads = cluster("old", false, &[]).workloads;
+        observed.workloads[0].is_stateful = true;
+        assert!(matches!(run(&progress, &observed), Step::Change(Change::DeletePod(_))));
+    }
+
+    #[test]
+    fn interrupted_helm_run_is_repeated_after_requests_are_routed() {
+        let (mut progress, observed) = (steady("old"), cluster("old", false, &["old"]));
+        progress.applied = None;
+        assert_eq!(run(&progress, &observed), Step::Change(Change::Apply));
+        progress.serving = None;
+        assert!(matches!(run(&progress, &observed), Step::Serve(..)));
+    }
+
+    #[test]
+    fn configuration_that_cannot_be_installed_does_not_block_an_upgrade() {
+        let mut progress = Progress {
+            may_upgrade: true,
+            ..Progress::default()
+        };
+        assert_eq!(run(&progress, &Observed::default()), Step::Change(Change::Apply));
+        progress.is_stuck = true;
+        assert_eq!(run(&progress, &Observed::default()), Step::BeginUpgrade);
+    }
+
+    #[test]
+    fn synced_pods_are_deleted_only_after_the_control_plane_has_stopped() {
+        let mut observed = cluster("old", false, &["old"]);
+        assert!(matches!(sleep(&observed, false), Stop::Change(Change::ScaleDown(_))));
+        observed.workloads[0].replicas = 0;
+        assert_eq!(sleep(&observed, false), Stop::Wait);
+        observed.pods.clear();
+        assert_eq!(sleep(&observed, false), Stop::Change(Change::DeleteSyncedPods));
+        assert_eq!(sleep(&observed, true), Stop::Wait);
+        observed.has_synced_pods = false;
+        assert_eq!(sleep(&observed, true), Stop::Done);
+    }
+
+    #[test]
+    fn removal_changes_only_an_owned_namespace() {
+        for (namespace, is_uninstalled, expected) in [
+            (NamespaceState::Foreign, false, Stop::Done),
+            (NamespaceState::Owned, false, Stop::Change(Change::Uninstall)),
+            (NamespaceState::Owned, true, Stop::Change(Change::DeleteNamespace)),
+            (NamespaceState::Terminating(String::new()), true, Stop::Wait),
+            (NamespaceState::Missing, true, Stop::Done),
+        ] {
+            let observed = Observed {
+                namespace,
+                ..Observed::default()
+            };
+            assert_eq!(remove(&observed, is_uninstalled), expected);
+        }
+    }
+}

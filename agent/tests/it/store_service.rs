@@ -1,0 +1,101 @@
+//! Tests who can reach which key space through the store Service.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use hanse_agent::api_proxy::client_tls;
+use hanse_agent::store_service::{StoreGrant, StoreService};
+use hanse_api::Timestamp;
+use hanse_api::intent::KeyPair;
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::pki::{Ca, load_certs, load_key};
+use hanse_runtime::supervisor::Supervisor;
+use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body};
+use http::{Request, Response};
+use http_body_util::{BodyExt, Empty};
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use std::sync::Arc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsConnector;
+
+/// Answers each call with its tenant and epoch.
+struct EchoCaller;
+
+#[async_trait]
+impl Uplink for EchoCaller {
+    async fn store_call(&self, head: StoreHead, _body: Body) -> Result<Response<Body>, TunnelError> {
+        Ok(Response::new(full_body(format!("{}@{}", head.tenant, head.epoch))))
+    }
+
+    fn report(&self, _report: Bytes) {}
+}
+
+fn now() -> Timestamp {
+    SystemClock::shared().wall()
+}
+
+fn new_ca() -> KeyPair {
+    Ca::generate("store", 1, now()).unwrap().key_pair()
+}
+
+async fn start(ca: &KeyPair) -> StoreService {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, ca) = (listener.local_addr().unwrap(), Ca::load(&ca.cert, &ca.key).unwrap());
+    let (uplink, clock) = (Arc::new(EchoCaller), SystemClock::shared());
+    StoreService::start(listener, address, ca, uplink, clock, &Supervisor::default()).unwrap()
+}
+
+/// Connects to the Service of `grant`, with any client certificate.
+async fn connect(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<SendRequest<Empty<Bytes>>, BoxError> {
+    let identity = client.map(|pair| (load_certs(&pair.cert).unwrap(), load_key(&pair.key).unwrap()));
+    let mut tls = client_tls("store", load_certs(grant.ca_certificate())?, identity)?;
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    let (stream, name) = (TcpStream::connect(grant.address()).await?, grant.address().ip().into());
+    let stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await?;
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+async fn call(sender: &mut SendRequest<Empty<Bytes>>) -> Result<Bytes, BoxError> {
+    let request = Request::post("https://store/etcdserverpb.KV/Range").body(Empty::new())?;
+    Ok(sender.send_request(request).await?.collect().await?.to_bytes())
+}
+
+async fn caller(grant: &StoreGrant, client: Option<&KeyPair>) -> Result<Bytes, BoxError> {
+    call(&mut connect(grant, client).await?).await
+}
+
+#[tokio::test]
+async fn certificate_pins_key_space_and_epoch() {
+    let service = start(&new_ca()).await;
+    let (one, two) = (service.grant("t1", 3), service.grant("t2", 1));
+    assert_eq!(caller(&one, one.issue(now()).ok().as_ref()).await.unwrap(), "t1@3");
+    assert_eq!(caller(&two, two.issue(now()).ok().as_ref()).await.unwrap(), "t2@1");
+
+    let old_epoch = service.grant("t1", 2).issue(now()).unwrap();
+    let other_ca = start(&new_ca()).await.grant("t1", 3).issue(now()).unwrap();
+    for rejected in [None, Some(&old_epoch), Some(&other_ca)] {
+        caller(&one, rejected).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn dropping_the_last_grant_closes_its_connections() {
+    let service = start(&new_ca()).await;
+    let (grant, second) = (service.grant("t1", 1), service.grant("t1", 1));
+    let mut connection = connect(&grant, grant.issue(now()).ok().as_ref()).await.unwrap();
+    drop(grant);
+    call(&mut connection).await.unwrap();
+    drop(second);
+    call(&mut connection).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn certificate_outlives_the_agent() {
+    let ca = new_ca();
+    let client = start(&ca).await.grant("t1", 1).issue(now()).unwrap();
+    let restarted = start(&ca).await;
+    assert_eq!(caller(&restarted.grant("t1", 1), Some(&client)).await.unwrap(), "t1@1");
+}

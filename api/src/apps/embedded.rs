@@ -1,0 +1,161 @@
+//! The `charts` and `apps` in the definition of a tenant cluster or a space. Each entry becomes an `AppInstance`.
+
+use super::digest;
+use super::validation::{Checker, MAX_TEXT_BYTES};
+use crate::name::check_subdomain;
+use crate::resources::app::{AppChart, AppDefinition, ReleaseConfig};
+use crate::resources::app_instance::{AppDestination, AppInstanceSpec, AppRef, DestinationKind};
+use crate::resources::invalid;
+use crate::status::Cause;
+use crate::{json, yaml};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
+/// Maximum number of entries in each of the two lists.
+const MAX_ENTRIES: usize = 16;
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ChartEntry {
+    #[serde(flatten)]
+    chart: AppChart,
+    release_name: String,
+    release_namespace: String,
+    values: String,
+    wait: bool,
+    timeout: String,
+    #[serde(flatten)]
+    unknown: BTreeMap<String, Value>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+struct AppEntry {
+    name: String,
+    namespace: String,
+    release_name: String,
+    version: String,
+    parameters: String,
+    /// Bookkeeping of vCluster Platform, which exported definitions contain.
+    #[serde(rename = "hash")]
+    _hash: String,
+}
+
+/// Returns the instances that `definition` asks for in the destination `name`, by their names.
+///
+/// # Errors
+///
+/// Returns the invalid fields, relative to the definition.
+pub fn instances(
+    definition: &Value,
+    kind: DestinationKind,
+    name: &str,
+) -> Result<BTreeMap<String, AppInstanceSpec>, Vec<Cause>> {
+    let (mut instances, mut causes) = (BTreeMap::new(), Vec::new());
+    for (list, namespace_field) in [("charts", "releaseNamespace"), ("apps", "namespace")] {
+        let entries = match &definition[list] {
+            Value::Null => continue,
+            Value::Array(entries) if entries.len() <= MAX_ENTRIES => entries,
+            _ => {
+                return Err(vec![invalid(
+                    list,
+                    format!("must be a list of at most {MAX_ENTRIES} entries"),
+                )]);
+            }
+        };
+        for (index, entry) in entries.iter().enumerate() {
+            let path = format!("{list}[{index}]");
+            let mut check = Checker {
+                path: &path,
+                causes: &mut causes,
+            };
+            let converted = match list {
+                "charts" => json::decode(entry).map(|entry| from_chart(entry, &mut check)),
+                _ => json::decode(entry).map(|entry| from_app(entry, &mut check)),
+            };
+            let (mut spec, namespace) = converted.map_err(|error| vec![invalid(&path, error.to_string())])?;
+            check.release_name(&spec.release_name);
+            check.namespace(namespace_field, &namespace);
+            let is_confined = kind != DestinationKind::Space || namespace.is_empty();
+            check.require(
+                is_confined,
+                namespace_field,
+                "must be empty, because a space is one namespace",
+            );
+            spec.destination = AppDestination::new(kind, name, &namespace);
+            // The name covers everything that an instance cannot change.
+            let suffix = digest(&format!("{}/{namespace}", kind.noun()));
+            let instance = format!("{name}.{}.{}-{}", spec.release_name, &kind.noun()[..1], &suffix[..6]);
+            let is_unique = instances.insert(instance, spec).is_none();
+            check.require(
+                is_unique,
+                "releaseName",
+                "is used by an earlier entry in the same namespace",
+            );
+        }
+    }
+    if causes.is_empty() { Ok(instances) } else { Err(causes) }
+}
+
+/// Returns the errors in the `charts` and `apps` of `definition`.
+pub fn validate(definition: &Value, kind: DestinationKind) -> Vec<Cause> {
+    instances(definition, kind, "").err().unwrap_or_default()
+}
+
+fn from_chart(entry: ChartEntry, check: &mut Checker<'_>) -> (AppInstanceSpec, String) {
+    check.chart(&entry.chart);
+    check.timeout(&entry.timeout);
+    mapping(&entry.values, "values", check);
+    if let Some(field) = entry.unknown.keys().next() {
+        check.require(false, field, "is not a known field");
+    }
+    let spec = AppInstanceSpec {
+        release_name: or_default(entry.release_name, &entry.chart.name),
+        template: Some(Box::new(AppDefinition {
+            config: ReleaseConfig {
+                chart: entry.chart,
+                manifests: String::new(),
+                values: entry.values,
+            },
+            wait: entry.wait,
+            timeout: entry.timeout,
+            ..AppDefinition::default()
+        })),
+        ..AppInstanceSpec::default()
+    };
+    (spec, entry.release_namespace)
+}
+
+fn from_app(entry: AppEntry, check: &mut Checker<'_>) -> (AppInstanceSpec, String) {
+    check.require(
+        check_subdomain(&entry.name).is_ok(),
+        "name",
+        "must be the name of an app",
+    );
+    let spec = AppInstanceSpec {
+        release_name: or_default(entry.release_name, &entry.name),
+        parameters: mapping(&entry.parameters, "parameters", check),
+        template_ref: Some(AppRef {
+            name: entry.name,
+            version: entry.version,
+        }),
+        ..AppInstanceSpec::default()
+    };
+    (spec, entry.namespace)
+}
+
+fn or_default(text: String, default: &str) -> String {
+    if text.is_empty() { default.to_owned() } else { text }
+}
+
+/// Parses a field that holds a YAML mapping.
+fn mapping(text: &str, field: &str, check: &mut Checker<'_>) -> Map<String, Value> {
+    match yaml::parse(text, MAX_TEXT_BYTES).as_deref() {
+        Ok([]) => {}
+        Ok([Value::Object(mapping)]) => return mapping.clone(),
+        Ok(_) => check.require(false, field, "must be a single YAML mapping"),
+        Err(reason) => check.require(false, field, reason),
+    }
+    Map::new()
+}

@@ -1,0 +1,126 @@
+//! Versions, parameters and values of apps. They follow the same rules as those of templates.
+
+use crate::error::TemplateError;
+use crate::rendering::{BuiltIns, render_values};
+use hanse_api::Cause;
+use hanse_api::resources::TemplateSpec;
+use hanse_api::resources::app::{AppDefinition, AppSpec, AppVersion};
+use hanse_api::resources::template::TemplateVersion;
+use serde_json::{Map, Value, json};
+
+/// Returns the highest version of `app` that matches `pattern`, and its definition. It is cheap.
+///
+/// # Errors
+///
+/// Returns an error if the pattern is invalid or matches no version.
+pub fn select<'a>(app: &'a AppSpec, pattern: &str) -> Result<(&'a str, &'a AppDefinition), TemplateError> {
+    let number = |version: &AppVersion| TemplateVersion {
+        version: version.version.clone(),
+        ..TemplateVersion::default()
+    };
+    let numbers = TemplateSpec {
+        versions: app.versions.iter().map(number).collect(),
+        ..TemplateSpec::default()
+    };
+    let selected = crate::versions::select(&numbers, pattern).map_err(about_app)?.version;
+    Ok(match app.versions.iter().find(|version| version.version == selected) {
+        Some(found) => (found.version.as_str(), &found.definition),
+        None => ("", &app.definition),
+    })
+}
+
+/// Validates the versions, parameter definitions and template syntax of `app`, whose fields are below `path`.
+pub fn validate(app: &AppSpec, path: &str) -> Vec<Cause> {
+    let sources = |definition: &AppDefinition| json!({ "config": { "values": templated_values(definition) } });
+    let version = |version: &AppVersion| TemplateVersion {
+        version: version.version.clone(),
+        template: sources(&version.definition),
+        parameters: version.definition.parameters.clone(),
+    };
+    let mut causes = crate::validation::validate(&TemplateSpec {
+        template: sources(&app.definition),
+        parameters: app.definition.parameters.clone(),
+        versions: app.versions.iter().map(version).collect(),
+        ..TemplateSpec::default()
+    });
+    for cause in &mut causes {
+        cause.field = cause.field.replace(".template.", ".").replacen("spec", path, 1);
+    }
+    causes
+}
+
+/// Validates `parameters`, and returns the documents of Helm values. Later ones override earlier ones.
+///
+/// # Errors
+///
+/// Returns an error if a parameter is invalid, or if the values cannot be rendered.
+pub fn values(
+    definition: &AppDefinition,
+    parameters: &Map<String, Value>,
+    built_ins: BuiltIns<'_>,
+) -> Result<Vec<String>, TemplateError> {
+    let (source, given) = (templated_values(definition), json!(parameters).to_string());
+    let rendered = render_values(source.unwrap_or_default(), &definition.parameters, &given, built_ins);
+    let (rendered, arguments) = rendered.map_err(about_app)?;
+    let mut documents = vec![
+        source.map_or_else(|| definition.config.values.clone(), |_| rendered),
+        arguments.to_string(),
+    ];
+    // The schema of a chart may reject values that it does not know.
+    if !definition.config.manifests.is_empty() {
+        documents.push(render_values("loft: {{ toJson .Values.loft }}", &[], "", built_ins)?.0);
+    }
+    Ok(documents)
+}
+
+/// Returns the values if they are a template. Without parameters they are not, so that the values of a definition's
+/// `charts` are not rendered twice, and actions that are meant for the chart's own `tpl` stay intact.
+fn templated_values(definition: &AppDefinition) -> Option<&str> {
+    (!definition.parameters.is_empty()).then_some(definition.config.values.as_str())
+}
+
+fn about_app(mut error: TemplateError) -> TemplateError {
+    for cause in &mut error.causes {
+        cause.message = cause.message.replace("the template", "the app");
+    }
+    TemplateError::new(error.reason, error.causes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn render(definition: Value, parameters: Value) -> Result<Vec<String>, TemplateError> {
+        let built_ins = BuiltIns {
+            project: "shop",
+            ..BuiltIns::default()
+        };
+        values(
+            &serde_json::from_value(definition).unwrap(),
+            parameters.as_object().unwrap(),
+            built_ins,
+        )
+    }
+
+    #[test]
+    fn parameters_become_typed_values_and_unset_ones_keep_the_defaults_of_the_chart() {
+        let definition = json!({ "config": { "values": "host: {{ .Values.name }}" }, "parameters": [
+            { "variable": "name", "defaultValue": "web" }, { "variable": "web.replicas", "type": "number" },
+            { "variable": "tls", "type": "boolean" },
+        ]});
+        let documents = render(definition.clone(), json!({ "web.replicas": "2" })).unwrap();
+        assert_eq!(documents, ["host: web", r#"{"name":"web","web":{"replicas":2}}"#]);
+        for hostile in [json!({ "name": "a\nhostPID: true" }), json!({ "hostPID": true })] {
+            let error = render(definition.clone(), hostile).unwrap_err();
+            assert!(error.message.starts_with("spec.parameters["), "{error}");
+        }
+    }
+
+    #[test]
+    fn values_without_parameters_are_not_rendered_and_manifests_get_built_in_values() {
+        let definition = json!({ "config": { "manifests": "a", "values": "a: '{{ .Release.Name }}'" } });
+        let documents = render(definition, json!({})).unwrap();
+        assert_eq!(documents[0], "a: '{{ .Release.Name }}'");
+        assert!(documents[2].contains(r#""project":"shop""#), "{documents:?}");
+    }
+}

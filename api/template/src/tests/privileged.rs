@@ -1,0 +1,71 @@
+//! Parameters that try to reach the settings that only a template may have under the `helm` runtime.
+
+use super::{spec, tenant};
+use crate::{render, select};
+use hanse_api::intent::Runtime;
+use serde_json::json;
+
+#[test]
+fn free_text_cannot_change_a_privileged_setting() {
+    let definitions = json!([
+        { "variable": "free" },
+        { "variable": "option", "options": ["a", "b"] },
+        { "variable": "checked", "validation": "^a" },
+    ]);
+    for (values, given, is_allowed) in [
+        (
+            "rbac: {a: 1}\nlogging: {encoding: {{ .Values.free }}}",
+            "free: json",
+            true,
+        ),
+        (
+            "rbac: {a: 1}\n# {{ required \"set it\" .Values.free }}",
+            "free: x",
+            true,
+        ),
+        ("rbac: {a: {{ .Values.option }}}", "option: b", true),
+        ("rbac: {a: {{ .Values.checked }}}", "checked: a-1", true),
+        ("rbac: {a: {{ .Values.loft.name }}}", "free: x", true),
+        ("rbac: {a: {{ .Values.free }}}", "free: admin", false),
+        (
+            "rbac: {a: {{ quote .Values.checked }}}",
+            "checked: 'a{{ lookup }}'",
+            false,
+        ),
+        (
+            "logging: {encoding: {{ quote .Values.free }}}",
+            "free: \"json\\nkind: Pod\"",
+            false,
+        ),
+        (
+            "policies: {networkPolicy: {enabled: {{ .Values.free }}}}",
+            "free: 'false'",
+            false,
+        ),
+        (
+            "sync: {toHost: { {{ .Values.free }}: {enabled: true}}}",
+            "free: persistentVolumes",
+            false,
+        ),
+        ("{{ fromYaml .Values.free | toYaml }}", "free: 'rbac: {a: 1}'", false),
+    ] {
+        let template = spec(json!({ "parameters": definitions, "template": { "helmRelease": { "values": values } } }));
+        let (selected, mut tenant) = (select(&template, "").unwrap(), tenant(given));
+        render(selected, &tenant, None).expect(values);
+        tenant.status.runtime = Some(Runtime::Helm);
+        let result = render(selected, &tenant, None);
+        assert_eq!(result.is_ok(), is_allowed, "{values}: {result:?}");
+    }
+}
+
+#[test]
+fn free_text_cannot_choose_the_chart() {
+    for key in ["repo", "name", "version"] {
+        let release = json!({ "chart": { key: "{{ .Values.free }}" } });
+        let template = spec(json!({ "parameters": [{ "variable": "free" }], "template": { "helmRelease": release } }));
+        let mut tenant = tenant("free: other");
+        tenant.status.runtime = Some(Runtime::Helm);
+        let error = render(select(&template, "").unwrap(), &tenant, None).unwrap_err();
+        assert!(error.message.contains(&format!("helmRelease.chart.{key}")), "{error}");
+    }
+}

@@ -1,0 +1,335 @@
+//! The commands that change apps, and wait for the result.
+
+use super::{InstanceArgs, parse_name};
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::commands::definition::{remove_path, set_path};
+use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{ProjectArgs, TimeoutArgs, parse_pair};
+use crate::output::progress::Step;
+use crate::{files, objects};
+use clap::{ArgGroup, Args};
+use hanse_api::kinds::{APP_INSTANCES, APPS};
+use hanse_api::resources::app::AppDefinition;
+use hanse_api::resources::app_instance::{
+    ANNOTATION_REDEPLOY, AppDestination, AppInstanceSpec, AppPhase, AppRef, DestinationKind,
+};
+use hanse_api::resources::{self, AppInstance};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of times that an update is tried, because the controller writes the status concurrently.
+const MAX_UPDATE_ATTEMPTS: usize = 8;
+
+const EXAMPLES: &str = "\
+Examples:
+  hanse app install hello --tenant demo --set greeting=Moin
+  hanse app install web --space sandbox --repo oci://registry.example.com/charts --version 1.2.0 -f values.yaml
+  hanse app install policies --cluster prod-us --namespace ops --manifests policies.yaml";
+
+/// Options of `app install`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, group(ArgGroup::new("destination").required(true).args(["tenant", "space", "cluster"])))]
+pub(crate) struct InstallArgs {
+    /// Name of the app in the catalog, or of the chart if --repo is set
+    #[arg(value_parser = parse_name)]
+    app: String,
+    /// Name of the installed app and its Helm release, unique in the project [default: APP]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    name: Option<String>,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Tenant cluster to install into
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    tenant: Option<String>,
+    /// Space to install into
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    space: Option<String>,
+    /// Connected cluster to install into
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
+    cluster: Option<String>,
+    /// Namespace of the release [default: that of the app, or "default"]
+    #[arg(short, long, value_name = "NAME", conflicts_with = "space")]
+    namespace: Option<String>,
+    /// Helm repository or OCI registry that has the chart
+    #[arg(long, value_name = "URL", conflicts_with = "manifests")]
+    repo: Option<String>,
+    #[command(flatten)]
+    content: ContentArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Options of `app upgrade`.
+#[derive(Debug, Args)]
+pub(crate) struct UpgradeArgs {
+    #[command(flatten)]
+    instance: InstanceArgs,
+    #[command(flatten)]
+    content: ContentArgs,
+    /// Parameter to reset to its default (repeatable)
+    #[arg(long, value_name = "NAME")]
+    unset: Vec<String>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Options of `app uninstall`.
+#[derive(Debug, Args)]
+pub(crate) struct UninstallArgs {
+    #[command(flatten)]
+    instance: InstanceArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+struct ContentArgs {
+    /// Version of the app or chart; for an app also a pattern to follow, such as 1.x.x
+    #[arg(
+        id = "app_version",
+        long = "version",
+        value_name = "VERSION",
+        conflicts_with = "manifests"
+    )]
+    version: Option<String>,
+    /// Value of a parameter of the app (repeatable)
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    set: Vec<(String, String)>,
+    /// YAML file with the values of all parameters; --set takes precedence
+    #[arg(long, value_name = "FILE")]
+    params: Option<PathBuf>,
+    /// Helm values, for a chart or manifests that are not from the catalog
+    #[arg(short = 'f', long, value_name = "FILE")]
+    values: Option<PathBuf>,
+    /// Manifests to install instead of an app or chart
+    #[arg(long, value_name = "FILE")]
+    manifests: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct WaitArgs {
+    /// Return without waiting for the result
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+}
+
+impl ContentArgs {
+    fn apply(&self, spec: &mut AppInstanceSpec) -> Result<()> {
+        if let Some(path) = &self.params {
+            spec.parameters = serde_saphyr::from_str(&files::read_required(path)?)
+                .map_err(|error| Error::usage(format!("the parameters are not a YAML map: {error}")))?;
+        }
+        for (name, value) in &self.set {
+            spec.parameters.remove(name);
+            set_path(&mut spec.parameters, name, value);
+        }
+        if let Some(definition) = &mut spec.template {
+            if definition.parameters.is_empty() && !spec.parameters.is_empty() {
+                return Err(Error::usage("this app has no parameters").with_hint("pass Helm values with --values"));
+            }
+            let config = &mut definition.config;
+            for (text, path) in [
+                (&mut config.values, &self.values),
+                (&mut config.manifests, &self.manifests),
+            ] {
+                if let Some(path) = path {
+                    *text = files::read_required(path)?;
+                }
+            }
+            if let Some(version) = &self.version {
+                config.chart.version.clone_from(version);
+            }
+        } else if self.values.is_some() || self.manifests.is_some() {
+            return Err(
+                Error::usage("an app from the catalog takes only parameters").with_hint("use --set or --params")
+            );
+        } else if let (Some(reference), Some(version)) = (&mut spec.template_ref, &self.version) {
+            reference.version.clone_from(version);
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn install(app: &App, management: &ManagementClient, args: &InstallArgs) -> Result<()> {
+    let target = InstanceArgs {
+        name: args.name.clone().unwrap_or_else(|| args.app.clone()),
+        project: args.project.clone(),
+    };
+    let (kind, name) = match (&args.tenant, &args.space) {
+        (Some(tenant), _) => (DestinationKind::Tenant, tenant.as_str()),
+        (None, Some(space)) => (DestinationKind::Space, space.as_str()),
+        (None, None) => (DestinationKind::Cluster, args.cluster.as_deref().unwrap_or_default()),
+    };
+    let (names, namespace) = (kind.names(), target.namespace());
+    if management
+        .get::<Value>(&names, names.namespaced.then_some(namespace.as_str()), name)
+        .await?
+        .is_none()
+    {
+        return Err(
+            Error::not_found(format!("{} {name} not found", kind.noun())).with_hint("check its name and --project")
+        );
+    }
+    let mut spec = AppInstanceSpec {
+        destination: AppDestination::new(kind, name, args.namespace.as_deref().unwrap_or_default()),
+        ..AppInstanceSpec::default()
+    };
+    if args.repo.is_some() || args.content.manifests.is_some() {
+        let chart = &mut spec.template.insert(Box::<AppDefinition>::default()).config.chart;
+        if let Some(repo) = &args.repo {
+            (chart.name, chart.repo_url) = (args.app.clone(), repo.clone());
+        }
+    } else {
+        spec.template_ref = Some(latest(management, &args.app).await?);
+    }
+    args.content.apply(&mut spec)?;
+    let object = objects::new_object(&APP_INSTANCES, &target.name, json!(spec));
+    match management
+        .create::<Value>(&APP_INSTANCES, Some(&namespace), &object)
+        .await
+    {
+        Ok(_) => wait(app, management, &target, &args.wait, Goal::Deployed { replaces: "" }).await,
+        Err(error) if error.kind() == ErrorClass::Conflict => {
+            Err(error.with_hint("choose another --name, or change it with `hanse app upgrade`"))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns a reference to the version that is the latest now, so that later versions are not installed unasked.
+async fn latest(management: &ManagementClient, name: &str) -> Result<AppRef> {
+    let Some(found) = management.get::<resources::App>(&APPS, None, name).await? else {
+        let hint = "`hanse app catalog` lists the apps; for a chart, add --repo";
+        return Err(Error::not_found(format!("app {name} is not in the catalog")).with_hint(hint));
+    };
+    let version = hanse_template::app::select(&found.spec, "").map_or("", |(version, _)| version);
+    Ok(AppRef {
+        name: name.to_owned(),
+        version: version.to_owned(),
+    })
+}
+
+pub(super) async fn upgrade(app: &App, management: &ManagementClient, args: &UpgradeArgs) -> Result<()> {
+    let (target, mut attempts) = (&args.instance, 0);
+    let previous = loop {
+        attempts += 1;
+        let mut instance = target.require(management).await?;
+        let parameters = &mut instance.spec.parameters;
+        for name in &args.unset {
+            if parameters.remove(name).is_none() && !remove_path(parameters, name) {
+                return Err(Error::usage(format!("--unset: parameter {name:?} is not set")));
+            }
+        }
+        args.content.apply(&mut instance.spec)?;
+        instance
+            .metadata
+            .annotations
+            .insert(ANNOTATION_REDEPLOY.to_owned(), app.clock.wall().to_micro_time());
+        match management
+            .replace(&APP_INSTANCES, Some(&target.namespace()), &target.name, &instance)
+            .await
+        {
+            Ok(()) => break instance.status.input_digest,
+            Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}
+            Err(error) => return Err(error),
+        }
+    };
+    wait(
+        app,
+        management,
+        target,
+        &args.wait,
+        Goal::Deployed { replaces: &previous },
+    )
+    .await
+}
+
+pub(super) async fn uninstall(app: &App, management: &ManagementClient, args: &UninstallArgs) -> Result<()> {
+    let target = &args.instance;
+    target.require(management).await?;
+    management
+        .delete(&APP_INSTANCES, Some(&target.namespace()), &target.name)
+        .await?;
+    wait(app, management, target, &args.wait, Goal::Removed).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Goal<'a> {
+    /// A deployment whose input digest is not this one.
+    Deployed {
+        replaces: &'a str,
+    },
+    Removed,
+}
+
+impl Goal<'_> {
+    /// Returns the summary or the error, once there is one.
+    fn outcome(self, instance: &AppInstance) -> Option<Result<String>> {
+        let (status, destination) = (&instance.status, instance.spec.destination.label());
+        let failed = || Err(Error::failed(format!("{}: {}", status.reason, status.message)));
+        let Self::Deployed { replaces } = self else {
+            let is_blocked = status.phase == AppPhase::Deleting && status.deploy_attempts > 1;
+            return is_blocked.then(failed);
+        };
+        let is_unresolved = status.conditions.iter().any(|c| c.kind == "Synced" && !c.is_true());
+        let is_current = status.observed_generation == instance.metadata.generation;
+        match status.phase {
+            _ if !is_current || status.input_digest == replaces && !is_unresolved => None,
+            AppPhase::Ready => Some(Ok(format!(
+                "revision {} in {destination}, namespace {}",
+                status.revision, status.release_namespace
+            ))),
+            AppPhase::Failed if status.reason != "DestinationNotReady" => Some(failed()),
+            _ => None,
+        }
+    }
+}
+
+async fn wait(
+    app: &App,
+    management: &ManagementClient,
+    target: &InstanceArgs,
+    args: &WaitArgs,
+    goal: Goal<'_>,
+) -> Result<()> {
+    let name = &target.name;
+    let hint = format!(
+        "follow it with `hanse app status {name} --project {}`",
+        target.project.project
+    );
+    if args.no_wait {
+        return app.output.line(&format!("{name} accepted; {hint}"));
+    }
+    let action = if goal == Goal::Removed {
+        "uninstalling"
+    } else {
+        "deploying"
+    };
+    let mut step = Step::start(app.output, &app.clock, &format!("{action} {name}"));
+    let summary = loop {
+        let instance = match target.get(management).await {
+            Ok(Some(instance)) => instance,
+            Ok(None) if goal == Goal::Removed => break "removed".to_owned(),
+            // An owner's permission to read the object ends with the object.
+            Err(error) if goal == Goal::Removed && error.kind() == ErrorClass::Denied => break "removed".to_owned(),
+            Ok(None) => return Err(Error::not_found(format!("app {name} was deleted in the meantime"))),
+            Err(error) => return Err(error),
+        };
+        if let Some(outcome) = goal.outcome(&instance) {
+            break outcome.map_err(|error| error.with_hint(&hint))?;
+        }
+        step.set_status(&instance.status.message);
+        if step.elapsed() >= args.timeout.timeout {
+            let message = format!("timed out: {}", instance.status.message);
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
+        }
+        app.clock.sleep(POLL_INTERVAL).await;
+    };
+    step.done(&summary);
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! `hanse app`: installs Helm charts and manifests into tenant clusters, spaces and connected clusters.
+//!
+//! - `change`: install, upgrade and uninstall.
+//! - `view`: the catalog, the list and the status.
+
+mod change;
+mod view;
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::error::{Error, Result};
+use crate::flags::{OutputArgs, ProjectArgs};
+use clap::{Args, Subcommand};
+use hanse_api::kinds::APP_INSTANCES;
+use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_api::resources::AppInstance;
+
+/// The subcommands of `app`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AppCommand {
+    /// List the apps that can be installed, with their versions and parameters
+    Catalog(OutputArgs),
+    /// List installed apps
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only list the apps of this project
+        #[arg(short, long, value_name = "NAME")]
+        project: Option<String>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Install an app from the catalog, a chart or manifests, with your own permissions
+    Install(Box<change::InstallArgs>),
+    /// Change an installed app, or deploy it again
+    Upgrade(Box<change::UpgradeArgs>),
+    /// Remove an installed app and its objects
+    Uninstall(change::UninstallArgs),
+    /// Show the state of an installed app
+    Status {
+        #[command(flatten)]
+        instance: InstanceArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+}
+
+/// The name and the project of an installed app.
+#[derive(Debug, Args)]
+pub(crate) struct InstanceArgs {
+    /// Name of the installed app
+    #[arg(value_parser = parse_name)]
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+}
+
+fn parse_name(text: &str) -> std::result::Result<String, String> {
+    check_subdomain(text).map(|()| text.to_owned())
+}
+
+impl InstanceArgs {
+    fn namespace(&self) -> String {
+        project_namespace(&self.project.project)
+    }
+
+    async fn get(&self, management: &ManagementClient) -> Result<Option<AppInstance>> {
+        management
+            .get(&APP_INSTANCES, Some(&self.namespace()), &self.name)
+            .await
+    }
+
+    async fn require(&self, management: &ManagementClient) -> Result<AppInstance> {
+        self.get(management).await?.ok_or_else(|| {
+            Error::not_found(format!(
+                "app {} is not installed in project {}",
+                self.name, self.project.project
+            ))
+            .with_hint("`hanse app list` shows the installed apps")
+        })
+    }
+}
+
+/// Runs a subcommand of `app`.
+pub(crate) async fn run(app: &App, command: &AppCommand) -> Result<()> {
+    let management = &app.management()?;
+    match command {
+        AppCommand::Catalog(output) => view::catalog(app, management, output.output).await,
+        AppCommand::List { project, output } => view::list(app, management, project.as_deref(), output.output).await,
+        AppCommand::Install(args) => change::install(app, management, args).await,
+        AppCommand::Upgrade(args) => change::upgrade(app, management, args).await,
+        AppCommand::Uninstall(args) => change::uninstall(app, management, args).await,
+        AppCommand::Status { instance, output } => {
+            view::status(app, &instance.require(management).await?, output.output)
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The commands that show apps.
+
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::error::Result;
+use crate::output::Format;
+use crate::output::table::{Table, sanitize};
+use hanse_api::kinds::{APP_INSTANCES, APPS};
+use hanse_api::name::{project_namespace, project_of_namespace};
+use hanse_api::resources::{self, AppInstance};
+
+pub(super) async fn catalog(app: &App, management: &ManagementClient, format: Format) -> Result<()> {
+    let all: Vec<resources::App> = management.list(&APPS, None).await?;
+    if app.output.print_document(format, &all)? {
+        return Ok(());
+    }
+    if all.is_empty() {
+        app.output
+            .note("the catalog is empty; an administrator adds App objects with kubectl");
+        return Ok(());
+    }
+    let mut table = Table::new(&["NAME", "VERSIONS", "PARAMETERS", "DESCRIPTION"]);
+    for entry in &all {
+        let versions: Vec<&str> = entry.spec.versions.iter().map(|v| v.version.as_str()).collect();
+        let latest = hanse_template::app::select(&entry.spec, "").map_or(&entry.spec.definition, |(_, latest)| latest);
+        let parameters: Vec<&str> = latest.parameters.iter().map(|p| p.variable.as_str()).collect();
+        table.row(vec![
+            entry.metadata.name.clone(),
+            versions.join(","),
+            parameters.join(","),
+            entry.spec.description.clone(),
+        ]);
+    }
+    app.output.print(&table.render(app.output.out))
+}
+
+pub(super) async fn list(
+    app: &App,
+    management: &ManagementClient,
+    project: Option<&str>,
+    format: Format,
+) -> Result<()> {
+    let all: Vec<AppInstance> = management
+        .list(&APP_INSTANCES, project.map(project_namespace).as_deref())
+        .await?;
+    if app.output.print_document(format, &all)? {
+        return Ok(());
+    }
+    if all.is_empty() {
+        app.output
+            .note("no apps are installed; `hanse app catalog` shows what you can install");
+        return Ok(());
+    }
+    let mut table = Table::new(&[
+        "NAME",
+        "PROJECT",
+        "APP",
+        "VERSION",
+        "DESTINATION",
+        "NAMESPACE",
+        "PHASE",
+        "REASON",
+    ]);
+    for instance in &all {
+        let (meta, status, (source, version)) = (&instance.metadata, &instance.status, source(instance));
+        table.row(vec![
+            meta.name.clone(),
+            meta.namespace
+                .as_deref()
+                .and_then(project_of_namespace)
+                .unwrap_or_default()
+                .to_owned(),
+            source,
+            version,
+            instance.spec.destination.label(),
+            status.release_namespace.clone(),
+            format!("{:?}", status.phase),
+            status.reason.clone(),
+        ]);
+    }
+    app.output.print(&table.render(app.output.out))
+}
+
+pub(super) fn status(app: &App, instance: &AppInstance, format: Format) -> Result<()> {
+    if app.output.print_document(format, instance)? {
+        return Ok(());
+    }
+    let (status, (source, version)) = (&instance.status, source(instance));
+    let count = |number: u32| if number == 0 { String::new() } else { number.to_string() };
+    let fields = [
+        ("Name:", instance.metadata.name.clone()),
+        ("App:", source),
+        ("Version:", version),
+        ("Owner:", instance.spec.owner().kind_and_name().1.to_owned()),
+        ("Destination:", instance.spec.destination.label()),
+        ("Namespace:", status.release_namespace.clone()),
+        ("Release:", status.release_name.clone()),
+        ("Revision:", count(status.revision)),
+        ("Phase:", format!("{:?}", status.phase)),
+        (
+            "Last attempt:",
+            status.last_deploy_time.map(|time| time.to_string()).unwrap_or_default(),
+        ),
+        ("Failures:", count(status.deploy_attempts)),
+        ("Reason:", status.reason.clone()),
+        ("Message:", status.message.clone()),
+    ];
+    let mut shown = fields.into_iter().filter(|(_, value)| !value.is_empty());
+    shown.try_for_each(|(label, value)| app.output.line(&format!("{label:<14}{}", sanitize(value))))
+}
+
+/// Returns what an instance installs, and its version.
+fn source(instance: &AppInstance) -> (String, String) {
+    let chart = instance
+        .spec
+        .template
+        .as_ref()
+        .map(|definition| &definition.config.chart);
+    match (&instance.spec.template_ref, chart) {
+        (Some(reference), _) => (reference.name.clone(), instance.status.version.clone()),
+        (None, Some(chart)) if !chart.name.is_empty() => (format!("chart/{}", chart.name), chart.version.clone()),
+        (None, _) => ("manifests".to_owned(), String::new()),
+    }
+}

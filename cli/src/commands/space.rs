@@ -1,0 +1,475 @@
+//! `hanse space`: manages spaces.
+
+use super::connect::{ContextOptions, add_context};
+use super::definition::{DefinitionArgs, parse_assignment};
+use super::delete::remove_tenant_contexts;
+use super::sleep::{annotate, wake_changes};
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::management::path as api_path;
+use crate::duration::parse_ttl;
+use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{KubeconfigArgs, OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
+use crate::kubeconfig::ContextTarget;
+use crate::objects::{self, text};
+use crate::output::Format;
+use crate::output::progress::{Step, format_duration};
+use crate::{files, tenant};
+use clap::{Args, Subcommand};
+use hanse_api::kinds::{FINALIZER_SPACE, PROJECTS, SPACE_INSTANCES};
+use hanse_api::name::{project_namespace, project_of_namespace};
+use hanse_api::resources::{InstanceKind, SpaceInstance};
+use hanse_api::sleep::annotations::{FORCE, FORCE_DURATION, SLEEP_AFTER};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const KIND: InstanceKind = InstanceKind::Space;
+/// Interval between polls while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of attempts to remove the finalizer of a space that keeps changing.
+const MAX_UPDATE_ATTEMPTS: usize = 10;
+
+/// Subcommands of `space`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SpaceCommand {
+    /// Create a space and wait until it is ready
+    Create(Box<CreateArgs>),
+    /// List spaces
+    #[command(visible_alias = "ls")]
+    List {
+        /// Only list spaces in this project
+        #[arg(short, long, value_name = "NAME")]
+        project: Option<String>,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Show a space and its conditions
+    Get {
+        #[command(flatten)]
+        space: SpaceArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// List the space templates that a project allows
+    Templates {
+        #[command(flatten)]
+        project: ProjectArgs,
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Add a kubeconfig context for a space and switch to it
+    Connect(ConnectArgs),
+    /// Delete the pods of a space and keep everything else; the next request wakes it
+    ///
+    /// Controllers create their pods again when the space wakes. Pods without a controller are lost.
+    Sleep {
+        #[command(flatten)]
+        space: SpaceArgs,
+        /// Reject requests until `hanse space wake`
+        #[arg(long)]
+        until_woken: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Wake a sleeping space
+    Wake {
+        #[command(flatten)]
+        space: SpaceArgs,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Delete a space with its namespace and everything in it; this cannot be undone
+    Delete(DeleteArgs),
+}
+
+/// The arguments that name a space.
+#[derive(Debug, Args)]
+pub(crate) struct SpaceArgs {
+    /// Name of the space
+    name: String,
+    #[command(flatten)]
+    project: ProjectArgs,
+}
+
+/// The flags of a command that waits by default.
+#[derive(Debug, Args)]
+pub(crate) struct WaitArgs {
+    /// Do not wait until the change has taken effect
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+}
+
+/// Options of `space create`.
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    space: SpaceArgs,
+    /// Connected cluster to create it in [default: the allowed one with the fewest spaces]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Name of its namespace, which must not exist (administrators only) [default: space-PROJECT-NAME-HASH]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Template to use (see `hanse space templates`)
+    #[arg(short, long, value_name = "NAME")]
+    template: Option<String>,
+    /// Version of the template, such as 1.2.0, or a pattern to follow, such as 1.x.x
+    #[arg(long, value_name = "VERSION")]
+    template_version: Option<String>,
+    /// Value of a template parameter (repeatable)
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_assignment)]
+    set: Vec<(String, String)>,
+    /// YAML file with the values of all template parameters; --set takes precedence
+    #[arg(long, value_name = "FILE")]
+    params: Option<PathBuf>,
+    /// YAML file with objects to maintain in the namespace, instead of a template
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["template", "template_version", "set", "params"])]
+    objects: Option<PathBuf>,
+    /// Limit of the namespace, such as pods=10, instead of a template (repeatable)
+    #[arg(long, value_name = "NAME=AMOUNT", value_parser = parse_pair)]
+    #[arg(conflicts_with_all = ["template", "template_version", "set", "params"])]
+    quota: Vec<(String, String)>,
+    /// Sleep after this time without requests, such as 30m
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    sleep_after: Option<Duration>,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+/// Options of `space connect`.
+#[derive(Debug, Args)]
+pub(crate) struct ConnectArgs {
+    #[command(flatten)]
+    space: SpaceArgs,
+    /// Do not switch the current context
+    #[arg(long)]
+    no_switch: bool,
+    /// Keep all credentials out of the kubeconfig: the context runs `hanse token` to get a one-hour token
+    #[arg(long)]
+    no_key: bool,
+    /// Print a kubeconfig instead of modifying the kubeconfig file
+    #[arg(long, conflicts_with_all = ["no_switch", "kubeconfig"])]
+    print: bool,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+}
+
+/// Options of `space delete`.
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    space: SpaceArgs,
+    /// Wait until its namespace is gone
+    #[arg(long)]
+    wait: bool,
+    /// Do not wait for its cluster, where the namespace may remain (administrators only)
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+}
+
+/// Runs `hanse space`.
+pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
+    let management = &app.management()?;
+    match command {
+        SpaceCommand::Create(args) => create(app, management, args).await,
+        SpaceCommand::List { project, output } => list(app, management, project.as_deref(), output.output).await,
+        SpaceCommand::Get { space, output } => {
+            let space = space.require(management).await?;
+            if app.output.print_document(output.output, &space)? {
+                return Ok(());
+            }
+            app.output
+                .print(&super::list::describe(&space, app.clock.wall(), app.output.out))
+        }
+        SpaceCommand::Templates { project, output } => {
+            templates(app, management, &project.project, output.output).await
+        }
+        SpaceCommand::Connect(args) => connect(app, management, args).await,
+        SpaceCommand::Sleep {
+            space,
+            until_woken,
+            wait,
+        } => {
+            let duration = if *until_woken { "0" } else { "" };
+            let changes = |_: &SpaceInstance| vec![(FORCE, "true".to_owned()), (FORCE_DURATION, duration.to_owned())];
+            annotate(management, KIND, space.id(), changes).await?;
+            space.finish(app, management, Goal::Asleep, wait).await
+        }
+        SpaceCommand::Wake { space, wait } => {
+            annotate(management, KIND, space.id(), |space| wake_changes(app, space)).await?;
+            space.finish(app, management, Goal::Ready, wait).await
+        }
+        SpaceCommand::Delete(args) => delete(app, management, args).await,
+    }
+}
+
+/// Returns the context target of a space.
+pub(super) fn context_target(space: &Value) -> ContextTarget {
+    ContextTarget::Space {
+        project: project_of(space).to_owned(),
+        name: objects::name(space).to_owned(),
+        namespace: text(space, "/spec/clusterRef/namespace").to_owned(),
+    }
+}
+
+fn project_of(space: &Value) -> &str {
+    project_of_namespace(text(space, "/metadata/namespace")).unwrap_or_default()
+}
+
+async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> Result<()> {
+    let (project, name) = args.space.id();
+    tenant::require_project(management, project).await?;
+    let mut spec = json!({ "clusterRef": {} });
+    objects::set_optional(&mut spec["clusterRef"], "cluster", args.cluster.clone());
+    objects::set_optional(&mut spec["clusterRef"], "namespace", args.namespace.clone());
+    let mut manifests = Vec::from_iter(args.objects.as_deref().map(files::read_required).transpose()?);
+    if !args.quota.is_empty() {
+        let spec = json!({ "hard": BTreeMap::from_iter(args.quota.iter().cloned()) });
+        let quota = json!({ "apiVersion": "v1", "kind": "ResourceQuota", "metadata": { "name": name }, "spec": spec });
+        manifests.push(crate::output::document::yaml(&quota)?);
+    }
+    if manifests.is_empty() {
+        let definition = DefinitionArgs {
+            template: args.template.clone(),
+            template_version: args.template_version.clone(),
+            set: args.set.clone(),
+            params: args.params.clone(),
+            values: None,
+        };
+        definition.define(management, KIND, project, &mut spec).await?;
+    } else {
+        spec["template"]["objects"] = manifests.join("\n---\n").into();
+    }
+    let mut space = objects::new_object(&SPACE_INSTANCES, name, spec);
+    if let Some(limit) = args.sleep_after {
+        space["metadata"]["annotations"][SLEEP_AFTER] = limit.as_secs().to_string().into();
+    }
+    management
+        .create::<Value>(&SPACE_INSTANCES, Some(&project_namespace(project)), &space)
+        .await?;
+    args.space.finish(app, management, Goal::Ready, &args.wait).await?;
+    app.output
+        .note(&format!("use it with `hanse space connect {name} --project {project}`"));
+    Ok(())
+}
+
+async fn list(app: &App, management: &ManagementClient, project: Option<&str>, format: Format) -> Result<()> {
+    if let Some(project) = project {
+        tenant::require_project(management, project).await?;
+    }
+    let spaces: Vec<Value> = management
+        .list(&SPACE_INSTANCES, project.map(project_namespace).as_deref())
+        .await?;
+    if spaces.is_empty() && matches!(format, Format::Table | Format::Wide) {
+        app.output
+            .note("no spaces found; create one with `hanse space create NAME`");
+        return Ok(());
+    }
+    let mut headers = vec!["NAME", "PROJECT", "CLUSTER", "NAMESPACE", "PHASE", "AGE"];
+    if format == Format::Wide {
+        headers.extend(["TEMPLATE", "MESSAGE"]);
+    }
+    objects::print_objects(app, &spaces, format, &headers, |space| {
+        let (age, template) = (objects::age(space, app.clock.wall()), super::list::template(space));
+        let cells = [
+            objects::name(space),
+            project_of(space),
+            tenant::host(space),
+            text(space, "/spec/clusterRef/namespace"),
+            tenant::phase(space),
+            &age,
+            &template,
+            text(space, "/status/message"),
+        ];
+        cells.into_iter().take(headers.len()).map(str::to_owned).collect()
+    })
+}
+
+async fn templates(app: &App, management: &ManagementClient, project: &str, format: Format) -> Result<()> {
+    tenant::require_project(management, project).await?;
+    let allowed: Value = management
+        .fetch(&format!("{}/templates", api_path(&PROJECTS, None, Some(project))))
+        .await?;
+    let templates = allowed["spaceTemplates"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
+    objects::print_objects(
+        app,
+        templates,
+        format,
+        &["NAME", "DEFAULT", "LATEST", "PARAMETERS", "DESCRIPTION"],
+        |template| {
+            let (name, spec) = (
+                objects::name(template),
+                hanse_api::json::decode(&template["spec"]).unwrap_or_default(),
+            );
+            let latest = hanse_template::select(&spec, "").ok();
+            let parameters = latest.iter().flat_map(|latest| latest.parameters);
+            vec![
+                name.to_owned(),
+                if allowed["defaultSpaceTemplate"] == name {
+                    "yes"
+                } else {
+                    ""
+                }
+                .to_owned(),
+                latest.map_or("", |latest| latest.version).to_owned(),
+                Vec::from_iter(parameters.map(|parameter| parameter.variable.as_str())).join(","),
+                spec.description.clone(),
+            ]
+        },
+    )
+}
+
+async fn connect(app: &App, management: &ManagementClient, args: &ConnectArgs) -> Result<()> {
+    let space = args.space.require(management).await?;
+    tenant::require_not_terminating(&space)?;
+    if tenant::phase(&space) != "Ready" {
+        let (phase, message) = (tenant::phase(&space), text(&space, "/status/message"));
+        app.output.note(&format!("{} is {phase}: {message}", args.space.name));
+    }
+    let options = ContextOptions {
+        no_switch: args.no_switch,
+        no_key: args.no_key,
+        print: args.print,
+        kubeconfig: args.kubeconfig.path(),
+    };
+    add_context(app, management, &context_target(&space), &options).await
+}
+
+async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> Result<()> {
+    let (space, (project, name)) = (args.space.require(management).await?, args.space.id());
+    management
+        .delete(&SPACE_INSTANCES, Some(&project_namespace(project)), name)
+        .await?;
+    remove_tenant_contexts(app, management, &[context_target(&space)], args.kubeconfig.path()).await?;
+    if args.force {
+        args.space.remove_finalizer(management).await?;
+        let namespace = text(&space, "/spec/clusterRef/namespace");
+        app.output
+            .note(&format!("namespace {namespace} may remain in its cluster"));
+    }
+    let wait = WaitArgs {
+        no_wait: !args.wait && !args.force,
+        timeout: args.timeout,
+    };
+    args.space.finish(app, management, Goal::Deleted, &wait).await
+}
+
+/// The state that a command waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Goal {
+    Ready,
+    Asleep,
+    Deleted,
+}
+
+impl Goal {
+    /// Returns true if `space` has reached the goal, or an error if it will not. It is `None` if it does not exist.
+    fn is_reached(self, space: Option<&Value>) -> std::result::Result<bool, &str> {
+        let Some(space) = space else {
+            return if self == Self::Deleted {
+                Ok(true)
+            } else {
+                Err("it was deleted")
+            };
+        };
+        match (self, tenant::phase(space)) {
+            (Self::Deleted, phase) => Ok(phase != "Terminating"),
+            (_, "Terminating") => Err("it is being deleted"),
+            (Self::Ready, "Ready") | (Self::Asleep, "Sleeping") => Ok(true),
+            (_, "Failed") | (Self::Ready, "Sleeping") => Err(text(space, "/status/message")),
+            (Self::Asleep, _) if !tenant::is_asleep(space) => Err("it was woken; use --until-woken to reject requests"),
+            _ => Ok(false),
+        }
+    }
+}
+
+impl SpaceArgs {
+    fn id(&self) -> (&str, &str) {
+        (&self.project.project, &self.name)
+    }
+
+    async fn require(&self, management: &ManagementClient) -> Result<Value> {
+        tenant::require_instance(management, KIND, &self.project.project, &self.name).await
+    }
+
+    async fn get(&self, management: &ManagementClient) -> Result<Option<Value>> {
+        management
+            .get(
+                &SPACE_INSTANCES,
+                Some(&project_namespace(&self.project.project)),
+                &self.name,
+            )
+            .await
+    }
+
+    async fn remove_finalizer(&self, management: &ManagementClient) -> Result<()> {
+        let (namespace, mut attempts) = (project_namespace(&self.project.project), 0);
+        while let Some(mut space) = self
+            .get(management)
+            .await?
+            .filter(|s| tenant::phase(s) == "Terminating")
+        {
+            attempts += 1;
+            if let Some(finalizers) = space["metadata"]["finalizers"].as_array_mut() {
+                finalizers.retain(|finalizer| finalizer != FINALIZER_SPACE);
+            }
+            let has_changed = |error: &Error| matches!(error.kind(), ErrorClass::Conflict | ErrorClass::NotFound);
+            match management
+                .replace(&SPACE_INSTANCES, Some(&namespace), &self.name, &space)
+                .await
+            {
+                Err(error) if has_changed(&error) && attempts < MAX_UPDATE_ATTEMPTS => {}
+                result => return result,
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for `goal` as far as the flags ask for it, and prints the outcome.
+    async fn finish(&self, app: &App, management: &ManagementClient, goal: Goal, wait: &WaitArgs) -> Result<()> {
+        let (project, name) = self.id();
+        let (ongoing, done) = match goal {
+            Goal::Ready => ("starting", "ready"),
+            Goal::Asleep => ("being put to sleep", "asleep"),
+            Goal::Deleted => ("being deleted", "deleted"),
+        };
+        if wait.no_wait {
+            return app.output.line(&format!("{name} is {ongoing}"));
+        }
+        let hint = format!("run `hanse space get {name} --project {project}` for details");
+        let mut step = Step::start(app.output, &app.clock, &format!("space {name}"));
+        loop {
+            let space = self.get(management).await?;
+            match goal.is_reached(space.as_ref()) {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(reason) => {
+                    return Err(Error::failed(format!("space {name} is not {done}: {reason}")).with_hint(hint));
+                }
+            }
+            let status = space.as_ref().map_or("", |space| text(space, "/status/message"));
+            step.set_status(status);
+            if step.elapsed() >= wait.timeout.timeout {
+                let message = format!(
+                    "space {name} is not {done} after {}: {status}",
+                    format_duration(wait.timeout.timeout)
+                );
+                return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
+            }
+            app.clock.sleep(POLL_INTERVAL).await;
+        }
+        step.done(done);
+        app.output.line(&format!("{name} is {done}"))
+    }
+}

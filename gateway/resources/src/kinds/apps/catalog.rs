@@ -1,0 +1,124 @@
+//! App: an entry of the catalog, which every user may read and install.
+
+use crate::admission::{AuthzContext, KindHooks, TypedChange};
+use crate::kinds::grants::admit_grants;
+use async_trait::async_trait;
+use hanse_api::access::changes_grants;
+use hanse_api::apps::validation::validate_app;
+use hanse_api::kinds::{APPS, KindName, PROJECT_SECRETS};
+use hanse_api::name::project_namespace;
+use hanse_api::resources::app::{App, AppChart, AppSpec, AppStatus};
+use hanse_api::status::{Cause, Status};
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
+use hanse_apiserver::object;
+use serde_json::{Value, json};
+
+pub(crate) struct Apps;
+
+impl Kind for Apps {
+    fn names(&self) -> &'static KindName {
+        &APPS
+    }
+
+    fn singular(&self) -> &'static str {
+        "app"
+    }
+
+    fn description(&self) -> &'static str {
+        "A Helm chart or manifests, with typed parameters and optional versions. Every user may read apps, and install \
+         them with an AppInstance."
+    }
+
+    fn example(&self) -> Value {
+        json!({
+            "metadata": { "name": "web" },
+            "spec": {
+                "config": { "chart": { "name": "web", "version": "1.2.0", "repoURL": "https://charts.example.com" } },
+                "parameters": [{ "variable": "replicaCount", "type": "number", "defaultValue": "1" }],
+            },
+        })
+    }
+
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<AppSpec, AppStatus>()
+    }
+
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
+        true
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[
+            column("Display Name", "Human-readable name"),
+            column("Latest", "Latest version"),
+            wide_column("Description", "Human-readable description"),
+        ];
+        COLUMNS
+    }
+
+    fn cells(&self, object: &Value) -> Vec<Value> {
+        let spec: AppSpec = typed(&object["spec"]).unwrap_or_default();
+        let latest = hanse_template::app::select(&spec, "").map_or("", |(version, _)| version);
+        vec![
+            cell(object, "/spec/displayName"),
+            latest.into(),
+            cell(object, "/spec/description"),
+        ]
+    }
+
+    fn validate(&self, object: &Value) -> Vec<Cause> {
+        check(object, |app: &App| validate_app(&app.spec))
+    }
+}
+
+#[async_trait]
+impl KindHooks for Apps {
+    async fn admit_change(
+        &self,
+        authz_context: AuthzContext<'_>,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Result<(), Box<Status>> {
+        if old.is_some_and(|old| old["spec"] == new["spec"]) {
+            return Ok(());
+        }
+        if old.is_some() || changes_grants(&Value::Null, &new["spec"]) {
+            admit_grants(authz_context, &APPS, old, new).await?;
+        }
+        let spec = TypedChange::<App>::decode(None, new)?.new.spec;
+        let charts: Vec<&AppChart> = spec.definitions().map(|definition| &definition.config.chart).collect();
+        for chart in charts {
+            require_secrets(authz_context, chart).await?;
+        }
+        let errors = authz_context
+            .templates
+            .run(move || hanse_template::app::validate(&spec, "spec"))
+            .await?;
+        reject(&APPS, new, errors)
+    }
+}
+
+/// Requires `use` on the secrets of `chart`, because its author chooses the server that receives them.
+pub(super) async fn require_secrets(authz_context: AuthzContext<'_>, chart: &AppChart) -> Result<(), Box<Status>> {
+    for secret in Vec::from_iter(chart.secrets()) {
+        let namespace = project_namespace(&secret.project);
+        authz_context
+            .require("use", &PROJECT_SECRETS, None, (&namespace, Some(&secret.name)))
+            .await?;
+    }
+    Ok(())
+}
+
+/// Fails with 422 if there are `errors`.
+pub(super) fn reject(kind: &KindName, object: &Value, errors: Vec<Cause>) -> Result<(), Box<Status>> {
+    match errors.is_empty() {
+        true => Ok(()),
+        false => Err(Box::new(Status::invalid(
+            kind.group,
+            kind.kind,
+            object::name(object),
+            errors,
+        ))),
+    }
+}

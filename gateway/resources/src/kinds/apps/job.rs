@@ -1,0 +1,175 @@
+//! Builds the job for one attempt to deploy or uninstall an instance.
+
+use super::catalog::require_secrets;
+use super::{project, read, target};
+use crate::admission::AuthzContext;
+use crate::context::Context;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hanse_api::access::{CLUSTER_ADMIN, GROUP_TENANT_ADMINS, GROUP_TENANT_ROLE_PREFIX, Principal, Target};
+use hanse_api::apps::protocol::{AppContent, AppJob};
+use hanse_api::apps::validation::timeout;
+use hanse_api::kinds::{APPS, PROJECT_SECRETS};
+use hanse_api::name::project_namespace;
+use hanse_api::resources::app::{App, ProjectSecretRef};
+use hanse_api::resources::app_instance::{AppInstance, AppResult, release_name};
+use hanse_api::space;
+use hanse_api::status::Status;
+use hanse_template::{BuiltIns, TemplateError};
+use serde_json::Value;
+
+/// The user that installs the `charts` and `apps` of a definition.
+const TEMPLATE_USER: &str = "hanse:template";
+
+fn failure(reason: &'static str) -> impl Fn(Box<Status>) -> AppResult {
+    move |status| AppResult::failure(reason, status.message)
+}
+
+/// Returns the job for the current operation of `instance`.
+///
+/// # Errors
+///
+/// Returns the result to record if the owner lacks a permission, or if something that the instance refers to is missing
+/// or invalid.
+pub async fn build_job(context: &Context, instance: &AppInstance) -> Result<AppJob, AppResult> {
+    let status = &instance.status;
+    let target = destination(context, instance).await?;
+    let identity = identity(context, instance, &target).await?;
+    let content = match status.operation.as_ref().is_some_and(|operation| operation.uninstall) {
+        true => None,
+        false => Some(Box::pin(content(context, instance)).await?),
+    };
+    Ok(AppJob {
+        tenant: matches!(target, Target::Tenant { .. }).then(|| status.destination_uid.clone()),
+        identity,
+        namespace: status.release_namespace.clone(),
+        release: release_name(instance).to_owned(),
+        content,
+    })
+}
+
+/// Returns the destination, if its name still belongs to the object that the instance is bound to.
+async fn destination<'a>(context: &Context, instance: &'a AppInstance) -> Result<Target<'a>, AppResult> {
+    let gone = || AppResult::failure("DestinationNotFound", "the destination no longer exists");
+    let (kind, to) = instance.spec.destination.get().ok_or_else(gone)?;
+    let kind = kind.names();
+    let namespace = instance.metadata.namespace.as_deref().filter(|_| kind.namespaced);
+    let found = read::<Value>(&context.backend, &kind, namespace.unwrap_or_default(), &to.name).await;
+    let found = found.map_err(failure("DeployFailed"))?;
+    let is_same = found.is_some_and(|found| found["metadata"]["uid"] == instance.status.destination_uid);
+    target(instance).filter(|_| is_same).ok_or_else(gone)
+}
+
+async fn owner(context: &Context, instance: &AppInstance) -> Result<Principal, AppResult> {
+    let principal = context.authenticator.owner_principal(&instance.spec.owner()).await;
+    let message = "the owner does not exist or is disabled; set spec.owner to another user or team";
+    principal.map_err(|_| AppResult::failure("MissingOwner", message))
+}
+
+/// Returns the identity that the proxy would present for the owner. What a definition lists is installed as an
+/// administrator of the tenant cluster or space instead, like its `objects`.
+async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>) -> Result<Principal, AppResult> {
+    let uid = &instance.status.destination_uid;
+    match (instance.status.from_template, target) {
+        (true, Target::Space { .. }) => return Ok(space::identity(uid, TEMPLATE_USER, [CLUSTER_ADMIN])),
+        (true, Target::Tenant { .. }) => {
+            let (user, groups) = (TEMPLATE_USER.to_owned(), vec![GROUP_TENANT_ADMINS.to_owned()]);
+            return Ok(Principal {
+                user,
+                groups,
+                ..Principal::default()
+            });
+        }
+        _ => {}
+    }
+    let owner = owner(context, instance).await?;
+    let identity = context.authorizer.identity_in(&owner, target).await.map_err(|status| {
+        AppResult::failure(
+            "Forbidden",
+            format!("{}; grant that access, or change spec.owner", status.message),
+        )
+    })?;
+    if !matches!(target, Target::Space { .. }) {
+        return Ok(identity);
+    }
+    let roles = identity
+        .groups
+        .iter()
+        .filter_map(|group| group.strip_prefix(GROUP_TENANT_ROLE_PREFIX));
+    Ok(space::identity(uid, &identity.user, roles))
+}
+
+async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent, AppResult> {
+    let app: Option<App> = match &instance.spec.template_ref {
+        Some(reference) => read(&context.backend, &APPS, "", &reference.name)
+            .await
+            .map_err(failure("DeployFailed"))?,
+        None => None,
+    };
+    let copy = Box::new(instance.clone());
+    let rendered = context.templates.run(move || render(&copy, app.as_ref())).await;
+    let invalid = |error: TemplateError| AppResult {
+        retryable: false,
+        ..AppResult::failure("InvalidParameters", error.message)
+    };
+    let content = rendered.map_err(failure("DeployFailed"))?.map_err(invalid)?;
+    let mut content = content.ok_or_else(|| AppResult::failure("AppNotFound", "the app no longer exists"))?;
+    let chart = &mut content.chart;
+    // The author of an app in the catalog was checked when the app was written.
+    if !content.trusted_source && chart.secrets().next().is_some() {
+        let owner = owner(context, instance).await?;
+        require_secrets(AuthzContext::new(context, &owner), chart)
+            .await
+            .map_err(failure("Forbidden"))?;
+    }
+    if let Some(reference) = &chart.username_ref {
+        chart.username = secret_value(context, &reference.project_secret_ref).await?;
+    }
+    if let Some(reference) = &chart.password_ref {
+        chart.password = secret_value(context, &reference.project_secret_ref).await?;
+    }
+    Ok(content)
+}
+
+/// Returns the content of the release without credentials, or `None` if the app does not exist. It calls the template
+/// engine, so it belongs on a blocking thread.
+pub(super) fn render(instance: &AppInstance, app: Option<&App>) -> Result<Option<AppContent>, TemplateError> {
+    let (spec, status, owner) = (&instance.spec, &instance.status, instance.spec.owner());
+    let definition = match (spec.template.as_deref(), app.zip(spec.template_ref.as_ref())) {
+        (Some(definition), _) => definition,
+        (None, Some((app, reference))) => hanse_template::app::select(&app.spec, &reference.version)?.1,
+        (None, None) => return Ok(None),
+    };
+    let built_ins = BuiltIns {
+        name: spec.destination.get().map_or("", |(_, to)| &to.name),
+        project: project(instance),
+        cluster: status.operation.as_ref().map_or("", |operation| &operation.cluster),
+        namespace: &status.release_namespace,
+        user: &owner.user,
+        team: &owner.team,
+        ..BuiltIns::default()
+    };
+    Ok(Some(AppContent {
+        chart: definition.config.chart.clone(),
+        trusted_source: spec.template.is_none(),
+        manifests: definition.config.manifests.clone(),
+        values: hanse_template::app::values(definition, &spec.parameters, built_ins)?,
+        wait: definition.wait,
+        timeout_seconds: timeout(definition).as_secs(),
+    }))
+}
+
+async fn secret_value(context: &Context, reference: &ProjectSecretRef) -> Result<String, AppResult> {
+    let ProjectSecretRef { project, name, key } = reference;
+    let secret = read::<Value>(&context.backend, &PROJECT_SECRETS, &project_namespace(project), name).await;
+    let secret = secret.map_err(failure("DeployFailed"))?.unwrap_or_default();
+    let value = secret["spec"]["data"]
+        .as_object()
+        .and_then(|data| match (key.as_str(), data.len()) {
+            ("", 1) => data.values().next(),
+            (key, _) => data.get(key),
+        });
+    let text = value.and_then(|value| String::from_utf8(STANDARD.decode(value.as_str()?).ok()?).ok());
+    let message = format!("project {project} has no secret {name} with text under the key {key:?}; create it");
+    text.ok_or_else(|| AppResult::failure("SecretNotFound", message))
+}

@@ -1,0 +1,63 @@
+//! App and AppInstance.
+//!
+//! - `catalog`, `instance`: the two kinds and their admission.
+//! - `job`: what an agent needs to deploy an instance, with the permissions that its owner has at that time.
+
+pub(super) mod catalog;
+pub(super) mod instance;
+mod job;
+
+pub use job::build_job;
+
+use hanse_api::access::Target;
+use hanse_api::kinds::KindName;
+use hanse_api::name::project_of_namespace;
+use hanse_api::resources::AppInstance;
+use hanse_api::resources::app_instance::DestinationKind;
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_state::objects::ObjectKey;
+use serde::de::DeserializeOwned;
+
+fn project(instance: &AppInstance) -> &str {
+    instance
+        .metadata
+        .namespace
+        .as_deref()
+        .and_then(project_of_namespace)
+        .unwrap_or_default()
+}
+
+/// Returns the destination of `instance` as the target of an access decision.
+fn target(instance: &AppInstance) -> Option<Target<'_>> {
+    let (kind, destination) = instance.spec.destination.get()?;
+    let (project, name) = (project(instance), destination.name.as_str());
+    Some(match kind {
+        DestinationKind::Tenant => Target::Tenant { project, name },
+        DestinationKind::Space => Target::Space { project, name },
+        DestinationKind::Cluster => Target::Cluster { name },
+    })
+}
+
+/// Reads an object with its sealed fields. It checks no permissions.
+async fn read<T: DeserializeOwned>(
+    backend: &Backend,
+    kind: &KindName,
+    namespace: &str,
+    name: &str,
+) -> Result<Option<T>, Box<Status>> {
+    let stored = backend.objects.get(&ObjectKey::new(kind, namespace, name)).await;
+    let stored = stored.map_err(|error| registry_error(&error))?;
+    let Some((stored, served)) = stored.zip(backend.registry.find(kind.group, kind.version, kind.plural)) else {
+        return Ok(None);
+    };
+    let object = backend.present(served, Backend::parse(&stored)?)?;
+    let undecodable = |_| {
+        Box::new(Status::new(
+            Reason::InternalError,
+            format!("{} {name} cannot be decoded", kind.kind),
+        ))
+    };
+    hanse_api::json::decode(&object).map(Some).map_err(undecodable)
+}

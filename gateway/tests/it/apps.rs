@@ -1,0 +1,189 @@
+//! Admission of apps and their instances, and the jobs that agents receive.
+
+use crate::fixture::{API, CLUSTER, Fixture};
+use crate::proxy_audit::event;
+use hanse_api::apps::protocol::AppCall;
+use hanse_api::intent::AppTask;
+use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_gateway::{Gateway, GatewayDeps};
+use hanse_runtime::metrics::Registry;
+use serde_json::{Value, json};
+
+fn path(rest: &str) -> String {
+    format!("{API}/namespaces/p-default/appinstances{rest}")
+}
+
+/// Gives bob `role` in the project and `edit` in the tenant cluster, and adds the app `web`.
+async fn set_up(fixture: &Fixture, role: &str) {
+    let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
+    fixture
+        .put(&PROJECTS, "", "default", json!({ "members": [member] }))
+        .await;
+    let shared = json!({ "extraAccessRules": [{ "users": ["bob"], "clusterRole": "edit" }] });
+    fixture
+        .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", shared)
+        .await;
+    let version = json!({
+        "version": "1.0.0", "config": { "manifests": "a" }, "parameters": [{ "variable": "size", "type": "number" }],
+    });
+    let app = json!({ "metadata": { "name": "web" }, "spec": { "versions": [version] } });
+    fixture.bob().post(&format!("{API}/apps"), &app).await.fails(403);
+    fixture.admin().post(&format!("{API}/apps"), &app).await.ok();
+    fixture.bob().get(&format!("{API}/apps")).await.ok();
+}
+
+fn instance(name: &str, mut spec: Value) -> Value {
+    if spec["template"].is_null() && spec["templateRef"].is_null() {
+        spec["templateRef"] = json!({ "name": "web" });
+    }
+    if spec["destination"].is_null() {
+        spec["destination"] = json!({ "virtualCluster": { "name": "demo" } });
+    }
+    json!({ "metadata": { "name": name }, "spec": spec })
+}
+
+fn chart(field: &str, value: impl Into<Value>) -> Value {
+    let mut chart = json!({ "name": "web", "repoURL": "https://charts.example.com" });
+    chart[field] = value.into();
+    json!({ "template": { "config": { "chart": chart } } })
+}
+
+fn password_from(project: &str) -> Value {
+    chart(
+        "passwordRef",
+        json!({ "projectSecretRef": { "project": project, "name": "registry" } }),
+    )
+}
+
+#[tokio::test]
+async fn invalid_and_escalating_instances_are_rejected() {
+    let fixture = Fixture::start().await;
+    set_up(&fixture, "user").await;
+    let to = |destination: Value| json!({ "destination": destination });
+    for (spec, code, expected) in [
+        (chart("repoURL", "file:///var/lib/hanse"), 422, "chart.repoURL"),
+        (chart("repoURL", "https://u:p@example.com"), 422, "chart.repoURL"),
+        (chart("name", "../../agent"), 422, "chart.name"),
+        (chart("version", "--debug"), 422, "chart.version"),
+        (chart("password", "p"), 422, "passwordRef"),
+        (
+            json!({ "template": { "config": { "bash": { "script": "id" } } } }),
+            422,
+            "bash",
+        ),
+        (json!({ "releaseName": "--kubeconfig=x" }), 422, "spec.releaseName"),
+        (json!({ "parameters": { "size": "big" } }), 422, "spec.parameters[size]"),
+        (json!({ "parameters": { "hostPID": true } }), 422, "unknown parameter"),
+        (
+            json!({ "templateRef": { "name": "web", "version": "2.x.x" } }),
+            422,
+            "the app has 1.0.0",
+        ),
+        (
+            to(json!({ "virtualCluster": { "name": "demo", "target": "host" } })),
+            422,
+            "target",
+        ),
+        (
+            to(json!({ "space": { "name": "a", "namespace": "kube-system" } })),
+            422,
+            "space.namespace",
+        ),
+        (to(json!({ "cluster": { "name": CLUSTER } })), 403, "connected cluster"),
+        (
+            to(json!({ "virtualCluster": { "name": "other" } })),
+            403,
+            "tenant cluster",
+        ),
+        (json!({ "owner": { "user": "admin" } }), 403, "appinstances"),
+        (password_from("other"), 403, "projectsecrets"),
+    ] {
+        let response = fixture.bob().post(&path(""), &instance("a", spec.clone())).await;
+        assert!(
+            response.code == code && response.text.contains(expected),
+            "{spec}: {}",
+            response.text
+        );
+    }
+    let (bob, mut forged) = (fixture.bob(), instance("a", json!({})));
+    let status = json!({ "status": { "fromTemplate": true } });
+    forged["status"] = status["status"].clone();
+    assert!(bob.post(&path(""), &forged).await.ok()["status"]["fromTemplate"].is_null());
+    assert!(bob.merge(&path("/a"), &status).await.ok()["status"]["fromTemplate"].is_null());
+    bob.merge(&path("/a/status"), &status).await.fails(403);
+    bob.merge(&path("/a"), &json!({ "spec": { "releaseName": "b" } }))
+        .await
+        .fails(422);
+    fixture.admin().post(&path(""), &instance("b", json!({}))).await.ok();
+    assert_eq!(bob.get(&path("")).await.ok()["items"].as_array().unwrap().len(), 1);
+
+    fixture.admin().merge(&path("/a/status"), &status).await.ok();
+    bob.merge(&path("/a"), &json!({ "spec": { "parameters": { "size": 1 } } }))
+        .await
+        .fails(403);
+    bob.delete(&path("/a")).await.fails(403);
+}
+
+#[tokio::test]
+async fn project_administrator_cannot_borrow_the_permissions_of_another_owner() {
+    let fixture = Fixture::start().await;
+    set_up(&fixture, "admin").await;
+    let on_host = instance("a", json!({ "destination": { "cluster": { "name": CLUSTER } } }));
+    fixture.admin().post(&path(""), &on_host).await.ok();
+    let parent = json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone" });
+    for patch in [
+        json!({ "spec": { "parameters": { "size": 1 } } }),
+        json!({ "spec": { "owner": { "user": "bob" } } }),
+        json!({ "metadata": { "ownerReferences": [parent] } }),
+    ] {
+        fixture.bob().merge(&path("/a"), &patch).await.fails(403);
+    }
+    fixture.bob().delete(&path("/a")).await.fails(403);
+}
+
+#[tokio::test]
+async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_owner() {
+    let mut saved = None;
+    let fixture = Fixture::with(|deps| saved = Some(deps.clone())).await;
+    let gateway = Gateway::new(GatewayDeps {
+        metrics: Registry::new(),
+        ..saved.unwrap()
+    });
+    set_up(&fixture, "user").await;
+    let secret = json!({ "metadata": { "name": "registry" }, "spec": { "data": { "k": "YQ==" } } });
+    let (admin, secrets) = (fixture.admin(), format!("{API}/namespaces/p-default/projectsecrets"));
+    admin.post(&secrets, &secret).await.ok();
+    fixture
+        .bob()
+        .post(&path(""), &instance("a", password_from("default")))
+        .await
+        .ok();
+    let status = json!({ "status": { "destinationUID": "uid-demo", "operation": { "id": "1", "cluster": CLUSTER } } });
+    admin.merge(&path("/a/status"), &status).await.ok();
+    let call = async |cluster: &str, id: &str| {
+        let task = AppTask {
+            namespace: "p-default".into(),
+            name: "a".into(),
+            id: id.into(),
+        };
+        gateway.app_call(cluster, AppCall { task, result: None }).await.unwrap()
+    };
+    assert!(call("other", "1").await.is_none() && call(CLUSTER, "0").await.is_none());
+
+    let job = call(CLUSTER, "1").await.unwrap();
+    let roles = Vec::from_iter(job.identity.groups.iter().filter(|group| group.starts_with("hanse:")));
+    assert_eq!(roles, ["hanse:tenant-role:edit"]);
+    let content = job.content.unwrap();
+    assert_eq!((content.chart.password.as_str(), content.trusted_source), ("a", false));
+    let audited = event(&fixture, |event| event["verb"] == "deploy").await;
+    assert_eq!(audited["impersonatedUser"]["username"], "bob");
+
+    fixture
+        .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", json!({}))
+        .await;
+    assert!(call(CLUSTER, "1").await.is_none());
+    assert_eq!(
+        admin.get(&path("/a")).await.ok()["status"]["result"]["reason"],
+        "Forbidden"
+    );
+}

@@ -1,0 +1,225 @@
+//! Tests of the admission of spaces, and of the proxy to their namespaces.
+
+use crate::fixture::{API, CLUSTER, Client, Fixture, TestResponse, plain};
+use futures::future::join_all;
+use hanse_api::kinds::{PROJECTS, SPACE_TEMPLATES};
+use hanse_gateway::access_key;
+use serde_json::{Value, json};
+
+const SPACES: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-lab/spaceinstances";
+const PROXY: &str = "/kubernetes/project/lab/space/dev";
+const QUOTA: &str = "apiVersion: v1\nkind: ResourceQuota\nmetadata: {name: a}\nspec:\n  hard:\n    pods: ";
+
+/// Starts a gateway with the project `lab`, and returns a client of its owner. All other users are its members.
+async fn start(quotas: Value) -> (Fixture, Client) {
+    let fixture = Fixture::start().await;
+    fixture.user("pat", &[]).await;
+    fixture.key("pat", "pat").await;
+    let project = json!({
+        "members": [{ "kind": "User", "name": "*", "clusterRole": "loft-management-project-user" }],
+        "owner": { "user": "pat" }, "quotas": quotas, "allowedClusters": [{ "name": CLUSTER }],
+        "allowedTemplates": [{ "name": "*" }, { "kind": "SpaceTemplate", "name": "small", "isDefault": true }],
+    });
+    fixture.put(&PROJECTS, "", "lab", project).await;
+    let objects = [QUOTA, "{{ .Values.pods }}"].concat();
+    let template = json!({
+        "parameters": [{ "variable": "pods", "type": "number", "defaultValue": "2", "max": 9 }],
+        "template": { "objects": objects, "access": { "defaultClusterRole": "edit" } },
+    });
+    fixture.put(&SPACE_TEMPLATES, "", "small", template).await;
+    fixture.agent.respond(|_, _| plain(200, "{}"));
+    let pat = fixture.client(Some(access_key("pat", "pat-secret")));
+    (fixture, pat)
+}
+
+async fn create(client: &Client, name: &str, spec: Value) -> TestResponse {
+    client
+        .post(SPACES, &json!({ "metadata": { "name": name }, "spec": spec }))
+        .await
+}
+
+/// Creates the space `dev` and marks it as initialized. Returns its UID and its namespace.
+async fn create_initialized(fixture: &Fixture, owner: &Client) -> (String, String) {
+    let space = create(owner, "dev", json!({ "clusterRef": { "cluster": CLUSTER } }))
+        .await
+        .ok();
+    assert_fails(&owner.get(&format!("{PROXY}/version")).await, 503, "not ready");
+    let status = json!({ "status": { "conditions": [{ "type": "Initialized", "status": "True" }] } });
+    let path = format!("{SPACES}/dev/status");
+    owner.merge(&path, &status).await.fails(403);
+    fixture.admin().merge(&path, &status).await.ok();
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    (
+        text(&space["metadata"]["uid"]),
+        text(&space["spec"]["clusterRef"]["namespace"]),
+    )
+}
+
+#[track_caller]
+fn assert_fails(response: &TestResponse, code: u16, text: &str) {
+    response.fails(code);
+    assert!(response.text.contains(text), "{}", response.text);
+}
+
+#[tokio::test]
+async fn admission_rejects_what_would_reach_beyond_the_project() {
+    let (fixture, pat) = start(json!({})).await;
+    let bob = fixture.bob();
+    let role = |role: &str| json!({ "extraAccessRules": [{ "users": ["bob"], "clusterRole": role }] });
+    let inline = |field: &str, value: Value| json!({ "template": { field: value } });
+    let secret = |metadata: &str| {
+        inline(
+            "objects",
+            format!("apiVersion: v1\nkind: Secret\nmetadata: {metadata}").into(),
+        )
+    };
+    for (client, spec, code, text) in [
+        (&bob, secret("{name: a}"), 403, "spaceinstances/restricted"),
+        (&bob, json!({ "templateRef": { "name": "big" } }), 403, "does not allow"),
+        (&bob, json!({ "parameters": "pods: 10" }), 422, "spec.parameters"),
+        (&bob, role("admin"), 403, "exceeds the default role"),
+        (&pat, role("system:node"), 422, "admin, edit and view"),
+        (
+            &pat,
+            json!({ "clusterRef": { "cluster": "us" } }),
+            403,
+            "does not allow",
+        ),
+        (
+            &pat,
+            json!({ "clusterRef": { "namespace": "a" } }),
+            403,
+            "administrator",
+        ),
+        (&pat, secret("{name: a, namespace: default}"), 422, "another namespace"),
+        (&pat, secret("{name: hanse-space-quota}"), 422, "reserved"),
+        (
+            &pat,
+            inline("metadata", json!({ "labels": { "a": "b" } })),
+            422,
+            "SpaceTemplate",
+        ),
+        (
+            &pat,
+            inline("helmRelease", json!({ "values": "a: b" })),
+            422,
+            "helmRelease",
+        ),
+    ] {
+        assert_fails(&create(client, "a", spec).await, code, text);
+    }
+    assert_eq!(
+        create(&bob, "a", json!({})).await.ok()["spec"]["templateRef"]["name"],
+        "small"
+    );
+    let path = format!("{SPACES}/a");
+    let moved = json!({ "spec": { "clusterRef": { "namespace": "kube-system" } } });
+    assert_fails(&bob.merge(&path, &moved).await, 422, "immutable");
+    bob.merge(&path, &json!({ "metadata": { "finalizers": [] } }))
+        .await
+        .fails(403);
+}
+
+#[tokio::test]
+async fn concurrent_spaces_reserve_no_more_than_the_quotas() {
+    let (fixture, pat) = start(json!({ "project": { "pods": "7", "spaceinstances": "4" } })).await;
+    let bob = fixture.bob();
+    let responses = join_all(["a", "b", "c", "d", "e"].map(|name| create(&bob, name, json!({})))).await;
+    let with_code = |code: u16| responses.iter().filter(|response| response.code == code).count();
+    assert_eq!((with_code(201), with_code(403)), (3, 2), "{responses:?}");
+
+    let pods = |count: u32| json!({ "template": { "objects": format!("{QUOTA}{count}") } });
+    assert_fails(&create(&pat, "f", json!({})).await, 403, "needs its own limits");
+    create(&pat, "f", pods(1)).await.ok();
+    assert_fails(&create(&pat, "g", pods(0)).await, 403, "used: spaceinstances=4");
+    let path = format!("{SPACES}/f");
+    pat.merge(&path, &json!({ "spec": pods(0) })).await.ok();
+    assert_fails(
+        &pat.merge(&path, &json!({ "spec": pods(2) })).await,
+        403,
+        "used: pods=7",
+    );
+    let project = pat.get(&format!("{API}/projects/lab")).await.ok();
+    assert_eq!(
+        project["status"]["quotas"]["project"]["used"],
+        json!({ "pods": "7", "spaceinstances": "4" })
+    );
+}
+
+#[tokio::test]
+async fn proxy_forwards_only_requests_for_the_namespace() {
+    let (fixture, _) = start(json!({})).await;
+    let (admin, bob) = (fixture.admin(), fixture.bob());
+    let (uid, namespace) = create_initialized(&fixture, &bob).await;
+    for (method, path, code) in [
+        ("GET", "/apis/apps/v1", 200),
+        ("GET", "/api/v1/namespaces/OWN", 200),
+        ("POST", "/api/v1/namespaces/OWN/pods", 200),
+        ("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", 200),
+        ("GET", "/metrics", 403),
+        ("GET", "/api/v1/secrets", 403),
+        ("GET", "/api/v1/nodes/a/proxy/pods", 403),
+        ("GET", "/api/v1/namespaces", 403),
+        ("GET", "/api/v1/namespaces/OWN2/pods", 403),
+        ("GET", "/api/v1/watch/namespaces/default/pods", 403),
+        ("PATCH", "/api/v1/namespaces/OWN", 403),
+        ("PUT", "/api/v1/namespaces/OWN/finalize", 403),
+        ("GET", "/api/v1/namespaces/OWN/pods/a/proxy/%2E%2e%2F../x", 403),
+        ("GET", "/api/v1/namespaces/OWN/../default/pods", 400),
+        ("GET", "/api/v1/namespaces/OWN%2F..%2Fdefault/pods", 400),
+    ] {
+        let path = format!("{PROXY}{}", path.replace("OWN", &namespace));
+        let response = admin.send(admin.request(method, &path, &[], "")).await;
+        assert_eq!(response.code, code, "{method} {path}: {}", response.text);
+    }
+    for (client, user, role) in [(&admin, "admin", "admin"), (&bob, "bob", "edit")] {
+        client.get(&format!("{PROXY}/api")).await.ok();
+        let principal = fixture.agent.last().verified.claims.principal;
+        assert_eq!(principal.user, format!("hanse:space-user:{user}"));
+        assert_eq!(
+            principal.groups,
+            [&format!("hanse:space:{uid}:{role}"), "system:authenticated"]
+        );
+    }
+}
+
+#[tokio::test]
+async fn token_for_a_space_is_valid_nowhere_else() {
+    let (fixture, pat) = start(json!({})).await;
+    create_initialized(&fixture, &pat).await;
+    let scope = json!({ "spaces": [{ "project": "lab", "space": "dev" }], "proxyOnly": true });
+    let tokens = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
+    let issued = fixture
+        .admin()
+        .post(tokens, &json!({ "spec": { "scope": scope } }))
+        .await
+        .ok();
+    let client = fixture.client(issued["status"]["token"].as_str().map(str::to_owned));
+    client.get(&format!("{PROXY}/api")).await.ok();
+    for path in [
+        SPACES,
+        "/kubernetes/cluster/eu/api",
+        "/kubernetes/project/lab/space/other/api",
+        "/kubernetes/project/lab/virtualcluster/dev/api",
+    ] {
+        client.get(path).await.fails(403);
+    }
+}
+
+#[tokio::test]
+async fn member_reaches_a_space_only_when_it_is_shared() {
+    let (fixture, pat) = start(json!({})).await;
+    let (bob, path) = (fixture.bob(), format!("{PROXY}/api"));
+    create_initialized(&fixture, &pat).await;
+    bob.get(&path).await.fails(403);
+    assert_eq!(bob.get(SPACES).await.ok()["items"], json!([]));
+    let share = json!({ "spec": { "extraAccessRules": [{ "users": ["bob"], "clusterRole": "view" }] } });
+    pat.merge(&format!("{SPACES}/dev"), &share).await.ok();
+    bob.get(&path).await.ok();
+    assert!(fixture.agent.last().verified.claims.principal.groups[0].ends_with(":view"));
+    let status = &bob.get(&format!("{SPACES}?extended=true")).await.ok()["items"][0]["status"];
+    assert_eq!([&status["canUse"], &status["canUpdate"]], [true, false]);
+    pat.send(pat.request("GET", &path, &[("impersonate-user", "admin")], ""))
+        .await
+        .fails(403);
+}

@@ -1,0 +1,248 @@
+//! Tenant clusters under the `helm` runtime: the release in their intent, and the status of its upgrades.
+//!
+//! An agent uninstalls a release that its intent does not list, which deletes the tenant's volumes. A tenant that must
+//! not run, because it sleeps or has no acceptable configuration, is therefore listed as sleeping.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hanse_api::intent::{BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage};
+use hanse_api::resources::helm_status::{HelmStatus, host_namespace, release_name};
+use hanse_api::resources::virtual_cluster_instance::{custom_roles, template_name};
+use hanse_api::resources::{Cluster, TenantStore, VirtualClusterInstance};
+use hanse_api::tenant_config::helm;
+use hanse_controller::ObjectRef;
+
+use crate::cache::ManagementCache;
+use crate::conditions::{ObservedCondition, SYNCED};
+use crate::upgrades::{APPLIED, CONFIGURATION_APPLIED, PENDING, UPGRADING, desired_version};
+
+/// Maximum size in bytes of all releases in one intent, which must fit a transaction.
+const MAX_RELEASES_BYTES: usize = 768 << 10;
+const REMEDY: &str = "correct the chart version or the values, for example with `hanse upgrade`";
+
+/// Returns true if the agent of `cluster` has the `helm` runtime.
+pub(crate) fn is_helm_host(cache: &ManagementCache, cluster: &str) -> bool {
+    let host = cache.clusters.get_by_name(cluster);
+    host.is_some_and(|host| host.object.status.runtime == Some(Runtime::Helm))
+}
+
+/// Records the runtime of a tenant cluster that is being placed on `host`, and names its release.
+pub(crate) fn assign(
+    cache: &ManagementCache,
+    tenant: &mut VirtualClusterInstance,
+    host: &Cluster,
+    backing_store: BackingStore,
+) {
+    tenant.status.runtime = Some(host.status.runtime.unwrap_or_default());
+    if tenant.status.runtime != Some(Runtime::Helm) {
+        return;
+    }
+    let meta = &tenant.metadata;
+    // Namespaces are unique across all clusters, because a tenant keeps its own when it moves.
+    let others = cache
+        .tenants
+        .iter()
+        .filter(|(_, other)| other.object.metadata.uid != meta.uid);
+    let releases = others.filter_map(|(_, other)| other.object.status.helm.as_ref());
+    let taken: BTreeSet<&str> = releases.map(|release| release.namespace.as_str()).collect();
+    // A restored tenant cluster already has a release.
+    let release = tenant.status.helm.get_or_insert_with(|| {
+        Box::new(HelmStatus {
+            release: release_name(&meta.name).to_owned(),
+            backing_store,
+            ..HelmStatus::default()
+        })
+    });
+    if release.namespace.is_empty() || taken.contains(release.namespace.as_str()) {
+        release.namespace = host_namespace(meta, |name| taken.contains(name));
+    }
+    if tenant.spec.cluster_ref.namespace.is_empty() {
+        tenant.spec.cluster_ref.namespace.clone_from(&release.namespace);
+    }
+}
+
+/// Returns the requested configuration, or the reason and the message why it is not used.
+pub(crate) fn requested(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Result<HelmConfig, (&'static str, String)> {
+    // Admission may have rendered the template without knowing the runtime, and so without checking its parameters.
+    if template_name(tenant).is_some() && tenant.status.applied_template.is_none() {
+        return Err((PENDING, "the template has not been applied yet".to_owned()));
+    }
+    let host = cache.clusters.get_by_name(&store.spec.cluster);
+    let default = host.map_or("", |host| host.object.status.default_chart_version.as_str());
+    let mut config = helm::resolve(tenant, cache.config(key), default).map_err(|errors| {
+        let first = errors
+            .first()
+            .map(|error| format!("{}: {}", error.field, error.message));
+        ("NotAllowed", first.unwrap_or_default())
+    })?;
+    let kubernetes = desired_version(cache, key, tenant, store);
+    if let Some(error) = kubernetes.error {
+        return Err(("InvalidVersion", format!("{error}; request another Kubernetes version")));
+    }
+    helm::set_kubernetes_version(&mut config, &kubernetes.version);
+    Ok(config)
+}
+
+/// Returns the intent of a tenant cluster that has a release. A rejected request leaves the release as it is.
+pub(crate) fn intent(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Option<TenantIntent> {
+    let status = tenant.status.helm.as_ref()?;
+    let config = match tenant.status.is_asleep() {
+        true => None,
+        false => requested(cache, key, tenant, store)
+            .ok()
+            .or_else(|| status.applied.clone()),
+    };
+    let is_replaced = |applied: &HelmConfig| config.as_ref().is_some_and(|config| config != applied);
+    let release = HelmIntent {
+        namespace: status.namespace.clone(),
+        release: status.release.clone(),
+        backing_store: status.backing_store,
+        sleeping: config.is_none(),
+        previous: status.applied.clone().filter(is_replaced),
+        config: config.unwrap_or_default(),
+    };
+    Some(TenantIntent {
+        tenant: store.spec.tenant.clone(),
+        project: hanse_api::name::project_of_namespace(&key.namespace)
+            .unwrap_or_default()
+            .to_owned(),
+        name: key.name.clone(),
+        epoch: store.spec.epoch,
+        roles: custom_roles(tenant),
+        objects_digest: cache.config(key).objects_digest.clone(),
+        helm: Some(Box::new(release)),
+        ..TenantIntent::default()
+    })
+}
+
+fn release_bytes(tenant: &TenantIntent) -> usize {
+    let json = tenant
+        .helm
+        .as_ref()
+        .and_then(|release| serde_json::to_vec(release).ok());
+    json.map_or(0, |json| json.len())
+}
+
+/// Keeps the releases within [`MAX_RELEASES_BYTES`]. One that does not fit stays as it is in the intent `before`.
+pub(crate) fn limit_size(tenants: &mut Vec<TenantIntent>, before: &[TenantIntent]) {
+    let before: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
+    let old = |tenant: &TenantIntent| before.get(tenant.tenant.as_str()).copied();
+    let mut total: usize = tenants.iter().filter_map(old).map(release_bytes).sum();
+    tenants.retain_mut(|tenant| {
+        let old = old(tenant);
+        let changed = total - old.map_or(0, release_bytes) + release_bytes(tenant);
+        if changed <= MAX_RELEASES_BYTES {
+            total = changed;
+            return true;
+        }
+        tenant.helm = old.and_then(|old| old.helm.clone());
+        old.is_some()
+    });
+}
+
+/// Returns the reason and the message if the release of a tenant cluster is not changed as it requests.
+fn obstacle(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Option<(&'static str, String)> {
+    let desired = intent(cache, key, tenant, store)?;
+    if let Err(rejection) = requested(cache, key, tenant, store) {
+        return Some(rejection);
+    }
+    let cluster = &store.spec.cluster;
+    let written = &cache.intents.get_by_name(cluster)?.object.spec.tenants;
+    let others = written.iter().filter(|other| other.tenant != desired.tenant);
+    let fits =
+        written.contains(&desired) || others.chain([&desired]).map(release_bytes).sum::<usize>() <= MAX_RELEASES_BYTES;
+    (!fits).then(|| {
+        let message = format!(
+            "the values of all tenant clusters on cluster {cluster} would exceed {MAX_RELEASES_BYTES} bytes; put some \
+             to sleep, or move common values from templates to the agent's defaults"
+        );
+        ("ClusterFull", message)
+    })
+}
+
+/// Returns the `VirtualClusterSynced` condition of a release that cannot be installed for the first time.
+pub(crate) fn install_blocker(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    tenant: &VirtualClusterInstance,
+    store: &TenantStore,
+) -> Option<ObservedCondition> {
+    if tenant.status.helm.as_ref()?.applied.is_some() {
+        return None;
+    }
+    obstacle(cache, key, tenant, store).map(|(reason, message)| ObservedCondition::no(SYNCED, reason, message))
+}
+
+/// Records the chart and the values that are in effect in the status of `tenant`. Returns the `ConfigurationApplied`
+/// condition, or nothing while a new tenant cluster starts.
+pub(crate) fn observe(
+    cache: &ManagementCache,
+    key: &ObjectRef,
+    (tenant, store): (&mut VirtualClusterInstance, &TenantStore),
+    report: Option<&TenantReport>,
+) -> Option<ObservedCondition> {
+    let (obstacle, desired) = (
+        obstacle(cache, key, tenant, store),
+        requested(cache, key, tenant, store),
+    );
+    let kubernetes = desired_version(cache, key, tenant, store).version;
+    crate::upgrades::set_target_version(&mut tenant.status, kubernetes);
+    let status = tenant.status.helm.as_mut()?;
+    status.target_chart_version.clear();
+    if let Ok(desired) = &desired {
+        if report.is_some_and(|report| report.config_digest == desired.digest()) {
+            status.chart_version.clone_from(&desired.chart.version);
+            status.applied = Some(desired.clone());
+        } else if status.chart_version != desired.chart.version {
+            status.target_chart_version.clone_from(&desired.chart.version);
+        }
+    }
+    match obstacle {
+        Some((reason, message)) => Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message)),
+        None => condition(status, &desired.ok()?, report),
+    }
+}
+
+fn condition(status: &HelmStatus, desired: &HelmConfig, report: Option<&TenantReport>) -> Option<ObservedCondition> {
+    let no = |reason, message: String| Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message));
+    let (running, target) = (&status.chart_version, &desired.chart.version);
+    let is_applied = status.applied.as_ref().map(|applied| applied == desired);
+    let failed = report.and_then(|report| report.failed_config.as_ref());
+    let error = failed
+        .filter(|failed| failed.digest == desired.digest())
+        .map(|failed| &failed.error);
+    match (is_applied, error, report.and_then(|report| report.upgrade)) {
+        (Some(false), Some(error), Some(_)) => no(UPGRADING, format!("rolling back to chart {running}: {error}")),
+        (Some(false), Some(error), None) => no(
+            "RolledBack",
+            format!("{error}; chart {running} keeps the previous values; {REMEDY}"),
+        ),
+        (_, Some(error), _) => no("StartFailed", format!("the control plane does not start: {error}")),
+        (None, ..) => None,
+        (Some(true), _, None) => {
+            let message = format!("chart {running} with the requested values");
+            Some(ObservedCondition::yes(CONFIGURATION_APPLIED, APPLIED, message))
+        }
+        _ if report.is_none() => no(PENDING, "the release is upgraded when it next starts".to_owned()),
+        (.., Some(UpgradeStage::Verifying)) => no(
+            UPGRADING,
+            format!("waiting for the control plane of chart {target} to become healthy"),
+        ),
+        _ => no(UPGRADING, format!("upgrading the release to chart {target}")),
+    }
+}

@@ -1,0 +1,70 @@
+import { Menu } from '@mantine/core';
+import { CircleArrowUp, RotateCw, Trash2 } from 'lucide-react';
+import { patch, remove } from '@/api/write';
+import { ActionMenuItem } from '@/components/actions';
+import { confirm } from '@/components/ConfirmDialog';
+import { notifySuccess } from '@/components/notify';
+import { command } from '@/lib/format';
+import { useGo } from '@/lib/navigation';
+import { projectOf } from '@/lib/tenant';
+import { APP_INSTANCES, changeBlocker, instanceAction, instancePath, type AppInstance } from './model';
+
+/** Deploys an installed app again with the same inputs. */
+export async function redeploy(instance: AppInstance): Promise<void> {
+  const annotations = { 'hanse.dev/redeploy': new Date().toISOString() };
+  await patch(APP_INSTANCES, instance, { metadata: { annotations } });
+  notifySuccess(`Deploying ${instance.metadata.name} again.`);
+}
+
+function confirmUninstall(instance: AppInstance, onDeleted?: () => void): void {
+  const { name } = instance.metadata;
+  confirm({
+    title: `Uninstall ${name}?`,
+    body: 'The objects of its Helm release are deleted, which can include volume claims. This cannot be undone.',
+    action: 'Uninstall',
+    danger: true,
+    typeToConfirm: name,
+    cli: command('hanse', 'app', 'uninstall', name, '--project', projectOf(instance)),
+    run: async () => {
+      await remove(APP_INSTANCES, instance);
+      notifySuccess(`Uninstalling ${name}.`);
+      onDeleted?.();
+    },
+  });
+}
+
+/** The actions on an installed app, for a `MoreMenu`. */
+export function InstanceMenuItems({ instance, onDeleted }: { instance: AppInstance; onDeleted?: () => void }) {
+  const go = useGo();
+  const [requires, blocker] = [instanceAction('patch', instance), changeBlocker(instance)];
+  return (
+    <>
+      <ActionMenuItem
+        icon={CircleArrowUp}
+        requires={requires}
+        disabledReason={blocker}
+        onClick={() => go(instancePath(instance, 'upgrade'))}
+      >
+        Upgrade
+      </ActionMenuItem>
+      <ActionMenuItem
+        icon={RotateCw}
+        requires={requires}
+        disabledReason={instance.metadata.deletionTimestamp && blocker}
+        onClick={() => redeploy(instance)}
+      >
+        Deploy again
+      </ActionMenuItem>
+      <Menu.Divider />
+      <ActionMenuItem
+        danger
+        icon={Trash2}
+        requires={instanceAction('delete', instance)}
+        disabledReason={blocker}
+        onClick={() => confirmUninstall(instance, onDeleted)}
+      >
+        Uninstall
+      </ActionMenuItem>
+    </>
+  );
+}

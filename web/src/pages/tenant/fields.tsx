@@ -1,0 +1,73 @@
+import { Input, Switch, Text } from '@mantine/core';
+import type { Tenant } from '@/api/resources';
+import type { Editor } from '@/components/editor/useEditor';
+import { YamlEditor } from '@/components/editor/YamlEditor';
+import { annotation, NON_DELETABLE } from './tenant';
+
+interface FieldProps {
+  editor: Editor<Tenant>;
+}
+
+function YamlField({
+  editor,
+  label,
+  path,
+  description,
+  unchecked,
+}: FieldProps & { label: string; path: string; description: string; unchecked?: boolean }) {
+  const { error, ...bound } = editor.text(path);
+  return (
+    <Input.Wrapper label={label} labelElement="div" error={error}>
+      <YamlEditor
+        label={label}
+        {...bound}
+        invalid={error !== undefined}
+        unchecked={unchecked}
+        minHeight={96}
+        maxHeight={260}
+      />
+      <Text size="xs" c="dimmed" my={4}>
+        {description}
+      </Text>
+    </Input.Wrapper>
+  );
+}
+
+/** The Helm values of a tenant cluster without a template. */
+export function ValuesField({ editor }: FieldProps) {
+  return (
+    <YamlField
+      editor={editor}
+      label="vcluster.yaml"
+      path="spec.template.helmRelease.values"
+      description="A configuration that does not become ready is rolled back."
+    />
+  );
+}
+
+/** The objects of a tenant cluster or a space without a template. */
+export function ObjectsField({ editor }: FieldProps) {
+  return (
+    <YamlField
+      editor={editor}
+      label="Objects"
+      path="spec.template.objects"
+      description="Manifests that are kept applied inside. Removing one deletes the object."
+      // The syntax check expects a single document.
+      unchecked
+    />
+  );
+}
+
+export function DeletionProtection({ editor }: FieldProps) {
+  const protection = editor.text(annotation(NON_DELETABLE));
+  return (
+    <Switch
+      label="Deletion protection"
+      description="Rejects manual and automatic deletion, and the deletion of the project."
+      checked={protection.value === 'true'}
+      error={protection.error}
+      onChange={(event) => protection.onChange(event.currentTarget.checked ? 'true' : '')}
+    />
+  );
+}
