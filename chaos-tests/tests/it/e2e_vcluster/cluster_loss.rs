@@ -1,4 +1,4 @@
-//! A vCluster runs a pod, sleeps, wakes, and then outlives its Kubernetes cluster.
+//! A vCluster runs a pod, sleeps, wakes, and outlives its Kubernetes cluster or moves to another.
 
 use anyhow::{Result, ensure};
 use hanse_chaos_tests::connected::{BUSYBOX, CLUSTER, Fixture, REGION};
@@ -152,4 +152,38 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     fixture
         .hanse(&["cluster", "disconnect", FIRST, "--keep-agent"])
         .map(drop)
+}
+
+#[test]
+fn vcluster_moves_with_its_project_secret_but_keeps_its_volumes_by_default() -> Result<()> {
+    const TARGET: &str = "prod-next";
+    const SECRET: &str = "apiVersion: management.loft.sh/v1\nkind: ProjectSecret\n\
+                          metadata: {name: mover, namespace: p-default}\nspec: {data: {key: cHJvamVjdA==}}";
+    const CLAIM: &str = "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\n\
+                         spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}";
+    let fixture = Fixture::attach()?;
+    let _target = fixture.start_cluster(TARGET)?;
+    fixture.defer(&format!(
+        "kubectl -n p-default delete cluster/{TARGET} projectsecret/mover --ignore-not-found"
+    ));
+    fixture.defer("if hanse get mover; then hanse delete mover --purge --force --wait; fi");
+    fixture.run(&format!(
+        "hanse cluster connect {TARGET} --kube-context {TARGET} --region {REGION}
+         kubectl apply -f - <<<'{SECRET}'
+         hanse create mover --cluster {CLUSTER}; hanse connect mover --kubeconfig tenant.yaml
+         {TENANT} create namespace shop; {TENANT} apply -f - <<<'{CLAIM}'
+         {TENANT} create secret generic synced; {TENANT} label secret synced loft.sh/project-secret-name=mover"
+    ))?;
+    let has_secret = format!("{TENANT} get secret synced -o yaml | grep cHJvamVjdA==");
+    fixture.wait_for(&has_secret)?;
+
+    let refusal = fixture.fails(&format!("hanse move mover --to {TARGET}"))?;
+    ensure!(refusal.contains("--discard-volumes"), "{refusal}");
+    fixture.run(&format!(
+        "hanse move mover --to {TARGET} --discard-volumes
+         helm --kube-context {TARGET} -n loft-default-v-mover list | grep deployed
+         {has_secret}
+         kubectl --context {CLUSTER} wait --for=delete namespace/loft-default-v-mover --timeout=4m"
+    ))?;
+    Ok(())
 }
