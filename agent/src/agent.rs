@@ -9,6 +9,7 @@ use crate::files;
 use crate::helm::{Helm, find_program};
 use crate::intent_store::IntentStore;
 use crate::isolation::{self, Isolation};
+use crate::metrics::{self, RequestMetrics, StoreCallMetrics, StoreServiceMetrics};
 use crate::paths::Layout;
 use crate::ports::PortAllocator;
 use crate::process::{self, MAX_LOG_BYTES, MAX_ROTATED_LOGS, ProcessError};
@@ -28,6 +29,8 @@ use bytes::Bytes;
 use hanse_api::intent::{AgentReport, Runtime};
 use hanse_api::kubernetes_version::Version;
 use hanse_runtime::clock::{Clock, SharedClock};
+use hanse_runtime::metrics::{Registry, export_process, register_callback};
+use hanse_runtime::metrics_endpoint;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::assertion::Verifier;
@@ -76,28 +79,35 @@ impl std::fmt::Debug for Deps {
 
 /// Uplink that is set after construction. It breaks a dependency cycle: the tunnel needs an event handler, and tenants
 /// need the tunnel.
-#[derive(Default)]
-struct DeferredUplink(OnceLock<Arc<dyn Uplink>>);
+struct DeferredUplink {
+    inner: OnceLock<Arc<dyn Uplink>>,
+    calls: StoreCallMetrics,
+}
 
 #[async_trait]
 impl Uplink for DeferredUplink {
     async fn store_call(&self, head: StoreHead, body: Body) -> Result<http::Response<Body>, TunnelError> {
-        match self.0.get() {
+        let result = match self.inner.get() {
             Some(uplink) => uplink.store_call(head, body).await,
             None => Err(TunnelError::NotConnected {
                 peer: "any server".into(),
             }),
+        };
+        match &result {
+            Ok(_) => self.calls.answered.inc(),
+            Err(_) => self.calls.failed.inc(),
         }
+        result
     }
 
     fn report(&self, report: Bytes) {
-        if let Some(uplink) = self.0.get() {
+        if let Some(uplink) = self.inner.get() {
             uplink.report(report);
         }
     }
 
     async fn dial(&self, head: DialHead) -> Result<TunnelIo, DialError> {
-        match self.0.get() {
+        match self.inner.get() {
             Some(uplink) => uplink.dial(head).await,
             None => Err(DialError::Unavailable("no server is connected".to_owned())),
         }
@@ -114,6 +124,8 @@ pub struct Agent {
     external: ExternalTenants,
     uplink: Arc<DeferredUplink>,
     servers: Arc<KnownServers>,
+    registry: Registry,
+    requests: RequestMetrics,
     // Held for the lifetime of the agent.
     _lock: File,
 }
@@ -129,18 +141,31 @@ impl std::fmt::Debug for Agent {
 #[async_trait]
 impl AgentEvents for Agent {
     async fn request(&self, _server: &str, head: RequestHead, body: Body) -> http::Response<Body> {
-        let Target::Logs { id } = &head.target else {
-            return self.proxy.request(head, body).await;
+        let (target, started) = (metrics::target_label(&head.target), self.host.clock.mono());
+        let response = if let Target::Logs { id } = &head.target {
+            let read = match self.proxy.authenticate(&head) {
+                Ok(_reader) => self.runtime.logs(id, &head).await,
+                Err(status) => Err(status),
+            };
+            read.unwrap_or_else(|status| status_response(&status))
+        } else {
+            self.proxy.request(head, body).await
         };
-        let read = match self.proxy.authenticate(&head) {
-            Ok(_reader) => self.runtime.logs(id, &head).await,
-            Err(status) => Err(status),
-        };
-        read.unwrap_or_else(|status| status_response(&status))
+        let elapsed = self.host.clock.mono().saturating_sub(started);
+        self.requests.record(target, response.status(), elapsed);
+        response
     }
 
     async fn upgrade(&self, _server: &str, head: RequestHead) -> UpgradeOutcome {
-        self.proxy.upgrade(head).await
+        let (target, started) = (metrics::target_label(&head.target), self.host.clock.mono());
+        let outcome = self.proxy.upgrade(head).await;
+        let status = match &outcome {
+            UpgradeOutcome::Switched { response, .. } => response.status(),
+            UpgradeOutcome::NotSwitched(response) => response.status(),
+        };
+        let elapsed = self.host.clock.mono().saturating_sub(started);
+        self.requests.record(target, status, elapsed);
+        outcome
     }
 
     fn intent(&self, server: &str, intent: Bytes) {
@@ -229,9 +254,25 @@ impl Agent {
         )
         .await?;
         let agent = Self::start(&config, &deps, tools, &credentials.ca.signer, (lock, servers)).await?;
+        agent.serve_metrics(&config).await?;
         agent.connect(&config, &deps, credentials, settings)?;
         deps.supervisor.shutdown_token().cancelled().await;
         Ok(())
+    }
+
+    /// Opens the endpoint for Prometheus, if it is configured.
+    async fn serve_metrics(&self, config: &AgentConfig) -> Result<(), AgentError> {
+        let Some(endpoint) = &config.metrics else { return Ok(()) };
+        let host = Arc::clone(&self.host);
+        export_process(&self.registry, &config.cluster, host.clock.wall());
+        register_callback(&self.registry, "host", move || {
+            [
+                metrics::tenant_families(&host.status_cache.all()),
+                host.helm.metric_families(),
+            ]
+            .concat()
+        });
+        Ok(metrics_endpoint::start(endpoint, &self.registry, &self.host.clock, &self.host.supervisor).await?)
     }
 
     fn connect(
@@ -280,6 +321,10 @@ impl Agent {
             }
             Ok(())
         });
+        let (servers, tunnel) = (Arc::clone(&self.servers), dialer.clone());
+        register_callback(&self.registry, "tunnel", move || {
+            metrics::tunnel_families(&servers.current(), &tunnel.connections())
+        });
         self.attach(Arc::new(dialer));
         Ok(())
     }
@@ -311,8 +356,12 @@ impl Agent {
         (lock, servers): (File, Arc<KnownServers>),
     ) -> Result<Arc<Self>, AgentError> {
         let intent_store = IntentStore::open(Layout::new(&config.data_dir).intent_store(), &config.cluster)?;
-        let uplink = Arc::new(DeferredUplink::default());
-        let (host, releases) = open_host(config, deps, tools, uplink.clone()).await?;
+        let registry = Registry::new();
+        let uplink = Arc::new(DeferredUplink {
+            inner: OnceLock::new(),
+            calls: StoreCallMetrics::new(&registry),
+        });
+        let (host, releases) = open_host(config, deps, tools, uplink.clone(), &registry).await?;
         let inbox = Arc::new(IntentInbox::default());
         let runtime = choose_runtime(config, host.clone(), releases)?;
         let external = ExternalTenants::start(&host, config.helm.is_some());
@@ -342,6 +391,8 @@ impl Agent {
             external,
             uplink,
             servers,
+            requests: RequestMetrics::new(&registry),
+            registry,
             _lock: lock,
         });
         agent.spawn_reports(config.cluster.clone(), deps.version.clone(), position);
@@ -353,7 +404,7 @@ impl Agent {
 
     /// Attaches the uplink to the servers. Only the first call has an effect.
     pub fn attach(&self, uplink: Arc<dyn Uplink>) {
-        let attached = self.uplink.0.set(uplink).is_ok();
+        let attached = self.uplink.inner.set(uplink).is_ok();
         if !attached {
             tracing::warn!("the agent already has an uplink");
         }
@@ -433,6 +484,7 @@ async fn open_host(
     deps: &Deps,
     tools: Vec<KubeTools>,
     uplink: Arc<dyn Uplink>,
+    registry: &Registry,
 ) -> Result<(Arc<Host>, Option<Releases>), AgentError> {
     let isolation = Isolation::open(config, &*deps.clock).await?;
     let layout = isolation.layout().clone();
@@ -459,6 +511,7 @@ async fn open_host(
         real_nodes: egress::NodeRegistry::default(),
         uplink,
         targets: Arc::new(Targets::default()),
+        store_metrics: StoreServiceMetrics::new(registry),
         status_cache: StatusCache::default(),
         certificate_lifetime: Duration::from_secs(config.tenant_certificate_lifetime_seconds),
         role_definitions: watch::Sender::default(),

@@ -11,6 +11,7 @@ use hanse_api::kubernetes_version::MAX_VERSIONS;
 use hanse_api::name::{check_label, check_subdomain};
 use hanse_api::server_list::MAX_SERVERS;
 use hanse_runtime::config::{ConfigErrors, Validate};
+use hanse_runtime::metrics_endpoint::MetricsConfig;
 use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_runtime::telemetry::Format;
 use hanse_tunnel::address::{check_host_port, gateway_address};
@@ -64,6 +65,9 @@ pub struct AgentConfig {
     /// Runs tenants as vClusters in the connected cluster, instead of as processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub helm: Option<HelmConfig>,
+    /// Endpoint for Prometheus. Disabled if the section is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<MetricsConfig>,
     /// Lifetime in seconds of the certificates that the agent issues for tenant control planes.
     #[serde(default = "default_certificate_lifetime")]
     pub tenant_certificate_lifetime_seconds: u64,
@@ -305,6 +309,9 @@ impl Validate for AgentConfig {
             helm.validate(errors);
         }
         self.isolation.validate(&self.simulation, errors);
+        if let Some(metrics) = &self.metrics {
+            metrics.validate(errors);
+        }
         self.validate_servers(errors);
     }
 }

@@ -157,6 +157,9 @@ pub enum AgentError {
         #[source]
         source: io::Error,
     },
+    /// The metrics endpoint cannot start.
+    #[error(transparent)]
+    Metrics(#[from] hanse_runtime::metrics_endpoint::EndpointError),
     /// An input cannot be parsed.
     #[error("malformed {what}: {reason}")]
     Malformed {
@@ -225,6 +228,7 @@ impl AgentError {
             Self::UidsExhausted { .. } | Self::ProcessesRemain { .. } => true,
             Self::UnsafeDirectory { .. } | Self::NoCgroups(_) | Self::IsolationRequired { .. } => false,
             Self::Process { source, .. } => source.retryable(),
+            Self::Metrics(_) => false,
             Self::Enrolment(source) | Self::Tunnel(source) => source.retryable(),
             Self::Keys { source, .. } => source.retryable(),
             Self::Corrupt { .. }

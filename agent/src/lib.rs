@@ -20,6 +20,7 @@
 //! - `spaces`: the roles, quotas, sleep and contents of the namespaces of spaces.
 //! - [`node_relay`]: connections between a tenant's API server and its real nodes.
 //! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
+//! - [`metrics`]: what the agent exports to Prometheus.
 //! - [`paths`], [`files`], [`error`]: the data directory, file helpers and error types.
 
 mod agent;
@@ -37,6 +38,7 @@ pub mod host_namespace;
 pub mod identity;
 pub mod intent_store;
 pub mod isolation;
+pub mod metrics;
 pub mod node_relay;
 pub mod paths;
 pub mod plan;

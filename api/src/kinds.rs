@@ -90,6 +90,12 @@ pub const QUOTA_GUARDS: KindName = hanse("QuotaGuard", "quotaguards", false);
 pub const QUOTA_ACCOUNTS: KindName = hanse("QuotaAccount", "quotaaccounts", true);
 /// Delivery progress of each audit sink.
 pub const AUDIT_SINKS: KindName = hanse("AuditSink", "auditsinks", false);
+/// Receivers of lifecycle events.
+pub const WEBHOOKS: KindName = hanse("Webhook", "webhooks", true);
+/// Events that wait for delivery to a webhook. Never served.
+pub const WEBHOOK_DELIVERIES: KindName = hanse("WebhookDelivery", "webhookdeliveries", true);
+/// The quotas of each project that were reported as nearly used. Never served.
+pub const QUOTA_ALERTS: KindName = hanse("QuotaAlert", "quotaalerts", false);
 /// Regions.
 pub const REGIONS: KindName = hanse("Region", "regions", false);
 /// Rules for where tenant clusters run and fail over.
@@ -120,6 +126,8 @@ pub const OIDC_KEYS: KindName = hanse("OidcKey", "oidckeys", false);
 pub const TENANT_STORES: KindName = hanse("TenantStore", "tenantstores", true);
 /// Deleted tenant clusters that can be restored.
 pub const DELETED_VIRTUAL_CLUSTERS: KindName = hanse("DeletedVirtualCluster", "deletedvirtualclusters", true);
+/// Snapshots of tenant clusters.
+pub const SNAPSHOTS: KindName = hanse("VirtualClusterSnapshot", "virtualclustersnapshots", true);
 /// `TenantStore` of each deleted tenant cluster whose key space is not dropped yet. Never served.
 pub const RETAINED_STORES: KindName = hanse("RetainedStore", "retainedstores", true);
 /// Desired state for the agent of each connected cluster. Never served.
@@ -135,6 +143,8 @@ pub const JOIN_TOKENS: KindName = hanse("JoinToken", "jointokens", false);
 pub const REVOKED_KEYS: KindName = hanse("RevokedKey", "revokedkeys", false);
 /// The installation's keys after a rotation, encrypted for each server. Never served.
 pub const KEYRINGS: KindName = hanse("Keyring", "keyrings", false);
+/// The outcome of scheduled backups. Served only as part of `/diagnostics`.
+pub const BACKUP_STATES: KindName = hanse("BackupState", "backupstates", false);
 /// Sources of machines.
 pub const NODE_PROVIDERS: KindName = loft("NodeProvider", "nodeproviders", false);
 /// Kinds of machines that providers offer.
@@ -159,6 +169,18 @@ pub const NODE_LOGS: KindName = hanse("NodeLog", "nodelogs", true);
 pub const PROVIDER_RECORDS: KindName = hanse("ProviderRecord", "providerrecords", false);
 /// Join token and registered key of each real node, by the UID of its claim. Never served.
 pub const NODE_CREDENTIALS: KindName = hanse("NodeCredential", "nodecredentials", false);
+/// Where the Argo CD cluster Secrets of each project are, and their access keys. Never served.
+pub const ARGOCD_REGISTRATIONS: KindName = hanse("ArgoCDRegistration", "argocdregistrations", false);
+/// The prices at which usage is recorded.
+pub const PRICE_LISTS: KindName = hanse("PriceList", "pricelists", false);
+/// Reports on usage and cost. Computed for each request, and never stored.
+pub const COST_REPORTS: KindName = hanse("CostReport", "costreports", false);
+/// The progress of metering. Never served.
+pub const USAGE_CURSORS: KindName = hanse("UsageCursor", "usagecursors", false);
+/// Current rates of each tenant cluster and machine. Never served.
+pub const USAGE_METERS: KindName = hanse("UsageMeter", "usagemeters", true);
+/// Past usage. Never served, but cost reports include only the projects in which the caller may list it.
+pub const USAGE_RECORDS: KindName = hanse("UsageRecord", "usagerecords", true);
 /// Leases of regions (coordinator election). Never served.
 pub const REGION_LEASES: KindName = hanse("RegionLease", "regionleases", false);
 

@@ -10,10 +10,13 @@
 //! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
 //! - [`sleep`], [`kubernetes_version`], [`version_skew`]: rules for sleep and for upgrades.
+//! - [`snapshots`]: rules for taking and keeping snapshots of tenant clusters.
 //! - [`space`]: validation, quotas and identities of spaces.
 //! - [`deletion`]: rules for automatic deletion, deletion protection and restores.
+//! - [`storage`], [`retention`]: locations, schedules and retention of snapshots and backups.
 //! - [`external`]: tenant clusters that were installed by other means.
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
+//! - [`cost`]: the report on usage and cost.
 //! - [`keyring`]: the status and the steps of a rotation of the CA or the encryption key.
 //! - [`quorum`]: whether the installation can do without a region.
 //! - [`nodes`]: node pools, and what servers and agents exchange about them.
@@ -24,6 +27,7 @@
 
 pub mod access;
 pub mod apps;
+pub mod cost;
 pub mod deletion;
 mod duration;
 pub mod external;
@@ -41,10 +45,13 @@ pub mod quantity;
 pub mod quorum;
 pub mod quota;
 pub mod resources;
+pub mod retention;
 pub mod secret_sync;
 pub mod server_list;
 pub mod sleep;
+pub mod snapshots;
 pub mod space;
+pub mod storage;
 pub mod stored;
 pub mod tenant_config;
 pub mod version_skew;

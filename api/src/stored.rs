@@ -8,7 +8,7 @@ use crate::meta::ObjectMeta;
 use crate::resources::{
     AccessKey, App, AppInstance, Cluster, ClusterAccess, ClusterRoleTemplate, Drill, GpuReservation, Identity,
     IdentityProvider, NodeClaim, NodeProfile, NodeProvider, OidcClient, PlacementPolicy, Project, ProjectSecret,
-    Region, Team, User, VirtualClusterInstance, VirtualClusterTemplate,
+    Region, Snapshot, Team, User, VirtualClusterInstance, VirtualClusterTemplate,
 };
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -19,6 +19,26 @@ use serde_json::Value;
 struct AnyObject {
     #[serde(default, rename = "metadata")]
     _metadata: ObjectMeta,
+}
+
+/// Returns the `spec` of `object` as a controller stores it when it updates the status: without most empty values, and
+/// with defaults. Returns `None` if controllers do not encode objects of `kind`, or if the object is undecodable.
+pub fn reencoded_spec(kind: &KindName, object: &Value) -> Option<Value> {
+    fn reencode<T: DeserializeOwned + serde::Serialize>(object: &Value) -> Option<Value> {
+        let mut encoded = serde_json::to_value(json::decode::<T>(object).ok()?).ok()?;
+        encoded.get_mut("spec").map(Value::take)
+    }
+    match *kind {
+        kinds::APP_INSTANCES => reencode::<AppInstance>(object),
+        kinds::CLUSTERS => reencode::<Cluster>(object),
+        kinds::GPU_RESERVATIONS => reencode::<GpuReservation>(object),
+        kinds::NODE_CLAIMS => reencode::<NodeClaim>(object),
+        kinds::NODE_PROVIDERS => reencode::<NodeProvider>(object),
+        kinds::REGIONS => reencode::<Region>(object),
+        kinds::VIRTUAL_CLUSTER_INSTANCES | kinds::SPACE_INSTANCES => reencode::<VirtualClusterInstance>(object),
+        kinds::VIRTUAL_CLUSTER_TEMPLATES | kinds::SPACE_TEMPLATES => reencode::<VirtualClusterTemplate>(object),
+        _ => None,
+    }
 }
 
 /// Checks that `object` can be decoded as the type of `kind`, which is the kind that it is stored as.
@@ -46,13 +66,16 @@ pub fn check(kind: &KindName, object: &Value) -> Result<(), Error> {
         kinds::NODE_PROVIDERS => decodes::<NodeProvider>(object),
         kinds::OIDC_CLIENTS => decodes::<OidcClient>(object),
         kinds::PLACEMENT_POLICIES => decodes::<PlacementPolicy>(object),
+        kinds::PRICE_LISTS => decodes::<crate::resources::price_list::PriceList>(object),
         kinds::PROJECTS => decodes::<Project>(object),
         kinds::PROJECT_SECRETS | kinds::SHARED_SECRETS => decodes::<ProjectSecret>(object),
         kinds::REGIONS => decodes::<Region>(object),
+        kinds::SNAPSHOTS => decodes::<Snapshot>(object),
         kinds::TEAMS => decodes::<Team>(object),
         kinds::USERS => decodes::<User>(object),
         kinds::SPACE_INSTANCES | kinds::VIRTUAL_CLUSTER_INSTANCES => decodes::<VirtualClusterInstance>(object),
         kinds::SPACE_TEMPLATES | kinds::VIRTUAL_CLUSTER_TEMPLATES => decodes::<VirtualClusterTemplate>(object),
+        kinds::WEBHOOKS => decodes::<crate::resources::webhook::Webhook>(object),
         _ => decodes::<AnyObject>(object),
     }
 }

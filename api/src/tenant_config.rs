@@ -4,7 +4,7 @@
 //! unsupported, so no setting can be ignored silently.
 //!
 //! - `reader`: typed access to settings.
-//! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`: the sections of `vcluster.yaml`.
+//! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `snapshots`: one section each.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
 //! - `unsupported`, [`admission`]: what has no effect, and the errors and warnings of the API.
@@ -19,6 +19,7 @@ pub mod objects;
 mod policies;
 mod private_nodes;
 mod reader;
+mod snapshots;
 mod unsupported;
 
 #[cfg(test)]
@@ -64,6 +65,8 @@ pub struct TenantConfig {
     pub private_nodes: Option<crate::nodes::pool::PrivateNodes>,
     /// Automatic sleep.
     pub sleep: AutoSleep,
+    /// Schedule and storage of snapshots.
+    pub snapshots: crate::snapshots::SnapshotSettings,
     /// True if `deletion.prevent` protects the tenant cluster from deletion.
     pub prevent_deletion: bool,
     /// Time without activity after which the tenant cluster is deleted (`deletion.auto.afterInactivity`).
@@ -88,6 +91,7 @@ impl TenantConfig {
             kubernetes_version: control_plane::version(&mut values),
             control_plane: control_plane::settings(&mut values),
             sleep: lifecycle::sleep(&mut values),
+            snapshots: snapshots::read(&mut values),
             prevent_deletion: values.boolean("deletion.prevent").unwrap_or_default(),
             delete_after: lifecycle::delete_after(&mut values),
             private_nodes: private_nodes::read(&mut values),

@@ -7,6 +7,7 @@
 //! - [`nodes`]: speed and cost of the autoscaler's plans, and the time from a pending pod to its provider.
 //! - [`noisy_neighbour`]: write latency of a quiet tenant while other tenants flood the store.
 //! - [`noisy_user`]: latency of a quiet user while another user floods the gateway.
+//! - [`snapshot`]: snapshot and restore of a tenant cluster, against etcdctl and etcdutl.
 //! - [`soak`]: kube-apiserver on `hanse store` under sustained load, while members are killed.
 //! - [`tunnel`]: cost of many idle agents and their return after a restart, or the latency of the tunnel.
 //! - [`measure`]: load generators, statistics and reports that the benchmarks share.
@@ -18,6 +19,7 @@ pub mod measure;
 pub mod nodes;
 pub mod noisy_neighbour;
 pub mod noisy_user;
+pub mod snapshot;
 pub mod soak;
 pub mod store;
 pub mod tunnel;

@@ -1,7 +1,7 @@
 //! Command line of the benchmarks. `cargo xtask bench` installs the programs that they need and runs this binary.
 
 use clap::Parser;
-use hanse_bench::{api, fleet, gateway, nodes, noisy_neighbour, noisy_user, soak, store, tunnel};
+use hanse_bench::{api, fleet, gateway, nodes, noisy_neighbour, noisy_user, snapshot, soak, store, tunnel};
 
 /// Benchmarks of Hanse. HANSE_BIN names the binary to measure
 #[derive(Parser)]
@@ -20,6 +20,8 @@ enum Benchmark {
     NoisyNeighbour(noisy_neighbour::Options),
     /// Latency of a quiet user while another user floods the gateway
     NoisyUser(noisy_user::Options),
+    /// Snapshot and restore of a tenant cluster, against etcdctl and etcdutl
+    Snapshot(snapshot::Options),
     /// kube-apiserver on `hanse store` under sustained load, while members are killed
     Soak(soak::Options),
     /// Cost of many idle agents and their return after a restart, or the latency of the tunnel
@@ -36,6 +38,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Nodes(options) => nodes::run(&options),
         Benchmark::NoisyNeighbour(options) => noisy_neighbour::run(&options),
         Benchmark::NoisyUser(options) => noisy_user::run(options),
+        Benchmark::Snapshot(options) => snapshot::run(&options),
         Benchmark::Soak(options) => soak::run(options),
         Benchmark::Tunnel(options) => tunnel::run(options),
     }

@@ -9,6 +9,7 @@
 //! - [`load`]: clients that write continuously and record each acknowledgement with its time.
 //! - [`writers`]: the write workloads, and reading back their results.
 //! - [`small_disk`]: a small file system that one command can fill.
+//! - [`s3`]: a real S3 server.
 //! - [`kube_cluster`]: a real Kubernetes cluster with one node.
 //! - [`connected`]: the installation and the connected cluster that the tests of vClusters share.
 //! - [`store_cluster`]: standalone clusters of `hanse store` or etcd members.
@@ -46,6 +47,7 @@ pub mod partition;
 pub mod processes;
 pub mod report;
 pub mod runner;
+pub mod s3;
 pub mod scenario;
 pub mod schedule;
 pub mod small_disk;

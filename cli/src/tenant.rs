@@ -61,8 +61,10 @@ pub(crate) fn waiting_for(vci: &Value) -> String {
         return text(vci, "/status/message").to_owned();
     }
     let conditions = vci.pointer("/status/conditions").and_then(Value::as_array);
-    // Neither missing isolation nor a rejected move delays a tenant cluster.
-    let is_unmet = |c: &&Value| text(c, "/status") != "True" && !matches!(text(c, "/type"), "Isolated" | "Relocated");
+    // Missing isolation, a rejected move and a failed snapshot do not delay a tenant cluster.
+    let is_unmet = |c: &&Value| {
+        text(c, "/status") != "True" && !matches!(text(c, "/type"), "Isolated" | "Relocated" | "ScheduledSnapshots")
+    };
     let unmet = conditions.into_iter().flatten().find(is_unmet);
     let description = unmet.map(|c| match text(c, "/message") {
         "" => text(c, "/type"),

@@ -116,7 +116,7 @@ async fn restore(node: &Node) {
         for (step, action) in (0u64..).zip(actions).take(steps) {
             let action = Some(action);
             let command = RestoreSpace { id: 5, step, action };
-            tenants.restore(access.space.tenant(), command).await.unwrap();
+            tenants.restore(&access, command).await.unwrap();
         }
     }
 }

@@ -362,11 +362,10 @@ impl Store for ReplicatedStore {
         self.write(&space, None, op).await.map(|_| ())
     }
 
-    async fn restore(&self, tenant: &str, step: command::RestoreSpace) -> Result<i64, StoreError> {
-        let space = KeySpace::Tenant(tenant.to_owned());
+    async fn restore(&self, access: &Access, step: command::RestoreSpace) -> Result<i64, StoreError> {
         let op = Op::RestoreSpace(step);
         self.machine().check_level(&op)?;
-        revision_of(&self.write(&space, None, op).await?)
+        revision_of(&self.write(&access.space, access.epoch, op).await?)
     }
 
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError> {

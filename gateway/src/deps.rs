@@ -16,6 +16,7 @@ use hanse_resources::context::PublicNames;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::cpu_isolation::CpuIsolation;
+use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -164,6 +165,8 @@ pub struct GatewayDeps {
     pub ca_pem: String,
     /// The host names for which the listener serves a public certificate.
     pub public_names: PublicNames,
+    /// Decides which destinations URLs from project members may reach.
+    pub outbound: Guard,
     /// Default values for the agent chart.
     pub agent_values: serde_json::Map<String, serde_json::Value>,
     /// Rotation of keys. Without it, `/keyring` is not served.

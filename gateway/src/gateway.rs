@@ -108,6 +108,12 @@ impl Gateway {
         listener::serve(Arc::clone(&self.state), listener, tls).await
     }
 
+    /// Returns the authenticator and the authorizer, for controllers that act with a user's permissions.
+    pub fn access_control(&self) -> (Arc<Authenticator>, Arc<Authorizer>) {
+        let context = &self.state.context;
+        (Arc::clone(&context.authenticator), Arc::clone(&context.authorizer))
+    }
+
     /// Returns true if a stored access key would authenticate an administrator now.
     ///
     /// # Errors
@@ -186,6 +192,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         templates: TemplateEngine::new(&deps.metrics),
         cluster_status: Arc::clone(&deps.cluster_status),
         ca_sha256: deps.ca_sha256.as_str().into(),
+        outbound: deps.outbound.clone(),
         public_names: Arc::clone(&deps.public_names),
         ca_pem: deps.ca_pem.as_str().into(),
     }

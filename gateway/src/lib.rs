@@ -14,7 +14,7 @@
 //! - `sleep`: the sleep state and the activity of tenant clusters, and waking them for a request.
 //! - `secret_sync`: streams project secrets to tenant clusters; `gzip`: response compression.
 //! - `app_calls`: gives agents the jobs of apps, and records their results.
-//! - `shared_secret`: opens a shared secret for the server itself.
+//! - `shared_secret`: opens a shared or project secret for the server itself.
 //! - `web_ui`: the files of the web UI, with their caching and security headers.
 //!
 //! The rest is in the crates nested in this folder: `apiserver`, `audit`, `auth`, `oidc` and `resources`. This crate

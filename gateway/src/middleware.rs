@@ -4,7 +4,7 @@
 //! 1. Assign an `Audit-Id`, ignoring any that the client sent. It correlates the logs of the gateway and the API
 //!    servers ([`observe`]).
 //! 2. Catch panics, so that a panic fails only its own request, with 500.
-//! 3. Record metrics for all later steps.
+//! 3. Record metrics and a span for all later steps.
 //! 4. Serve health probes, the version and the files of the web UI, which must work when nothing else does.
 //! 5. Take an in-flight permit before doing any lookup for an unauthenticated client ([`limit_in_flight`]).
 //! 6. Serve the login endpoints, if login is enabled. They need no credentials ([`login`]).
@@ -37,6 +37,7 @@ use hanse_oidc::route::LoginRoute;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::cpu_isolation::ConnectionAccount;
 use hanse_runtime::metrics::GaugeGuard;
+use hanse_runtime::traces::Span;
 use http::header::{AUTHORIZATION, CACHE_CONTROL, CONNECTION, COOKIE, HeaderValue, LINK, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Version};
@@ -171,6 +172,7 @@ pub(crate) async fn observe(
         audit: Arc::clone(&audit),
     });
     let (started, _gauge_guard) = (state.deps.clock.mono(), GaugeGuard::new(&state.metrics.in_flight));
+    let span = (!is_public).then(|| start_span(&mut request, label, &audit));
 
     let mut response = match AssertUnwindSafe(next.run(request)).catch_unwind().await {
         Ok(mut response) => {
@@ -199,8 +201,20 @@ pub(crate) async fn observe(
     let elapsed = state.deps.clock.mono().saturating_sub(started);
     let (method, code) = (&audit.method, response.status().as_u16());
     state.metrics.record_response(label, method, code, elapsed);
+    if let Some(span) = span {
+        span.finish(code);
+    }
     tracing::debug!(audit_id = audit.id, route = label, %method, code, ?elapsed, "request handled");
     Ok(response)
+}
+
+/// Starts the gateway's span. It omits the query, which contains the arguments of `kubectl exec`.
+fn start_span(request: &mut Request, route: &str, audit: &AuditContext) -> Span {
+    Span::entry(format_args!("gateway {route}"), request.headers_mut())
+        .with("http.request.method", request.method())
+        .with("url.path", request.uri().path())
+        .with("client.address", audit.source)
+        .with("hanse.audit_id", &audit.id)
 }
 
 /// Step 5.

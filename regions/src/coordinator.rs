@@ -13,10 +13,13 @@ use hanse_controller::{
     StepError,
 };
 use hanse_nodes::{Nodes, NodesCache};
+use hanse_notifications::{Dispatcher, QuotaAlertCache, QuotaAlerts, with_outbox};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_snapshots::{Schedules, SnapshotCache, SnapshotRetention, Snapshots, Transfers};
 use hanse_state::Store;
 use hanse_state::objects::Objects;
+use hanse_usage::{UsageController, UsageMetrics};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +38,7 @@ use crate::controllers::{
     TenantLifecycle,
 };
 use crate::controllers::{AutoDeletion, DeletionMetrics, Failover, FailoverMetrics, Retention, RetentionCache};
+use crate::metrics::LifecycleMetrics;
 use hanse_controller::lease::{
     HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide,
 };
@@ -59,12 +63,22 @@ pub struct CoordinatorDeps {
     pub cache: Arc<SharedCache<ManagementCache>>,
     /// Provides the controllers of node pools.
     pub nodes: Nodes,
+    /// Registers tenant clusters with Argo CD. It needs a gateway, which simulations lack.
+    pub argocd: Option<hanse_argocd::ArgoCd>,
+    /// Delivers events to webhooks. It also needs a gateway.
+    pub webhooks: Option<Dispatcher>,
+    /// Dependencies of the controllers of snapshots. Without them, those do not run.
+    pub snapshots: Option<Snapshots>,
     /// Admits the deletions of the garbage collector.
     pub api_server: Arc<dyn ApiServer>,
     /// Metrics of the controllers that delete and purge tenant clusters.
     pub deletion_metrics: DeletionMetrics,
     /// Metrics of the controller that moves tenant clusters.
     pub failover_metrics: FailoverMetrics,
+    /// Metrics of the controller that records usage.
+    pub usage_metrics: UsageMetrics,
+    /// Durations of wakes and failovers.
+    pub lifecycle_metrics: LifecycleMetrics,
     /// Seals the tenants' private keys.
     pub sealer: Sealer,
     /// Source of time.
@@ -305,7 +319,10 @@ impl Coordinators {
         };
         let mut statuses = vec![
             spawner.spawn(IntentCompiler { scope: scope.clone() }),
-            spawner.spawn(TenantLifecycle { scope: scope.clone() }),
+            spawner.spawn(TenantLifecycle {
+                scope: scope.clone(),
+                metrics: self.deps.lifecycle_metrics.clone(),
+            }),
             spawner.spawn(Templates {
                 scope: scope.clone(),
                 server: self.deps.server.clone(),
@@ -335,12 +352,16 @@ impl Coordinators {
                 spawner.spawn(AgentUpgrades),
                 spawner.spawn(KeyRotation),
                 spawner.spawn_quota(),
+                spawner.spawn_with_own_cache(UsageController::new(self.deps.usage_metrics.clone()), NoCache),
                 spawner.spawn_with_own_cache(collector, graph),
                 spawner.spawn_with_own_cache(Expiry, NoCache),
             ]);
         }
         statuses.extend(spawner.spawn_deletion());
         statuses.extend(spawner.spawn_nodes());
+        statuses.extend(spawner.spawn_notifications());
+        statuses.extend(spawner.spawn_snapshots());
+        statuses.extend(spawner.spawn_argocd());
         self.shared.lock().insert(scope.clone(), statuses);
         tenure
     }
@@ -423,6 +444,46 @@ impl ControllerSpawner<'_> {
         self.start(|ctx, stats| Controller::new(hanse_quota::QuotaController, cache, ctx, stats))
     }
 
+    /// Starts the Argo CD controller if this is the fleet lease.
+    fn spawn_argocd(&self) -> Option<RunningController> {
+        let argocd = self.deps.argocd.clone().filter(|_| *self.scope == Scope::Fleet)?;
+        Some(self.spawn_with_own_cache(argocd, hanse_argocd::ArgoCdCache::default()))
+    }
+
+    /// Starts the controllers of snapshots, and the reflector of their cache.
+    fn spawn_snapshots(&self) -> Vec<RunningController> {
+        let (Scope::Fleet, Some(snapshots)) = (self.scope, &self.deps.snapshots) else {
+            return Vec::new();
+        };
+        let cache = Arc::new(SharedCache::new(SnapshotCache::new(&snapshots.metrics)));
+        let (ctx, reflected, cancel) = (self.step_context(), Arc::clone(&cache), self.tenure.cancel.clone());
+        self.deps
+            .supervisor
+            .spawn(TaskKind::Controller, "snapshot cache", async move {
+                let reflector = hanse_controller::reflector::run(&reflected, &ctx.objects, &ctx.clock, &ctx.rng);
+                cancel.run_until_cancelled(reflector).await;
+                Ok(())
+            });
+        let transfers = Transfers::new(snapshots.files.clone(), snapshots.metrics.clone(), Arc::clone(&cache));
+        vec![
+            self.spawn_with_own_cache(snapshots.restores.clone(), snapshots.restores.cache()),
+            self.start(|ctx, stats| Controller::new(transfers, Arc::clone(&cache), ctx, stats)),
+            self.start(|ctx, stats| Controller::new(Schedules, Arc::clone(&cache), ctx, stats)),
+            self.start(|ctx, stats| Controller::new(SnapshotRetention, Arc::clone(&cache), ctx, stats)),
+        ]
+    }
+
+    /// Starts the controllers of webhooks if this is the fleet lease.
+    fn spawn_notifications(&self) -> Vec<RunningController> {
+        match &self.deps.webhooks {
+            Some(dispatcher) if *self.scope == Scope::Fleet => vec![
+                self.spawn_with_own_cache(dispatcher.clone(), dispatcher.new_cache()),
+                self.spawn_with_own_cache(QuotaAlerts, QuotaAlertCache::default()),
+            ],
+            Some(_) | None => Vec::new(),
+        }
+    }
+
     /// Starts the controllers of node pools.
     fn spawn_nodes(&self) -> Vec<RunningController> {
         let (nodes, cancel) = (&self.deps.nodes, self.tenure.cancel.clone());
@@ -455,7 +516,7 @@ impl ControllerSpawner<'_> {
     fn step_context(&self) -> StepCtx {
         let deps = self.deps;
         StepCtx {
-            objects: deps.objects.clone(),
+            objects: with_outbox(&deps.objects, &deps.clock, &deps.rng),
             tenants: Arc::clone(&deps.tenants),
             sealer: deps.sealer.clone(),
             fence: Fence {

@@ -65,7 +65,10 @@ fn place(fixture: &mut Fixture, change: impl FnOnce(&mut VirtualClusterInstance)
 fn settle(fixture: &mut Fixture) {
     let scope = || Scope::Region("eu".into());
     let compiler = intents::IntentCompiler { scope: scope() };
-    let lifecycle = tenant_lifecycle::TenantLifecycle { scope: scope() };
+    let lifecycle = tenant_lifecycle::TenantLifecycle {
+        scope: scope(),
+        metrics: Default::default(),
+    };
     for cluster in ["a", "b", "a", "b"] {
         for planned in compiler.plan(&fixture.cache, &cluster.to_owned(), START).steps {
             if let intents::Step::Write { intent, .. } = planned.step {

@@ -11,7 +11,7 @@
 //!   `object_events` records the events of templates and rollouts.
 //! - `tenant_helm`: the release of a tenant cluster under the `helm` runtime.
 //! - [`space_cache`]: the cached spaces and their templates, and their part of an intent.
-//! - `tenant_sleep`: the progress and the conditions of a sleep or a wake.
+//! - `tenant_sleep`: the progress and the conditions of a sleep or a wake. `tenant_restore`: those of a restore.
 //! - `tenant_placement`: the hosts that fit a tenant cluster, and its `status.placement`. `agent_liveness` finds the
 //!   agents that have gone silent.
 //! - [`upgrades`]: the Kubernetes version in a tenant's intent, and the status of its upgrades.
@@ -22,6 +22,7 @@
 //! - [`tenant_pki`]: keys and certificates of tenant control planes.
 //! - [`agent_enrolment`], [`server_join`], [`bootstrap`]: agent certificates, registration of new servers, and the
 //!   initial objects.
+//! - [`metrics`]: metrics of tenant clusters, connected clusters and controllers.
 //! - [`audit`]: audit events for changes that a server makes itself.
 
 pub mod agent_enrolment;
@@ -38,6 +39,7 @@ mod external_tenants;
 pub mod host_epochs;
 pub mod intent_sender;
 pub mod key_audit;
+pub mod metrics;
 pub mod object_events;
 pub mod observation;
 pub mod report_limits;
@@ -52,6 +54,7 @@ mod tenant_helm;
 pub mod tenant_hosts;
 pub mod tenant_pki;
 mod tenant_placement;
+mod tenant_restore;
 mod tenant_settings;
 mod tenant_sleep;
 pub mod upgrades;

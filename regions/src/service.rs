@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use hanse_controller::{SharedCache, reflector};
 use hanse_nodes::Nodes;
+use hanse_notifications::Dispatcher;
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{Registry, register_callback};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Phase;
@@ -12,14 +14,16 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
+use hanse_usage::UsageMetrics;
 
 use crate::agent_liveness::track_sessions;
 use crate::agent_reports::Reports;
 use crate::cache::ManagementCache;
-use crate::controllers::{ApiServer, DeletionMetrics, FailoverMetrics};
+use crate::controllers::{self, ApiServer, DeletionMetrics, FailoverMetrics};
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
 use crate::intent_sender::IntentSender;
 use crate::key_audit::KeyAudit;
+use crate::metrics::{LifecycleMetrics, controller_families, fleet_families};
 use crate::tenant_hosts::Hosts;
 
 /// Dependencies of [`Regions`].
@@ -34,6 +38,12 @@ pub struct RegionsDeps {
     pub hub: Arc<dyn AgentHub>,
     /// Provides the controllers of node pools.
     pub nodes: Nodes,
+    /// Registers tenant clusters with Argo CD. It needs a gateway, which simulations lack.
+    pub argocd: Option<hanse_argocd::ArgoCd>,
+    /// Delivers events to webhooks. It also needs a gateway.
+    pub webhooks: Option<Dispatcher>,
+    /// Dependencies of the controllers of snapshots. Without them, those do not run.
+    pub snapshots: Option<hanse_snapshots::Snapshots>,
     /// Admits the deletions of the garbage collector.
     pub api_server: Arc<dyn ApiServer>,
     /// Seals the tenants' private keys. All servers use the same seal key.
@@ -55,6 +65,8 @@ pub struct Regions {
     nodes: Nodes,
     deletion_metrics: DeletionMetrics,
     failover_metrics: FailoverMetrics,
+    usage_metrics: UsageMetrics,
+    lifecycle_metrics: LifecycleMetrics,
     tenures: SharedTenures,
 }
 
@@ -75,6 +87,9 @@ impl Regions {
             tenants,
             hub,
             nodes,
+            argocd,
+            webhooks,
+            snapshots,
             api_server,
             sealer,
             clock,
@@ -95,6 +110,8 @@ impl Regions {
             reports,
             deletion_metrics: DeletionMetrics::default(),
             failover_metrics: FailoverMetrics::default(),
+            usage_metrics: UsageMetrics::default(),
+            lifecycle_metrics: LifecycleMetrics::default(),
             tenures: Arc::clone(&tenures),
             cache: Arc::clone(&cache),
         };
@@ -111,27 +128,21 @@ impl Regions {
             tenants,
             cache,
             nodes,
+            argocd,
+            webhooks,
+            snapshots,
             api_server,
             deletion_metrics: regions.deletion_metrics.clone(),
             failover_metrics: regions.failover_metrics.clone(),
+            usage_metrics: regions.usage_metrics.clone(),
+            lifecycle_metrics: regions.lifecycle_metrics.clone(),
             sealer,
             clock,
             rng,
             supervisor,
         };
         spawn_reflectors(&deps, hub);
-        let (supervisor, shutdown) = (deps.supervisor.clone(), deps.supervisor.shutdown_token());
-        let token = shutdown.phase(Phase::Agents);
-        supervisor.spawn(TaskKind::Session, "intent sender", async move {
-            intent_sender.run(token).await;
-            Ok(())
-        });
-        let token = shutdown.phase(Phase::Controllers);
-        let coordinators = Coordinators::new(deps, tenures);
-        supervisor.spawn(TaskKind::Controller, "coordinators", async move {
-            coordinators.run(token).await;
-            Ok(())
-        });
+        spawn_coordination(deps, intent_sender, tenures);
         regions
     }
 
@@ -145,14 +156,26 @@ impl Regions {
         &self.reports
     }
 
-    /// Returns the metrics of automatic deletion and retention.
-    pub fn deletion_metrics(&self) -> &DeletionMetrics {
-        &self.deletion_metrics
-    }
-
-    /// Returns the metrics of failovers and moves.
-    pub fn failover_metrics(&self) -> &FailoverMetrics {
-        &self.failover_metrics
+    /// Exports the metrics of the cached objects and of the controllers.
+    pub fn export_metrics(&self, registry: &Registry) {
+        self.deletion_metrics.register(registry);
+        self.usage_metrics.register(registry);
+        self.failover_metrics.register(registry, &self.cache);
+        controllers::rollouts::export_metrics(registry, &self.cache);
+        controllers::spaces::export_metrics(registry, &self.cache);
+        controllers::apps::export_metrics(registry, &self.cache);
+        controllers::sleep::export_metrics(registry, &self.cache);
+        controllers::agent_upgrades::export_metrics(registry, &self.cache);
+        crate::upgrades::export_metrics(registry, &self.cache);
+        let regions = self.clone();
+        register_callback(registry, "regions", move || {
+            let mut families = regions.cache.read(fleet_families);
+            families.extend(regions.lifecycle_metrics.families());
+            for status in regions.status() {
+                families.extend(controller_families(&status.scope, status.controller, &status.stats));
+            }
+            families
+        });
     }
 
     /// Returns the lookup of tenants' hosts.
@@ -180,6 +203,22 @@ impl Regions {
             })
             .collect()
     }
+}
+
+/// Spawns the intent sender and the coordinators.
+fn spawn_coordination(deps: CoordinatorDeps, intent_sender: IntentSender, tenures: SharedTenures) {
+    let (supervisor, shutdown) = (deps.supervisor.clone(), deps.supervisor.shutdown_token());
+    let token = shutdown.phase(Phase::Agents);
+    supervisor.spawn(TaskKind::Session, "intent sender", async move {
+        intent_sender.run(token).await;
+        Ok(())
+    });
+    let token = shutdown.phase(Phase::Controllers);
+    let coordinators = Coordinators::new(deps, tenures);
+    supervisor.spawn(TaskKind::Controller, "coordinators", async move {
+        coordinators.run(token).await;
+        Ok(())
+    });
 }
 
 /// Spawns the tasks that update the cache. They stop one phase after the controllers, whose last steps wait for the

@@ -32,7 +32,7 @@ fn status_event<'a>(before: &VciStatus, tenant: &'a VirtualClusterInstance) -> O
     let was_ready = before.phase == Phase::Ready && tenant.metadata.deletion_timestamp.is_none();
     let kind = match now.phase {
         Phase::Failed => "Warning",
-        Phase::Pending if was_ready && !now.is_asleep() => "Warning",
+        Phase::Pending if was_ready && !now.is_asleep() && !now.is_held_by_restore() => "Warning",
         _ => "Normal",
     };
     Some(StatusEvent { kind, reason, message })

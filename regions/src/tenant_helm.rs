@@ -1,7 +1,7 @@
 //! Tenant clusters under the `helm` runtime: the release in their intent, and the status of its upgrades.
 //!
 //! An agent uninstalls a release that its intent does not list, which deletes the tenant's volumes. A tenant that must
-//! not run, because it sleeps or has no acceptable configuration, is therefore listed as sleeping.
+//! not run, because it sleeps, is being restored or has no acceptable configuration, is listed as sleeping.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,7 +96,7 @@ pub(crate) fn intent(
     store: &TenantStore,
 ) -> Option<TenantIntent> {
     let status = tenant.status.helm.as_ref()?;
-    let config = match tenant.status.is_asleep() {
+    let config = match tenant.status.is_asleep() || tenant.status.is_held_by_restore() {
         true => None,
         false => requested(cache, key, tenant, store)
             .ok()

@@ -9,7 +9,7 @@ use crate::conditions::{DEPLOYED, ONLINE, ObservedCondition, READY, SYNCED};
 use crate::tenant_conditions::HostState;
 
 /// Returns whether the intent of a tenant's host runs the tenant, and whether the host's agent has applied it.
-fn intent_state(cache: &ManagementCache, store: &TenantStoreSpec) -> (bool, bool) {
+pub(crate) fn intent_state(cache: &ManagementCache, store: &TenantStoreSpec) -> (bool, bool) {
     let Some(intent) = cache.intents.get_by_name(&store.cluster) else {
         return (false, false);
     };

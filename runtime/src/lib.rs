@@ -6,15 +6,18 @@
 //!
 //! - [`clock`], [`rng`]: injectable time and randomness.
 //! - [`supervisor`], [`shutdown`], [`cpu_isolation`]: tasks, graceful shutdown, and threads for noisy neighbours.
-//! - [`config`], [`telemetry`], [`metrics`]: configuration files, logging and Prometheus metrics.
+//! - [`config`], [`telemetry`], [`metrics`], [`traces`]: configuration files, logging, Prometheus metrics and tracing.
+//! - [`metrics_endpoint`]: the listener that Prometheus scrapes.
 //! - [`pki`], [`renewal`], [`revocation`]: certificates, their renewal, and revocation lists.
 //! - [`seal`]: encryption of secrets.
 //! - [`http_client`]: the HTTPS client for the CLI and for external services.
+//! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
 //! - [`fault_injection`]: switches for the chaos tests, which release builds do not have.
 //! - [`rate_limiter`]: a bandwidth limit for one stream.
 //! - [`backoff`], [`cache`], [`work_queue`], [`cork`]: retries, a bounded cache, a work queue and write coalescing.
 
+pub mod address;
 pub mod backoff;
 pub mod cache;
 pub mod clock;
@@ -25,6 +28,7 @@ pub mod fault_injection;
 pub mod fs;
 pub mod http_client;
 pub mod metrics;
+pub mod metrics_endpoint;
 pub mod pki;
 pub mod procfs;
 pub mod rate_limiter;
@@ -35,6 +39,7 @@ pub mod seal;
 pub mod shutdown;
 pub mod supervisor;
 pub mod telemetry;
+pub mod traces;
 pub mod work_queue;
 
 /// A type-erased error, as returned by tasks.

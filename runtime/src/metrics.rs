@@ -6,10 +6,13 @@
 //!
 //! Metric and label names are literals, so the constructors treat an invalid one as a bug and panic.
 
+use hanse_meta::Timestamp;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::LabelPair;
 use prometheus::{Counter, Gauge, HistogramOpts, Opts, TextEncoder};
+use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
+use std::time::Duration;
 
 pub use prometheus::proto::MetricFamily;
 pub use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
@@ -139,6 +142,13 @@ pub fn gauge_value(name: &'static str, help: &'static str, value: impl Into<i128
     gauge.collect().pop().unwrap_or_default()
 }
 
+/// Returns a gauge in seconds whose value was read at scrape time.
+pub fn seconds_value(name: &'static str, help: &'static str, value: Duration) -> MetricFamily {
+    let gauge = valid(Gauge::new(name, help));
+    gauge.set(value.as_secs_f64());
+    gauge.collect().pop().unwrap_or_default()
+}
+
 /// Returns a counter whose value was read at scrape time.
 pub fn counter_value(name: &'static str, help: &'static str, value: u64) -> MetricFamily {
     let counter = valid(Counter::new(name, help));
@@ -158,6 +168,20 @@ pub fn with_label(mut family: MetricFamily, name: &'static str, value: &str) -> 
         series.set_label(labels);
     }
     family
+}
+
+/// Exports the name, version, start time and resource use of this server or agent.
+pub fn export_process(registry: &Registry, name: &str, started: Timestamp) {
+    let info = gauge_value("hanse_build_info", "Name and version of this server or agent.", 1);
+    let info = with_label(with_label(info, "name", name), "version", crate::version());
+    let help = "Unix time at which the process started.";
+    let started = gauge_value("process_start_time_seconds", help, started.as_millis() / 1000);
+    register_callback(registry, "process", move || {
+        let cpu = valid(Counter::new("process_cpu_seconds_total", "User and system CPU time."));
+        let used = clock_gettime(ClockId::ProcessCPUTime);
+        cpu.inc_by(used.tv_sec as f64 + used.tv_nsec as f64 / 1e9);
+        [vec![info.clone(), started.clone()], cpu.collect(), process_families()].concat()
+    });
 }
 
 /// Returns the memory use and the number of open files of this process. It is empty on systems without `/proc`.

@@ -6,7 +6,9 @@ use hanse_api::resources::{AgentKey, Server};
 use hanse_api::server_list::{MAX_REVOKED_KEYS, ServerEndpoint, ServerList, authority};
 use hanse_consensus::Node;
 use hanse_runtime::BoxError;
+use hanse_runtime::address::Host;
 use hanse_runtime::clock::SharedClock;
+use hanse_runtime::http_client::Guard;
 use hanse_state::objects::{List, ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
 use hanse_tunnel::Hub;
 use serde::de::DeserializeOwned;
@@ -26,6 +28,8 @@ pub(crate) enum RegistrySync {
     Servers(Node, Arc<Hub>),
     /// Updates the key that each cluster's agent must present.
     Agents(Arc<Hub>),
+    /// Tells the guard the addresses of all servers, in addition to the configured hosts.
+    Outbound(Guard, Vec<Host>),
 }
 
 impl RegistrySync {
@@ -54,6 +58,7 @@ impl RegistrySync {
         match self {
             Self::Servers(..) => &[SERVERS, REVOKED_KEYS],
             Self::Agents(_) => &[AGENT_KEYS],
+            Self::Outbound(..) => &[SERVERS],
         }
     }
 
@@ -86,6 +91,14 @@ impl RegistrySync {
                     Ok(members) => hub.set_members(members.into()),
                     Err(error) => tracing::error!(%error, "cannot serialize the server list"),
                 }
+            }
+            Self::Outbound(guard, configured) => {
+                let servers = list_local(objects, &SERVERS).await?;
+                let servers = servers.items.iter().filter_map(decode::<Server>);
+                let endpoints = servers.flat_map(|Server { spec, .. }| [spec.gateway, spec.raft, spec.tunnel]);
+                let mut hosts = configured.clone();
+                hosts.extend(endpoints.filter_map(|endpoint| crate::outbound::host_of(&endpoint)));
+                guard.set_servers(&hosts);
             }
             Self::Agents(hub) => {
                 let keys = list_local(objects, &AGENT_KEYS).await?;

@@ -1,6 +1,7 @@
 //! Connects the garbage collector and the node providers to the gateway's API server, which they do not depend on.
 
 use async_trait::async_trait;
+use hanse_api::kinds::{PLATFORM_NAMESPACE, SHARED_SECRETS};
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::Status;
 use hanse_gateway::{Gateway, served_kinds};
@@ -31,6 +32,7 @@ impl ApiServer for LocalApiServer {
 #[async_trait]
 impl SharedSecrets for LocalApiServer {
     async fn read(&self, name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
-        self.0.read_shared_secret(name).await.map_err(|status| status.message)
+        let secret = self.0.read_secret(&SHARED_SECRETS, PLATFORM_NAMESPACE, name).await;
+        secret.map_err(|status| status.message)
     }
 }

@@ -54,12 +54,14 @@ impl LiveBackups {
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT_BACKUPS)),
         }
     }
-}
 
-#[async_trait]
-impl Backups for LiveBackups {
-    async fn create_backup(&self, requested_scope: BackupScope) -> Result<BackupStream, StoreError> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
+    /// Starts a backup, which holds one of `permits` until its thread ends.
+    pub(crate) async fn stream(
+        &self,
+        requested_scope: BackupScope,
+        permits: &Arc<Semaphore>,
+    ) -> Result<BackupStream, StoreError> {
+        let permit = Arc::clone(permits).try_acquire_owned();
         let permit = permit.map_err(|_| StoreError::Overloaded)?;
         let scope = match &requested_scope {
             BackupScope::Everything => Scope::Groups(GROUPS.to_vec()),
@@ -97,6 +99,13 @@ impl Backups for LiveBackups {
             Some((item, receiver))
         });
         Ok(stream.boxed())
+    }
+}
+
+#[async_trait]
+impl Backups for LiveBackups {
+    async fn create_backup(&self, scope: BackupScope) -> Result<BackupStream, StoreError> {
+        self.stream(scope, &self.permits).await
     }
 
     async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {

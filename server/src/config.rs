@@ -4,9 +4,15 @@
 //! A setting is inherited by joining servers and must be the same on all, unless `shared_settings` lists it as an
 //! exception.
 
+mod storage;
+
+pub use storage::{BackupSection, StorageSection};
+
 use hanse_consensus::Member;
 use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
 use hanse_runtime::config::{ConfigErrors, Validate};
+use hanse_runtime::http_client::OutboundConfig;
+use hanse_runtime::metrics_endpoint::MetricsConfig;
 use hanse_runtime::renewal::{DEFAULT_LIFETIME_SECONDS, LIFETIME_ERROR, LIFETIME_SECONDS};
 use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};
@@ -43,6 +49,9 @@ pub struct ServerConfig {
     /// etcd endpoint through which administrators access tenant stores. Disabled if the section is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreSection>,
+    /// Endpoint for Prometheus. Disabled if the section is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<MetricsConfig>,
     /// Initial members. The list must be the same on each of them. Later changes are recorded in the Raft log.
     #[serde(rename = "member", default)]
     pub members: Vec<MemberConfig>,
@@ -58,6 +67,15 @@ pub struct ServerConfig {
     /// Retention of old revisions.
     #[serde(default)]
     pub history: HistorySection,
+    /// Default storage for snapshots, and the storage for scheduled backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageSection>,
+    /// Scheduled backups. Disabled if the section is absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupSection>,
+    /// Destinations that URLs from project members may reach.
+    #[serde(default, skip_serializing_if = "OutboundConfig::is_empty")]
+    pub outbound: OutboundConfig,
 }
 
 /// Time for which old revisions stay readable and watchable. The value of each group's leader applies.
@@ -385,9 +403,18 @@ impl Validate for ServerConfig {
         ] {
             errors.require((5..=86_400).contains(&seconds), key, "must be from 5 to 86400 (a day)");
         }
+        if let Some(metrics) = &self.metrics {
+            metrics.validate(errors);
+        }
         self.validate_members(errors);
         self.validate_bootstrap(errors);
         self.validate_oidc(errors);
+        if let Some(storage) = &self.storage {
+            storage.validate(&self.data_dir, errors);
+        }
+        if let Some(backup) = &self.backup {
+            backup.validate(self.storage.is_some(), errors);
+        }
         for (key, message) in self.audit.validate() {
             errors.add(format!("audit.{key}"), message);
         }

@@ -7,6 +7,8 @@
 //! - `node_calls` serves the calls in which agents report and follow the nodes of their tenant clusters.
 //! - `node_relay` enrols real nodes, and relays between them and the agents that host their tenant clusters.
 //! - `peer_relay` connects this server to the others, to reach the agents and nodes that only they hold.
+//! - `outbound` lists the addresses that URLs from project members must not reach.
+//! - `metrics` exports the state of Raft and of the tunnel, and opens the endpoint for Prometheus.
 //! - `compaction` removes old revisions of both groups.
 //! - `agent_sync` sends the server list to agents, and keeps the authorized agent and server keys up to date.
 //! - `member_keys` decides which keys the Raft port accepts. `certificates` exports when certificates expire.
@@ -17,6 +19,8 @@
 //!   servers.
 //! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`restore_staging`] stages uploads
 //!   for an online restore.
+//! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled_backups` also writes.
+//! - `snapshots` connects the controllers of tenant snapshots to the store and the storage.
 //! - [`founding`] lets the first server bootstrap the cluster exactly once. `systemd` reports that a server is ready.
 //! - [`join`] implements both sides of adding a server. `membership` keeps the Server objects in line with the Raft
 //!   membership.
@@ -25,6 +29,7 @@
 //! - `leader_placement` moves Raft leaders to their preferred regions, and out of drained ones.
 //! - `drill` isolates a region for a drill, and measures what the other regions serve meanwhile.
 //! - `api_server` connects the garbage collector and the node providers to the gateway.
+//! - `argocd` connects the Argo CD controller to the gateway and the tunnel.
 //! - [`admin_etcd`] gives administrators etcd access to tenant stores. `etcd_listener` runs etcd listeners as tasks.
 //! - [`standalone`] is `hanse store`: the store alone, as a replacement for etcd.
 //! - [`error`], [`files`] and `signals` hold the error type, access to keys and the data directory, and signal
@@ -34,6 +39,7 @@ pub mod admin_etcd;
 mod agent_budget;
 mod agent_sync;
 mod api_server;
+mod argocd;
 pub mod backup;
 mod certificates;
 mod compaction;
@@ -51,23 +57,27 @@ mod leader_placement;
 pub mod majority_loss;
 mod member_keys;
 mod membership;
+mod metrics;
 mod node_calls;
 mod node_relay;
+mod outbound;
 mod peer_relay;
 pub mod public_certificate;
 pub mod readiness;
 mod recovery;
 pub mod restore;
 pub mod restore_staging;
+mod scheduled_backups;
 mod secrets;
 mod shared_settings;
 mod signals;
+mod snapshots;
 pub mod standalone;
 mod startup;
 pub mod status;
+pub mod storage;
 mod systemd;
 pub mod tunnel_handlers;
-mod tunnel_metrics;
 
 pub use config::ServerConfig;
 pub use error::ServerError;

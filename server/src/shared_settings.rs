@@ -25,6 +25,7 @@ const PER_SERVER: &[&str] = &[
     "raft.snapshot_mib_per_second",
     "tunnel.listen",
     "store",
+    "metrics",
     "member",
     "bootstrap",
 ];

@@ -22,12 +22,15 @@ use crate::peer_relay;
 use crate::readiness::await_agents;
 use crate::recovery::{self, RejoinRecord, server_config};
 use crate::restore_staging::RestoreStaging;
+use crate::scheduled_backups::ScheduledBackups;
 use crate::secrets::{Secrets, agent_authority, fingerprint, read_secrets, tls_pem, tunnel_credentials};
 use crate::shared_settings;
 use crate::signals;
 use crate::status::{self, LiveStatus};
+use crate::storage::{self, DIRECTORY_SETTING, ServerStorage};
 use crate::systemd;
 use crate::tunnel_handlers::TunnelHandlers;
+use hanse_api::kinds::WEBHOOKS;
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
 use hanse_etcd::ListenerTls;
@@ -36,12 +39,14 @@ use hanse_gateway::{
 };
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{Nodes, NodesDeps, TunnelClusterApi};
+use hanse_notifications::{Dispatcher, Unseal};
 use hanse_providers::Tofu;
 use hanse_regions::audit::server_author;
 use hanse_regions::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
 use hanse_regions::{Regions, RegionsDeps};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
+use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::pki::{cert_expiry, cert_key_sha256, load_certs, load_key};
 use hanse_runtime::rng::{SharedRng, SystemRng};
@@ -79,6 +84,7 @@ struct ProcessContext {
     /// Lower-priority threads for CPU-heavy clients and tenants.
     cpu_isolation: CpuIsolation,
     web_files: WebFiles,
+    outbound: Guard,
 }
 
 /// Runs the server configured at `path` until SIGTERM, SIGINT or a failure. A second signal ends the shutdown delay.
@@ -91,9 +97,12 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     let file_config: ServerConfig = hanse_runtime::config::load(path)?;
     telemetry::init(file_config.log_format);
     let clock = SystemClock::shared();
+    hanse_runtime::traces::init("hanse-server", &file_config.name, Arc::clone(&clock))
+        .map_err(|error| ServerError::component("tracing", error))?;
     let context = ProcessContext {
         cpu_isolation: CpuIsolation::start(Arc::clone(&clock))
             .map_err(|error| ServerError::component("threads", error))?,
+        outbound: Guard::new(file_config.outbound.clone(), Arc::clone(&clock)),
         clock,
         rng: SystemRng::shared(),
         supervisor: Supervisor::new(Shutdown::new()),
@@ -119,6 +128,7 @@ pub async fn run(path: &Path, web_files: WebFiles) -> Result<(), ServerError> {
     let outcome = serve(&config, &context, secrets, (&node, engine), gateway_listener).await;
     // The consensus layer transfers leadership in its own shutdown phase.
     context.supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
+    hanse_runtime::traces::shut_down().await;
     tracing::info!("stopped");
     outcome?;
     context
@@ -234,6 +244,7 @@ fn report_status(
     context: &ProcessContext,
     secrets: &Secrets,
     (node, hub): (&Node, &Arc<Hub>),
+    storage: &ServerStorage,
 ) -> Result<Arc<KeyRotation>, ServerError> {
     let rotation = Arc::new(KeyRotation::new(
         &config.tls,
@@ -243,7 +254,8 @@ fn report_status(
         &context.rng,
     ));
     spawn_until_shutdown(context, "key rotation", Arc::clone(&rotation).run());
-    let digests = shared_settings::digests(&shared_settings::extract(config)?);
+    let mut digests = shared_settings::digests(&shared_settings::extract(config)?);
+    digests.extend(storage.directory_id.clone().map(|id| (DIRECTORY_SETTING.into(), id)));
     let (health, sampler) = health::sampler(config, context.metrics.clone(), Arc::clone(&context.clock));
     spawn_until_shutdown(context, "health sampler", sampler);
     status::report_extra(
@@ -290,20 +302,10 @@ async fn serve(
     let author = server_author(&config.name, &context.clock, &context.rng);
     let objects = Objects::new(node.management()).with_author(author);
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
-    let regions = Arc::new(OnceLock::new());
-    let handlers = Arc::new(TunnelHandlers {
-        etcd: instrumented_etcd(config, context, node, Arc::clone(&regions)),
-        tenants: node.tenants(),
-        objects: objects.clone(),
-        authority: agent_authority(config, &secrets),
-        clock: Arc::clone(&context.clock),
-        regions,
-        gateway: OnceLock::new(),
-        join_handler: new_join_handler(config, context, (node, &objects), &secrets)?,
-        budgets: AgentBudgets::default(),
-    });
+    let (backups, storage) = start_backups(config, context, &secrets, (node, engine)).await?;
+    let handlers = tunnel_handlers(config, context, &secrets, (node, &objects))?;
     let hub = start_hub(config, context, credentials, Arc::clone(&handlers))?;
-    spawn_registry_sync(context, (node, &objects), &hub);
+    spawn_registry_sync(config, context, (node, &objects), &hub);
     let gateway = Gateway::new(GatewayDeps {
         server: config.name.clone(),
         region: config.region.clone(),
@@ -315,14 +317,15 @@ async fn serve(
         rng: Arc::clone(&context.rng),
         sealer: secrets.sealer.clone(),
         cluster_status: live_status(context, (node, &objects), &hub),
-        backups: backups(config, context, &secrets, (node, engine))?,
+        backups: Arc::clone(&backups) as _,
         metrics: context.metrics.clone(),
         supervisor: context.supervisor.clone(),
         cpu_isolation: context.cpu_isolation.clone(),
         ca_sha256: fingerprint(&secrets.ca_pem)?,
         ca_pem: secrets.ca_pem.clone(),
-        keyring: Some(report_status(config, context, &secrets, (node, &hub))?),
+        keyring: Some(report_status(config, context, &secrets, (node, &hub), &storage)?),
         agent_values: config.gateway.agent_values.clone(),
+        outbound: context.outbound.clone(),
         public_names: secrets.public_names(),
         trusted_proxies: config.gateway.trusted_proxies.clone(),
         oidc: Some(identity_providers(config, context, &secrets.sealer)?),
@@ -332,12 +335,16 @@ async fn serve(
         limits: limits(config),
     });
     listen(context, &gateway, gateway_listener, &secrets)?;
+    let clusters = cluster_api(context, &hub, &signer);
     let regions = Regions::start(RegionsDeps {
         server: config.name.clone(),
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
-        nodes: start_nodes(config, context, &secrets, (&objects, &gateway), (&hub, &signer))?,
+        nodes: start_nodes(config, context, &secrets, (&objects, &gateway), Arc::clone(&clusters))?,
+        argocd: Some(crate::argocd::controller(config, &secrets, &gateway, clusters)),
+        webhooks: Some(webhook_dispatcher(context, gateway.clone())),
+        snapshots: Some(crate::snapshots::deps(&backups, &storage, &gateway, &context.metrics)),
         api_server: Arc::new(LocalApiServer(gateway.clone())),
         sealer: secrets.sealer,
         clock: Arc::clone(&context.clock),
@@ -346,8 +353,29 @@ async fn serve(
     });
     spawn_drills(config, context, (node, &objects), (hub, signer), &regions);
     install(context, &handlers, regions, gateway);
+    crate::metrics::start(config, node, &context.metrics, &context.clock, &context.supervisor).await?;
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
     wait_for_shutdown(config, context).await
+}
+
+fn tunnel_handlers(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    secrets: &Secrets,
+    (node, objects): (&Node, &Objects),
+) -> Result<Arc<TunnelHandlers>, ServerError> {
+    let regions = Arc::new(OnceLock::new());
+    Ok(Arc::new(TunnelHandlers {
+        etcd: instrumented_etcd(config, context, node, Arc::clone(&regions)),
+        tenants: node.tenants(),
+        objects: objects.clone(),
+        authority: agent_authority(config, secrets),
+        clock: Arc::clone(&context.clock),
+        regions,
+        gateway: OnceLock::new(),
+        join_handler: new_join_handler(config, context, (node, objects), secrets)?,
+        budgets: AgentBudgets::default(),
+    }))
 }
 
 /// Returns the server's tunnel credentials, and the signer of its assertions.
@@ -362,13 +390,22 @@ async fn wait_for_shutdown(config: &ServerConfig, context: &ProcessContext) -> R
     signals::wait_for_delayed_shutdown(&context.supervisor.shutdown_token(), &*context.clock, delay).await
 }
 
+fn cluster_api(context: &ProcessContext, hub: &Arc<Hub>, signer: &Arc<Signer>) -> Arc<TunnelClusterApi> {
+    Arc::new(TunnelClusterApi {
+        hub: Arc::clone(hub) as _,
+        signer: Arc::clone(signer),
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
+    })
+}
+
 /// Starts what the controllers of node pools need, and exports their metrics.
 fn start_nodes(
     config: &ServerConfig,
     context: &ProcessContext,
     secrets: &Secrets,
     (objects, gateway): (&Objects, &Gateway),
-    (hub, signer): (&Arc<Hub>, &Arc<Signer>),
+    clusters: Arc<TunnelClusterApi>,
 ) -> Result<Nodes, ServerError> {
     let deps = NodesDeps {
         issuer: Issuer {
@@ -377,19 +414,20 @@ fn start_nodes(
             ca_sha256: fingerprint(&secrets.ca_pem)?,
         },
         secrets: Arc::new(LocalApiServer(gateway.clone())),
-        clusters: Arc::new(TunnelClusterApi {
-            hub: Arc::clone(hub) as _,
-            signer: Arc::clone(signer),
-            clock: Arc::clone(&context.clock),
-            rng: Arc::clone(&context.rng),
-        }),
+        clusters,
         tofu: Arc::new(Tofu::new("tofu".into(), config.data_dir.join("tofu"), &context.metrics)),
         build: Arc::new(hanse_providers::build),
         supervisor: context.supervisor.clone(),
     };
     let nodes = Nodes::start(deps, objects.clone(), Arc::clone(&context.clock));
-    nodes.export_metrics(&context.metrics);
+    nodes.export_metrics(&context.metrics, Arc::clone(&context.clock));
     Ok(nodes)
+}
+
+fn webhook_dispatcher(context: &ProcessContext, gateway: Gateway) -> Dispatcher {
+    let unseal: Unseal = Box::new(move |stored| gateway.unseal(&WEBHOOKS, stored).map_err(|status| status.message));
+    let (guard, clock) = (context.outbound.clone(), Arc::clone(&context.clock));
+    Dispatcher::new(guard, unseal, clock, &context.metrics)
 }
 
 /// Starts this server's part in drills.
@@ -416,14 +454,7 @@ fn spawn_drills(
 
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
 fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
-    regions.deletion_metrics().register(&context.metrics);
-    regions.failover_metrics().register(&context.metrics, regions.cache());
-    hanse_regions::controllers::rollouts::export_metrics(&context.metrics, regions.cache());
-    hanse_regions::controllers::spaces::export_metrics(&context.metrics, regions.cache());
-    hanse_regions::controllers::apps::export_metrics(&context.metrics, regions.cache());
-    hanse_regions::controllers::sleep::export_metrics(&context.metrics, regions.cache());
-    hanse_regions::controllers::agent_upgrades::export_metrics(&context.metrics, regions.cache());
-    hanse_regions::upgrades::export_metrics(&context.metrics, regions.cache());
+    regions.export_metrics(&context.metrics);
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
 }
@@ -502,16 +533,25 @@ fn new_join_handler(
     })
 }
 
-/// Creates the backup and restore service.
-fn backups(
+/// Creates the backup and restore service, opens the storage, and starts scheduled backups.
+async fn start_backups(
     config: &ServerConfig,
     context: &ProcessContext,
     secrets: &Secrets,
     (node, engine): (&Node, SharedEngine),
-) -> Result<Arc<LiveBackups>, ServerError> {
+) -> Result<(Arc<LiveBackups>, ServerStorage), ServerError> {
     let inbox = RestoreStaging::in_data_dir(&config.data_dir, Arc::clone(&context.rng))?;
-    let backups = LiveBackups::new(node, engine, &context.clock, &secrets.keyring, inbox);
-    Ok(Arc::new(backups))
+    let backups = Arc::new(LiveBackups::new(node, engine, &context.clock, &secrets.keyring, inbox));
+    let deps = hanse_storage::StorageDeps {
+        sealer: secrets.sealer.clone(),
+        clock: Arc::clone(&context.clock),
+        rng: Arc::clone(&context.rng),
+        supervisor: context.supervisor.clone(),
+    };
+    let storage = storage::start(config, &context.outbound, deps).await?;
+    let scheduled = ScheduledBackups::new(config, &storage.storages, Arc::clone(&backups), node, &context.clock)?;
+    spawn_until_shutdown(context, "scheduled backups", scheduled.run(context.metrics.clone()));
+    Ok((backups, storage))
 }
 
 /// Creates the tenants' etcd service, which enforces their compute quotas, and registers the store's metrics.
@@ -528,13 +568,7 @@ fn instrumented_etcd(
     let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());
     metrics::register_callback(&context.metrics, "store", move || {
         let own = recovery::metric_families(&data_dir);
-        [
-            metrics_node.families(),
-            calls.metric_families(),
-            metrics::process_families(),
-            own,
-        ]
-        .concat()
+        [metrics_node.families(), calls.metric_families(), own].concat()
     });
     services
 }
@@ -607,7 +641,7 @@ fn start_hub(
     };
     let hub = Hub::start(hub_config, deps.clone(), Arc::clone(&handlers) as _);
     let hub = hub.map_err(tunnel_error)?;
-    crate::tunnel_metrics::export(&context.metrics, hub.clone());
+    crate::metrics::export_tunnel(&context.metrics, hub.clone());
     node_relay::start(&hub, &handlers, &context.metrics, &context.supervisor);
     let relay = PeerRelay {
         hub: hub.clone(),
@@ -641,10 +675,17 @@ fn listen(
 }
 
 /// Starts the tasks that sync the server list and the accepted keys from the registry.
-fn spawn_registry_sync(context: &ProcessContext, (node, objects): (&Node, &Objects), hub: &Arc<Hub>) {
+fn spawn_registry_sync(
+    config: &ServerConfig,
+    context: &ProcessContext,
+    (node, objects): (&Node, &Objects),
+    hub: &Arc<Hub>,
+) {
     let kind = TaskKind::BestEffort;
     let servers = RegistrySync::Servers(node.clone(), Arc::clone(hub));
-    for (name, sync) in [("servers", servers), ("agents", RegistrySync::Agents(Arc::clone(hub)))] {
+    let agents = RegistrySync::Agents(Arc::clone(hub));
+    let outbound = RegistrySync::Outbound(context.outbound.clone(), crate::outbound::configured_hosts(config));
+    for (name, sync) in [("servers", servers), ("agents", agents), ("addresses", outbound)] {
         let stop = context.supervisor.shutdown_token().phase(kind.phase());
         let task = sync.run(objects.clone(), Arc::clone(&context.clock), stop);
         context.supervisor.spawn(kind, format!("registry sync of {name}"), task);

@@ -437,10 +437,10 @@ impl Store for LocalStore {
         self.propose(&Access::tenant(tenant), op).await.map(|_| ())
     }
 
-    async fn restore(&self, tenant: &str, step: command::RestoreSpace) -> Result<i64, StoreError> {
+    async fn restore(&self, access: &Access, step: command::RestoreSpace) -> Result<i64, StoreError> {
         let op = Op::RestoreSpace(step);
         self.machine.check_level(&op)?;
-        match self.propose(&Access::tenant(tenant), op).await? {
+        match self.propose(access, op).await? {
             CommandResult::Revision(revision) => Ok(revision),
             _ => Err(unexpected_result()),
         }

@@ -150,8 +150,9 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns an error if the feature level is too low, the step is invalid or out of sequence, or the write fails.
-    async fn restore(&self, tenant: &str, step: pb::command::RestoreSpace) -> Result<i64, StoreError>;
+    /// Returns an error if the feature level is too low, the step is invalid, fenced or out of sequence, or the write
+    /// fails.
+    async fn restore(&self, access: &Access, step: pb::command::RestoreSpace) -> Result<i64, StoreError>;
     /// Permanently deletes a tenant's key space. The tenant ID is never reused.
     ///
     /// # Errors

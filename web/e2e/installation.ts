@@ -9,6 +9,8 @@ import type { FullConfig } from '@playwright/test';
 const BLOCK = process.env.HANSE_ADDRESS_BLOCK ?? '190';
 export const REGIONS = ['eu', 'us', 'ap'];
 export const BASE_URL = process.env.HANSE_URL ?? `https://127.${BLOCK}.0.1:8443`;
+/** The only private destination that the installation's webhooks may reach. */
+export const WEBHOOK_RECEIVER = new URL(`http://${new URL(BASE_URL).hostname}:9099/`);
 export const BINARY = process.env.HANSE_BIN ?? 'hanse';
 /** True unless HANSE_URL names an existing installation. Only a temporary one may have its regions killed. */
 export const IS_TEMPORARY = process.env.HANSE_URL === undefined;
@@ -39,7 +41,7 @@ function keepLogs(home: string, destination: string): void {
 /** Playwright's global setup: starts three regions, by default with demo data, and returns the teardown. */
 export default async function start(
   { projects }: FullConfig,
-  flags = ['--demo', '--exec-on-host'],
+  flags = ['--demo', '--exec-on-host', `--allow-outbound=${WEBHOOK_RECEIVER.host}`],
 ): Promise<(() => Promise<void>) | undefined> {
   if (!IS_TEMPORARY) return undefined;
   const directory = mkdtempSync(join(tmpdir(), 'hanse-web-'));

@@ -18,6 +18,7 @@ export const PAGES: Record<string, string> = {
   'tenant-sleeping': '/tenants/ml-research/vision-eval',
   'tenant-configuration': '/tenants/default/demo/configuration',
   'tenant-upgrade': '/tenants/ml-research/vision-eval/upgrade',
+  'tenant-snapshots': '/tenants/default/demo/snapshots',
   'tenant-placement': '/tenants/default/demo/placement',
   'tenant-move': '/tenants/default/demo?dialog=move',
   'tenant-sleep': '/tenants/default/demo/sleep',
@@ -45,6 +46,8 @@ export const PAGES: Record<string, string> = {
   'project-quotas': '/projects/ml-research/quotas',
   'project-allowed': '/projects/ml-research/allowed',
   'project-secrets': '/projects/ml-research/secrets',
+  'project-integrations': '/projects/ml-research/integrations',
+  'webhook-create': '/projects/ml-research/integrations?create=true',
   'project-settings': '/projects/ml-research/settings',
   templates: '/templates',
   'create-template': '/templates?create=true',
@@ -54,6 +57,8 @@ export const PAGES: Record<string, string> = {
   'template-tenants': '/templates/ml-workspace/tenants',
   'template-rollout': '/templates/ml-workspace/rollout',
   'template-settings': '/templates/ml-workspace/settings',
+  cost: '/cost',
+  prices: '/cost/prices',
 
   regions: '/regions',
   region: '/regions?region=eu',
@@ -106,6 +111,9 @@ export const PAGES: Record<string, string> = {
   'permission-checks': '/access/review?project=ml-research&user=chen',
   profile: '/profile',
   'profile-sessions': '/profile/sessions',
+
+  'api-reference': '/api-reference',
+  'api-kind': '/api-reference/hanse.dev/virtualclustersnapshots',
 };
 
 /** Returns the pages of a space and of an installed app. The demo data has neither, so their journey checks these. */

@@ -68,7 +68,7 @@ if (everyPage) {
       await page.screenshot({ path: imagePath(name) });
     });
   }
-  // This comes last, so that the other images show only the demo data.
+  // These come last, so that the other images show only the demo data.
   test('node-pools', async ({ page, api }) => {
     await startTraining(page, api);
     await expect(page.getByRole('region', { name: 'Pools' })).toContainText('4 of 4');
@@ -77,5 +77,11 @@ if (everyPage) {
     );
     await setTheme(page, 'light');
     await page.screenshot({ path: imagePath('node-pools') });
+  });
+  test('cost', async ({ page }) => {
+    await visit(page, '/cost?period=24h');
+    await expect(page.getByRole('list', { name: 'Legend' })).toContainText('Nodes');
+    await setTheme(page, 'light');
+    await page.screenshot({ path: imagePath('cost') });
   });
 }

@@ -40,6 +40,8 @@ pub(crate) enum Benchmark {
     NoisyNeighbour,
     /// Latency of a quiet user while another user floods the gateway
     NoisyUser,
+    /// Snapshot and restore of a tenant cluster, against etcdctl and etcdutl
+    Snapshot,
     /// kube-apiserver on `hanse store` under sustained load, while members are killed
     Soak,
     /// Cost of many idle agents and their return after a restart, or the latency of the tunnel
@@ -78,6 +80,7 @@ pub(crate) fn run_against(hanse: &Path, benchmark: Benchmark, args: &[String]) -
     programs::etcd()?;
     match benchmark {
         Benchmark::Store => drop(programs::etcd_benchmark()?),
+        Benchmark::Snapshot => drop((programs::etcdctl()?, programs::etcdutl()?)),
         Benchmark::Soak => drop(programs::informer()?),
         _ => {}
     }

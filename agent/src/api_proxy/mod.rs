@@ -26,6 +26,7 @@ use hanse_api::access::Principal;
 use hanse_api::{Reason, Status};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::error_chain;
+use hanse_runtime::traces::Span;
 use hanse_tunnel::assertion::{Expected, VerifiedAssertion, Verifier};
 use hanse_tunnel::{Body, RequestHead, Target, TunnelError, TunnelIo, UpgradeOutcome, empty_body, full_body, refuse};
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, RETRY_AFTER, UPGRADE};
@@ -87,7 +88,14 @@ impl ApiProxy {
     }
 
     /// Forwards a request that is not a protocol upgrade.
-    pub async fn request(&self, head: RequestHead, body: Body) -> Response<Body> {
+    pub async fn request(&self, mut head: RequestHead, body: Body) -> Response<Body> {
+        let span = Span::server("agent", &mut head.headers).with("hanse.audit_id", &head.request_id);
+        let response = self.forward_request(head, body).await;
+        span.finish(response.status().as_u16());
+        response
+    }
+
+    async fn forward_request(&self, head: RequestHead, body: Body) -> Response<Body> {
         let (caller, target, in_flight) = match self.admit(&head) {
             Ok(admitted) => admitted,
             Err(status) => return status_response(&status),
@@ -119,7 +127,17 @@ impl ApiProxy {
     }
 
     /// Forwards a protocol upgrade request.
-    pub async fn upgrade(&self, head: RequestHead) -> UpgradeOutcome {
+    pub async fn upgrade(&self, mut head: RequestHead) -> UpgradeOutcome {
+        let span = Span::server("agent", &mut head.headers).with("hanse.audit_id", &head.request_id);
+        let outcome = self.forward_upgrade(head).await;
+        span.finish(match &outcome {
+            UpgradeOutcome::Switched { response, .. } => response.status().as_u16(),
+            UpgradeOutcome::NotSwitched(response) => response.status().as_u16(),
+        });
+        outcome
+    }
+
+    async fn forward_upgrade(&self, head: RequestHead) -> UpgradeOutcome {
         let admitted = self.admit(&head).and_then(|(caller, target, in_flight)| {
             let protocol = upgrade_protocol(&head.headers).map_err(|error| bad_request(&error))?;
             let mut request = build_request(&head, &caller.claims.principal, &target)?;

@@ -1,11 +1,11 @@
 //! The front-proxy identity, with which a tenant's API server calls aggregated APIs.
 
 use super::SETUP_TIMEOUT;
-use super::address::{Host, Target};
 use super::stream::relay;
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::BoxError;
+use hanse_runtime::address::{Host, Target};
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::http_client::{Trust, tls_config};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError, load_certs, load_key};

@@ -4,15 +4,13 @@
 //! selector (KEP-1281) sends those connections as HTTP CONNECT requests to Unix sockets of that tenant, and the agent
 //! connects only to the tenant's own nodes and to the operator's allow-list.
 //!
-//! - `address`, `allow_list`, `route`: targets, rules and the routing decision. They are pure.
+//! - `route`: the routing decision, which is pure.
 //! - `download`: the same rules for the charts that users ask the agent to download.
 //! - `kubelet`: connections to simulated nodes.
 //! - `nodes`: connections to real nodes, and to their pods and Services.
 //! - `front_proxy`: the identity with which the API server calls aggregated APIs.
 //! - `stream`: reading, rejecting and relaying.
 
-mod address;
-mod allow_list;
 mod download;
 pub(crate) mod front_proxy;
 mod kubelet;
@@ -20,23 +18,23 @@ mod nodes;
 mod route;
 mod stream;
 
-pub use allow_list::{EgressConfig, Rule};
 pub(crate) use download::resolve_download;
+pub use hanse_runtime::address::Rule;
 pub(crate) use kubelet::SimulatedKubelet;
 pub(crate) use nodes::{ClusterRanges, NodeAccess, NodeRegistry, RealNode, UNSUPPORTED_HOST};
-pub use route::Policy;
+pub use route::{EgressConfig, Policy};
 
-use address::{Host, Target};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::BoxError;
+use hanse_runtime::address::{Host, Target, is_on_host};
 use hanse_runtime::clock::{SharedClock, timeout};
 use parking_lot::Mutex;
 use route::{Destination, Resolved, is_service_call};
 use serde_json::json;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -287,10 +285,8 @@ impl Egress {
     }
 }
 
-/// Determines whether `ip` belongs to this host, by binding to it. If that is inconclusive, it is assumed to.
 fn locate(ip: IpAddr) -> Resolved {
-    let bound = UdpSocket::bind((ip.to_canonical(), 0));
-    let on_host = !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable);
+    let on_host = is_on_host(ip);
     Resolved { ip, on_host }
 }
 

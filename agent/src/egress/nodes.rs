@@ -4,10 +4,10 @@
 //! connection, and the agent's host never does.
 
 use super::ESTABLISHED;
-use super::address::{Host, Scope, Target};
 use super::stream::{reject, relay};
 use crate::node_relay::dial_from_node;
 use hanse_runtime::BoxError;
+use hanse_runtime::address::{Host, Scope, Target};
 use hanse_runtime::clock::Clock;
 use hanse_tunnel::Uplink;
 use ipnet::IpNet;

@@ -1,10 +1,19 @@
 //! The routing decision: a pure function from the requested target to a destination or a denial.
 
-use super::address::{Host, Scope, Target};
-use super::allow_list::{Hosts, Rule};
+use hanse_runtime::address::{Host, Hosts, Rule, Scope, Target};
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
+
+/// Destinations outside a tenant that its API server may connect to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct EgressConfig {
+    /// Servers of webhooks and aggregated APIs. The list applies to all tenants of the agent.
+    #[serde(default)]
+    pub allow: Vec<Rule>,
+}
 
 /// The part of the routing decision that is the same for all tenants of a host.
 #[derive(Clone, Debug)]

@@ -12,6 +12,7 @@ mod command;
 mod download;
 mod error;
 mod kubeconfig;
+mod metrics;
 #[cfg(test)]
 mod tests;
 
@@ -24,6 +25,8 @@ use crate::tools::ToolSearch;
 use command::Invocation;
 use hanse_api::name::{check_label, label_value_errors, qualified_name_errors};
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::metrics::{GaugeGuard, MetricFamily};
+use metrics::HelmMetrics;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -190,6 +193,7 @@ pub struct Helm {
     work_dir: PathBuf,
     clock: SharedClock,
     permits: Semaphore,
+    metrics: HelmMetrics,
 }
 
 impl fmt::Debug for Helm {
@@ -213,7 +217,13 @@ impl Helm {
             work_dir,
             clock,
             permits: Semaphore::new(MAX_CONCURRENT_RUNS),
+            metrics: HelmMetrics::default(),
         }
+    }
+
+    /// Returns the metrics of the runs.
+    pub fn metric_families(&self) -> Vec<MetricFamily> {
+        self.metrics.families()
     }
 
     /// Makes a chart available on disk.
@@ -427,9 +437,16 @@ impl Helm {
     }
 
     async fn run(&self, invocation: &Invocation) -> Result<String, HelmError> {
+        let _pending = GaugeGuard::new(&self.metrics.pending);
         let _permit = self.permits.acquire().await.map_err(io::Error::other)?;
         let dir = self.temporary_dir()?;
-        Box::pin(invocation.run(&self.program, dir.path(), &*self.clock)).await
+        let started = self.clock.mono();
+        let result = Box::pin(invocation.run(&self.program, dir.path(), &*self.clock)).await;
+        // Every installation begins by asking for a release that does not exist.
+        let has_failed = result.as_ref().is_err_and(|error| !error.is_not_found());
+        self.metrics
+            .record(has_failed, self.clock.mono().saturating_sub(started));
+        result
     }
 
     fn temporary_dir(&self) -> io::Result<TempDir> {

@@ -35,7 +35,15 @@ impl StoreService {
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|source| AgentError::Bind { address, source })?;
         let (uplink, clock) = (host.uplink.clone(), host.clock.clone());
-        Self::start(listener, SocketAddr::new(ip, PORT), ca, uplink, clock, &host.supervisor)
+        Self::start(
+            listener,
+            SocketAddr::new(ip, PORT),
+            ca,
+            uplink,
+            clock,
+            &host.supervisor,
+            host.store_metrics.clone(),
+        )
     }
 }
 

@@ -8,12 +8,14 @@ mod handshakes;
 mod in_cluster;
 
 use crate::error::AgentError;
+use crate::metrics::StoreServiceMetrics;
 use crate::store_socket::Forwarder;
 use handshakes::{HandshakePermit, Handshakes};
 use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::metrics::GaugeGuard;
 use hanse_runtime::pki::{Ca, LeafSpec, cert_spec, load_certs, load_key};
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::Uplink;
@@ -61,6 +63,7 @@ struct Shared {
     uplink: Arc<dyn Uplink>,
     clock: SharedClock,
     supervisor: Supervisor,
+    metrics: StoreServiceMetrics,
     stop: CancellationToken,
 }
 
@@ -85,6 +88,7 @@ impl StoreService {
         uplink: Arc<dyn Uplink>,
         clock: SharedClock,
         supervisor: &Supervisor,
+        metrics: StoreServiceMetrics,
     ) -> Result<Self, AgentError> {
         let tls = acceptor(&ca, advertised, clock.wall()).map_err(|error| AgentError::Tls {
             owner: OWNER.to_owned(),
@@ -100,6 +104,7 @@ impl StoreService {
             uplink,
             clock,
             supervisor: supervisor.clone(),
+            metrics,
             stop: stop.clone(),
         });
         shared.spawn("store Service", accept(listener, shared.clone()));
@@ -240,7 +245,10 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         match listener.accept().await {
             Ok((stream, peer)) => match handshakes.try_start(peer.ip()) {
                 Some(permit) => shared.spawn("store connection", serve(shared.clone(), stream, peer, permit)),
-                None => tracing::debug!(%peer, "rejected a store connection: too many handshakes are in progress"),
+                None => {
+                    shared.metrics.over_limit.inc();
+                    tracing::debug!(%peer, "rejected a store connection: too many handshakes are in progress");
+                }
             },
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a store connection");
@@ -255,6 +263,7 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
     let (stream, forwarder, revoked) = match Box::pin(shared.authenticate(stream)).await {
         Ok((stream, grant)) => (stream, grant.forwarder.clone(), grant.revoked.clone()),
         Err(error) => {
+            shared.metrics.unauthenticated.inc();
             // Any pod can cause this, so a higher level would let it flood the log.
             tracing::debug!(%peer, %error, "rejected a store connection");
             return;
@@ -262,11 +271,14 @@ async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr, permit:
     };
     drop(permit);
     if let Some(connection) = forwarder.admit() {
+        let _open = GaugeGuard::new(&shared.metrics.connections);
         tokio::select! {
             biased;
             () = revoked.cancelled() => {}
             () = connection.serve(stream, Some(KEEP_ALIVE)) => {}
         }
+    } else {
+        shared.metrics.over_limit.inc();
     }
 }
 

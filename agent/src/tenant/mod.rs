@@ -20,6 +20,7 @@ use crate::api_proxy::Targets;
 use crate::egress;
 use crate::helm::Helm;
 use crate::isolation::Isolation;
+use crate::metrics::StoreServiceMetrics;
 use crate::ports::PortAllocator;
 use crate::self_upgrade::SelfUpgrade;
 use hanse_api::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
@@ -54,6 +55,8 @@ pub struct Host {
     pub uplink: Arc<dyn Uplink>,
     /// API servers that the proxy can forward to.
     pub targets: Arc<Targets>,
+    /// Metrics of the store Service.
+    pub store_metrics: StoreServiceMetrics,
     /// Latest status of each tenant.
     pub status_cache: StatusCache,
     /// Lifetime of the certificates of tenant control planes.

@@ -104,6 +104,16 @@ struct PutRequest {
 pub(super) struct KeySpace<'a>(pub(super) &'a StoreGrant);
 
 impl KeySpace<'_> {
+    /// Returns true if `key` exists.
+    pub(super) async fn contains(&self, key: &str) -> Result<bool, AgentError> {
+        let range = KeyRange {
+            key: key.into(),
+            ..KeyRange::default()
+        };
+        let response: RangeResponse = self.call("Range", range).await?;
+        Ok(!response.kvs.is_empty())
+    }
+
     /// Deletes `key` if it exists.
     pub(super) async fn delete(&self, key: &str) -> Result<(), AgentError> {
         let range = KeyRange {

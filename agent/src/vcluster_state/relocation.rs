@@ -11,6 +11,7 @@
 use super::key_space::KeySpace;
 use crate::error::AgentError;
 use crate::store_service::StoreGrant;
+use hanse_api::resources::restore::RESTORED_KEY;
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 
 /// Prefix of an object that kube-apiserver stores as protobuf.
@@ -49,7 +50,16 @@ pub async fn prepare_install(grant: &StoreGrant) -> Result<(), AgentError> {
         keys.edit_all("/registry/services/specs", release_cluster_ip),
         prepare_wake(grant),
     )?;
-    Ok(())
+    keys.delete(RESTORED_KEY).await
+}
+
+/// Returns true if the state was restored from a snapshot after the last [`prepare_install`].
+///
+/// # Errors
+///
+/// Returns an error if the store is unavailable or rejects the epoch of `grant`.
+pub async fn is_restored(grant: &StoreGrant) -> Result<bool, AgentError> {
+    KeySpace(grant).contains(RESTORED_KEY).await
 }
 
 /// Makes the pods without a controller pending, so that they start again. The control plane must not be running, and

@@ -8,6 +8,7 @@ use hanse_api::Timestamp;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
+use hanse_runtime::metrics::{Registry, encode};
 use hanse_runtime::pki::{Ca, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body};
@@ -40,10 +41,15 @@ fn new_ca() -> KeyPair {
 }
 
 async fn start(ca: &KeyPair) -> StoreService {
+    start_with_metrics(ca, &Registry::new()).await
+}
+
+async fn start_with_metrics(ca: &KeyPair, registry: &Registry) -> StoreService {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, ca) = (listener.local_addr().unwrap(), Ca::load(&ca.cert, &ca.key).unwrap());
     let (uplink, clock) = (Arc::new(EchoCaller), SystemClock::shared());
-    StoreService::start(listener, address, ca, uplink, clock, &Supervisor::default()).unwrap()
+    let metrics = hanse_agent::metrics::StoreServiceMetrics::new(registry);
+    StoreService::start(listener, address, ca, uplink, clock, &Supervisor::default(), metrics).unwrap()
 }
 
 /// Connects to the Service of `grant`, with any client certificate.
@@ -98,4 +104,18 @@ async fn certificate_outlives_the_agent() {
     let client = start(&ca).await.grant("t1", 1).issue(now()).unwrap();
     let restarted = start(&ca).await;
     assert_eq!(caller(&restarted.grant("t1", 1), Some(&client)).await.unwrap(), "t1@1");
+}
+
+#[tokio::test]
+async fn open_and_rejected_connections_are_counted() {
+    let registry = Registry::new();
+    let service = start_with_metrics(&new_ca(), &registry).await;
+    let grant = service.grant("t1", 1);
+    caller(&grant, None).await.unwrap_err();
+    let mut connection = connect(&grant, grant.issue(now()).ok().as_ref()).await.unwrap();
+    call(&mut connection).await.unwrap();
+    let text = encode(&registry.gather());
+    for series in ["service_connections 1\n", "{reason=\"unauthenticated\"} 1\n"] {
+        assert!(text.contains(series), "{text}");
+    }
 }

@@ -103,6 +103,7 @@ impl Fixture {
             egress: hanse_agent::egress::EgressConfig::default(),
             kubernetes: None,
             helm: None,
+            metrics: None,
             simulation: SimulationConfig::default(),
             isolation: self.isolation.clone(),
             log_format: Format::Text,

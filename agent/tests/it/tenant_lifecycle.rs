@@ -99,6 +99,7 @@ impl Fixture {
             egress: EgressConfig::default(),
             kubernetes: None,
             helm: None,
+            metrics: None,
             simulation: SimulationConfig { exec_on_host: true },
             isolation: hanse_agent::IsolationConfig::default(),
             log_format: Format::Text,

@@ -162,7 +162,7 @@ fn allowed_globally(principal: &Principal, verb: &str, target: &Target<'_>, role
             namespace: None,
             ..
         } if matches!(verb, "get" | "list") && PUBLIC_RESOURCES.contains(&(group, resource)) => {
-            Some("every user may read features, announcements and GPU capacities")
+            Some("every user may read features, announcements, and reports on their own projects")
         }
         Target::Resource {
             group: HANSE_GROUP,
@@ -253,6 +253,7 @@ pub(super) const SELF_RESOURCES: &[(&str, &str)] = &[
 pub(super) const PUBLIC_RESOURCES: &[(&str, &str)] = &[
     ("management.loft.sh", "announcements"),
     ("management.loft.sh", "features"),
+    ("hanse.dev", "costreports"),
     ("hanse.dev", "gpucapacities"),
 ];
 

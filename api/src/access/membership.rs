@@ -106,6 +106,7 @@ impl ProjectRole {
             vec![
                 PolicyRule::new(READ_VERBS, &[""], &["namespaces", "events"]),
                 loft(READ_VERBS, &["nodeclaims", "nodeenvironments"]),
+                PolicyRule::new(&["list"], &[HANSE_GROUP], &["usagerecords"]),
                 loft(&["get"], &["nodeclaims/log", "nodeenvironments/log"]),
                 PolicyRule::new(READ_VERBS, &[HANSE_GROUP], &["nodepoolsets"]),
             ]
@@ -121,6 +122,7 @@ impl ProjectRole {
                     loft(&["create", "get", "list", "watch", "use"], &["projectsecrets"]),
                     // Admission limits these to the tenant clusters that the member may update.
                     loft(&["create", "delete"], &["nodeclaims"]),
+                    PolicyRule::new(&["create"], &[HANSE_GROUP], &["virtualclustersnapshots"]),
                 ];
                 rules.extend(readable());
                 if template_optional {

@@ -196,6 +196,11 @@ impl ObjectAccess {
         })
     }
 
+    /// Returns true if the owner, and every user whom no rule names, is cluster-admin in the tenant cluster.
+    pub fn defaults_to_cluster_admin(&self) -> bool {
+        ["", CLUSTER_ADMIN].contains(&self.default_role.as_str())
+    }
+
     /// Returns the users and teams in an `access` list.
     pub fn listed_subjects(access: Option<&Value>) -> (Vec<String>, Vec<String>) {
         let entries: Vec<AccessEntry> = parse_list(access);

@@ -5,14 +5,14 @@
 use super::subject::Subject;
 use crate::kinds::{
     ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_VIRTUAL_CLUSTERS,
-    IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS,
+    IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, SNAPSHOTS,
     SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use serde_json::Value;
 
 /// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
 /// others are being removed.
-pub const REFERRING_KINDS: [KindName; 20] = [
+pub const REFERRING_KINDS: [KindName; 21] = [
     PASSWORDS,
     IDENTITIES,
     ACCESS_KEYS,
@@ -25,6 +25,7 @@ pub const REFERRING_KINDS: [KindName; 20] = [
     VIRTUAL_CLUSTER_TEMPLATES,
     VIRTUAL_CLUSTER_INSTANCES,
     DELETED_VIRTUAL_CLUSTERS,
+    SNAPSHOTS,
     PROJECT_SECRETS,
     SHARED_SECRETS,
     CLUSTER_ROLE_TEMPLATES,
@@ -127,6 +128,7 @@ fn remove_owner(kind: &KindName, spec: &mut Value, field: &str, name: &str) -> b
         VIRTUAL_CLUSTER_INSTANCES,
         DELETED_VIRTUAL_CLUSTERS,
         PROJECT_SECRETS,
+        SNAPSHOTS,
     ]
     .contains(kind);
     if let Some(spec) = spec.as_object_mut().filter(|_| is_last && !is_in_project) {

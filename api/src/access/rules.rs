@@ -103,6 +103,7 @@ mod tests {
                         "regions",
                         "features",
                         "announcements",
+                        "costreports",
                         "gpucapacities",
                         "placementpolicies",
                         "apps",

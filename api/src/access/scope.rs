@@ -285,6 +285,8 @@ impl Scope {
                 let is_for_connect = verb == "get" && matches!(subresource, None | Some("clusters"));
                 self.includes_project(name) || (is_for_connect && includes_tenant)
             }
+            // The handler checks the scope for each project.
+            (crate::kinds::HANSE_GROUP, "costreports", _) => verb == "get" && !self.projects.is_empty(),
             (LOFT_GROUP, "apps", _) => matches!(verb, "get" | "list") && !self.projects.is_empty(),
             (LOFT_GROUP, "clusters", Some(name)) => {
                 verb == "get" && subresource.is_none() && self.includes_cluster(name)

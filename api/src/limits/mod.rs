@@ -173,6 +173,14 @@ pub const DELETED_TENANTS: Limit = project("deleted-tenants", 100).within(0, 100
 pub const DELETED_TENANTS_PER_OWNER: Limit = project("deleted-tenants-per-owner", 10)
     .within(0, 1000)
     .always_limited();
+/// Snapshots of one tenant cluster that users have requested and that have not failed.
+pub const MANUAL_SNAPSHOTS: Limit = project("manual-snapshots-per-tenant", 20);
+/// Total size of a project's snapshots in the installation's storage.
+pub const SNAPSHOT_STORAGE_BYTES: Limit = project("snapshot-storage-bytes", 20 << 30);
+/// Seconds for which snapshots outlive their tenant cluster. They are kept for at least [`UNDELETE_SECONDS`].
+pub const ORPHANED_SNAPSHOT_SECONDS: Limit = project("orphaned-snapshot-seconds", 7 * 24 * 3600)
+    .within(0, 365 * 24 * 3600)
+    .always_limited();
 /// Tenant clusters that are awake on one connected cluster. The maximum is what one agent's report can hold.
 pub const CLUSTER_TENANTS: Limit = Limit::new(LimitScope::Cluster, "tenants", 250)
     .within(0, 2000)
@@ -193,6 +201,9 @@ pub fn all() -> impl Iterator<Item = Limit> {
         UNDELETE_SECONDS,
         DELETED_TENANTS,
         DELETED_TENANTS_PER_OWNER,
+        MANUAL_SNAPSHOTS,
+        SNAPSHOT_STORAGE_BYTES,
+        ORPHANED_SNAPSHOT_SECONDS,
     ];
     quotas.chain(settings).chain(others).chain(SERVICE_ACCOUNT_LIMITS)
 }

@@ -3,7 +3,7 @@
 
 use super::{Limit, LimitValues, MIB, UNLIMITED, identity, project};
 use crate::kinds::{
-    ACCESS_KEYS, AGENT_KEYS, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, SHARED_SECRETS, SIGN_OUTS,
+    ACCESS_KEYS, AGENT_KEYS, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, SHARED_SECRETS, SIGN_OUTS, SNAPSHOTS,
     SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use crate::meta::Object;
@@ -60,6 +60,11 @@ const PROJECT_KUBERNETES_OBJECTS: Quota = Quota {
     count: project("kubernetes-objects", 1000),
     bytes: project("kubernetes-object-bytes", 32 * MIB),
 };
+/// Snapshots of a project. The bytes are those of the objects, not of the files.
+pub const PROJECT_SNAPSHOTS: Quota = Quota {
+    count: project("snapshots", 2000),
+    bytes: project("snapshot-object-bytes", 64 * MIB),
+};
 
 pub(super) const ALL: &[Quota] = &[
     ACCESS_KEY_QUOTA,
@@ -72,6 +77,7 @@ pub(super) const ALL: &[Quota] = &[
     PROJECT_TENANTS,
     PROJECT_SECRET_QUOTA,
     PROJECT_KUBERNETES_OBJECTS,
+    PROJECT_SNAPSHOTS,
 ];
 
 /// A number of objects and their total size.
@@ -131,6 +137,7 @@ impl Quota {
         match *kind {
             SPACE_INSTANCES | VIRTUAL_CLUSTER_INSTANCES => PROJECT_TENANTS,
             PROJECT_SECRETS => PROJECT_SECRET_QUOTA,
+            SNAPSHOTS => PROJECT_SNAPSHOTS,
             _ => PROJECT_KUBERNETES_OBJECTS,
         }
     }

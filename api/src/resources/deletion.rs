@@ -14,6 +14,8 @@ use std::time::Duration;
 pub const ANNOTATION_DELETE_AFTER: &str = "sleepmode.loft.sh/delete-after";
 /// Tenant cluster annotation: its owner before the first change of ownership. Only the server writes it.
 pub const ANNOTATION_FIRST_OWNER: &str = "deletion.hanse.dev/first-owner";
+/// Condition: the tenant cluster will be deleted unless it is used. Present only after a warning.
+pub const AUTO_DELETION_SCHEDULED: &str = "AutoDeletionScheduled";
 /// Maximum value of [`ANNOTATION_DELETE_AFTER`]: ten years.
 const MAX_DELETE_AFTER_SECONDS: u64 = 10 * 365 * 24 * 3600;
 

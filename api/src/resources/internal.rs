@@ -29,6 +29,27 @@ pub struct TenantStoreSpec {
     /// True if the tenant is being deleted without waiting for its host to stop it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force_deletion: bool,
+    /// The key space that holds a snapshot while it is being restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub staging: Option<StagingSpace>,
+}
+
+/// A temporary key space from which a restore fills that of the tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StagingSpace {
+    /// ID of the key space.
+    pub id: String,
+    /// True while it has the tenant's data, and the tenant's own key space may be incomplete.
+    pub committed: bool,
+}
+
+impl TenantStoreSpec {
+    /// Returns the ID of the staging key space, if a restore is copying the tenant's data from it.
+    pub fn committed_staging(&self) -> Option<&str> {
+        let staging = self.staging.as_ref().filter(|staging| staging.committed)?;
+        Some(&staging.id)
+    }
 }
 
 /// Desired state for the agent of the connected cluster with the same name.

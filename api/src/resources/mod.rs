@@ -3,6 +3,7 @@
 pub mod access_key;
 pub mod app;
 pub mod app_instance;
+pub mod argocd;
 pub mod cluster;
 pub mod cluster_access;
 pub mod deletion;
@@ -28,15 +29,19 @@ pub mod node_validation;
 pub mod oidc;
 pub mod placement_policy;
 pub mod placement_status;
+pub mod price_list;
 pub mod project;
 pub mod region;
+pub mod restore;
 pub mod rollout;
 pub mod secret;
 pub mod server;
 pub mod sleep_status;
+pub mod snapshot;
 pub mod template;
 pub mod user;
 pub mod virtual_cluster_instance;
+pub mod webhook;
 
 pub use access_key::{
     AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, KeyBinding, KeyCreator, KeyReference,
@@ -76,6 +81,7 @@ pub use project::{Project, ProjectSpec, ProjectStatus};
 pub use region::{RaftGroupName, Region, RegionSpec, RegionStatus};
 pub use secret::{ProjectSecret, SecretSpec, SharedSecret};
 pub use server::{MemberRole, RoundTrip, Server, ServerSpec, ServerStatus};
+pub use snapshot::Snapshot;
 pub use template::{AppliedTemplate, Parameter, TemplateRef, TemplateSpec, TemplateStatus, VirtualClusterTemplate};
 pub use user::{
     ClusterRoleTemplate, ClusterRoleTemplateSpec, EntityInfo, RoleName, Team, TeamSpec, User, UserSpec, UserStatus,

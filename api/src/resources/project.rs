@@ -131,6 +131,9 @@ pub struct ProjectSpec {
 #[serde(rename_all = "camelCase", default)]
 #[schemars(transform = extend_status_schema)]
 pub struct ProjectStatus {
+    /// Set while `spec.argoCD` is enabled. The condition `ArgoCDSynced` reports the state of the integration.
+    #[serde(rename = "argoCD", skip_serializing_if = "Option::is_none")]
+    pub argo_cd: Option<super::argocd::ArgoCdStatus>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
@@ -263,6 +266,7 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
 
 /// Adds the vCluster Platform fields that are stored as they are to the schema.
 fn extend_spec_schema(schema: &mut Schema) {
+    super::argocd::add_to_schema(schema);
     add_preserved_fields(
         schema,
         &[
@@ -288,7 +292,6 @@ fn extend_spec_schema(schema: &mut Schema) {
                 "Labels and annotations of the project's namespace.",
             ),
             ("namespacePattern", "Pattern for the names of host namespaces."),
-            ("argoCD", "Integration with Argo CD."),
             ("vault", "Integration with Vault."),
         ],
     );

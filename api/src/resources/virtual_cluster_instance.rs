@@ -157,8 +157,14 @@ pub struct VciStatus {
     /// Current host, and the latest failovers and moves.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub placement: PlacementStatus,
+    /// The latest restore from a snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Box<super::restore::RestoreStatus>>,
     /// Sleep state and last activity.
     pub sleep: SleepStatus,
+    /// State of the schedule in `snapshots.auto`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<Box<super::snapshot::SnapshotScheduleStatus>>,
     /// Automatic deletion, and earlier deletions.
     #[serde(skip_serializing_if = "DeletionStatus::is_empty")]
     pub deletion: DeletionStatus,
@@ -185,6 +191,11 @@ impl VciStatus {
                 .helm
                 .as_ref()
                 .is_some_and(|helm| helm.backing_store == BackingStore::Cluster)
+    }
+
+    /// Returns true if the control plane must not run, because its data is being restored.
+    pub fn is_held_by_restore(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| restore.holds_tenant())
     }
 
     /// Returns true if the control plane should not run, because the tenant cluster was put to sleep.

@@ -13,7 +13,7 @@ mod activity;
 pub mod annotations;
 mod history;
 mod report;
-mod schedule;
+pub(crate) mod schedule;
 mod settings;
 mod state;
 #[cfg(test)]

@@ -17,14 +17,14 @@ const SEARCHED_YEARS: i16 = 8;
 const VALIDATION_START: Timestamp = from_unix_seconds(1_767_225_600);
 
 /// A cron expression with its time zone.
-pub(super) struct Schedule<'a> {
-    pub(super) expression: &'a str,
-    pub(super) zone: &'a TimeZone,
+pub(crate) struct Schedule<'a> {
+    pub(crate) expression: &'a str,
+    pub(crate) zone: &'a TimeZone,
 }
 
 impl Schedule<'_> {
     /// Returns the first time after `time`, or the reason why there is none.
-    pub(super) fn next_after(&self, time: Timestamp) -> Result<Timestamp, String> {
+    pub(crate) fn next_after(&self, time: Timestamp) -> Result<Timestamp, String> {
         let (cron, start) = self.parse(time)?;
         let next = cron.find_next_occurrence(&start, false);
         let next = next.map_err(|_| "the schedule never fires".to_owned())?;
@@ -32,7 +32,7 @@ impl Schedule<'_> {
     }
 
     /// Returns the last time up to and including `time`.
-    pub(super) fn last_until(&self, time: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn last_until(&self, time: Timestamp) -> Option<Timestamp> {
         let (cron, start) = self.parse(time).ok()?;
         let last = cron.find_previous_occurrence(&start, true).ok()?;
         Some(from_unix_seconds(last.timestamp().as_second()))
@@ -67,12 +67,12 @@ pub fn last_occurrence(expression: &str, time: Timestamp) -> Option<Timestamp> {
 }
 
 /// Returns an error unless `expression` is a cron expression that fires in `zone`.
-pub(super) fn validate(expression: &str, zone: &TimeZone) -> Result<(), String> {
+pub(crate) fn validate(expression: &str, zone: &TimeZone) -> Result<(), String> {
     Schedule { expression, zone }.next_after(VALIDATION_START).map(drop)
 }
 
 /// Parses an IANA name, or `NAME#SECONDS` with the offset from UTC, which the `vcluster` CLI sends. The default is UTC.
-pub(super) fn parse_zone(text: Option<&str>) -> Result<TimeZone, String> {
+pub(crate) fn parse_zone(text: Option<&str>) -> Result<TimeZone, String> {
     let named = |name: &str| TimeZone::get(name).ok().filter(|zone| !zone.is_unknown());
     let zone = match text.map(|text| (text, text.split_once('#'))) {
         None | Some(("" | "UTC", _)) => Some(TimeZone::UTC),

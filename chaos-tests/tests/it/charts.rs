@@ -54,6 +54,12 @@ fn values_add_and_remove_what_they_describe() {
         (SERVER, "agent.rbac.clusterAccess=true", "ClusterRole", false),
         (SERVER, "podDisruptionBudget.enabled=false", "maxUnavailable: 1", true),
         (SERVER, "affinity.nodeAffinity.a=b", "podAntiAffinity", true),
+        (
+            SERVER,
+            "storage.url=s3://b,storage.existingSecret=s",
+            "credentials_file",
+            false,
+        ),
         (SERVER, "maintenance=true", "livenessProbe", true),
         (SERVER, "addresses={a,b,c}", "replicas: 3", false),
         (SERVER, "externalURL=https://example.com:9443", "port: 9443", false),
@@ -85,12 +91,44 @@ fn invalid_values_are_rejected_by_name() {
         (SERVER, "region=EU", "region"),
         (SERVER, "addresses={a,a}", "addresses"),
         (SERVER, "addresses={a:8443}", "addresses"),
+        (SERVER, "storage.existingSecret=s", "storage.url"),
         (SERVER, "replicas=3", "replicas"),
         (SERVER, "config.raft.initial_cluster_state=new", "initial_cluster_state"),
+        (AGENT, "metrics.podMonitor.enabled=true", "metrics.enabled"),
         (AGENT, "url=", "url"),
         (AGENT, "image.repository=", "repository"),
     ] {
         let error = helm(&format!("template {chart} --set {value}")).unwrap_err();
         assert!(error.contains(name), "{value}: {error}");
     }
+}
+
+#[test]
+fn monitoring_objects_come_from_the_shipped_files() {
+    let scraped = "--set metrics.enabled=true,metrics.podMonitor.enabled=true";
+    for (chart, jobs) in [(SERVER, &["server", "agent"][..]), (AGENT, &["agent"])] {
+        let manifests = helm(&format!("template {chart} {scraped}")).unwrap();
+        for text in [
+            "kind: PodMonitor",
+            "/etc/hanse/metrics/token",
+            "secretName: \"hanse-metrics\"",
+        ] {
+            assert_eq!(manifests.matches(text).count(), jobs.len(), "{text}");
+        }
+        assert!(
+            jobs.iter()
+                .all(|job| manifests.contains(&format!("replacement: hanse-{job}")))
+        );
+    }
+    let values = "metrics.dashboards.enabled=true,metrics.prometheusRule.enabled=true,\
+                  metrics.prometheusRule.runbookURL=https://wiki,metrics.prometheusRule.disabled";
+    let manifests = helm(&format!("template {SERVER} --set {values}={{HanseGPUsIdle}}")).unwrap();
+    let shipped = crate::monitoring::read("deploy/monitoring/alerts.yaml");
+    assert_eq!(
+        manifests.matches("https://wiki#hanse").count(),
+        shipped.matches("- alert:").count() - 1
+    );
+    assert!(manifests.contains("\"uid\": \"hanse-overview\"") && !manifests.contains("HanseGPUsIdle"));
+    let error = helm(&format!("template {SERVER} --set {values}={{Typo}}")).unwrap_err();
+    assert!(error.contains("unknown alerts: Typo"), "{error}");
 }

@@ -6,6 +6,7 @@ mod cluster_loss;
 mod connect;
 mod external;
 mod helm_tenants;
+mod restore;
 mod spaces;
 mod templates;
 

@@ -271,7 +271,7 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
 }
 
 /// Percent-encodes `text` for a query string. Only the unreserved characters of RFC 3986 are left as they are.
-fn percent_encode(text: &str) -> String {
+pub(crate) fn percent_encode(text: &str) -> String {
     const ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, ESCAPES).to_string()
 }

@@ -102,6 +102,8 @@ fn run_process(args: &ProcessArgs) -> Result<()> {
     let _pid_guard = args.pid_file.as_deref().map(register_process).transpose()?;
     telemetry::init(config.log_format);
     agent_runtime()?.block_on(async {
+        hanse_runtime::traces::init("hanse-agent", &config.cluster, SystemClock::shared())
+            .map_err(|e| Error::usage(error_chain(&e)))?;
         let supervisor = Supervisor::default();
         let deps = Deps {
             clock: SystemClock::shared(),
@@ -117,6 +119,7 @@ fn run_process(args: &ProcessArgs) -> Result<()> {
             tracing::error!(%error, "agent is stopping after an error");
         }
         supervisor.shut_down(SHUTDOWN_PHASE_TIMEOUT).await;
+        hanse_runtime::traces::shut_down().await;
         outcome?;
         supervisor.failure().map_or(Ok(()), |reason| Err(Error::failed(reason)))
     })

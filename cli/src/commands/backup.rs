@@ -62,10 +62,7 @@ pub(crate) struct PassphraseArgs {
 
 /// Runs `hanse backup`.
 pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
-    if args.file.exists() {
-        return Err(exists_error(&args.file));
-    }
-    check_parent_dir(&args.file)?;
+    check_new_file(&args.file)?;
     let tenants = tenant_names(app, args).await?;
     let passphrase = if args.encrypt || args.passphrase.passphrase_file.is_some() {
         Some(read_passphrase(&args.passphrase, true)?)
@@ -96,8 +93,11 @@ fn exists_error(path: &Path) -> Error {
         .with_hint("choose another file name, or move the existing file")
 }
 
-/// Checks that the file's directory exists, before contacting the server or prompting the user.
-fn check_parent_dir(file: &Path) -> Result<()> {
+/// Checks that the file is new and its directory exists, before contacting the server or prompting the user.
+pub(super) fn check_new_file(file: &Path) -> Result<()> {
+    if file.exists() {
+        return Err(exists_error(file));
+    }
     let directory = match file.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => return Ok(()),
@@ -190,19 +190,19 @@ pub(super) fn format_mib(bytes: u64) -> String {
 }
 
 /// Temporary file that gets its final name only when it is complete. It is removed on drop otherwise.
-struct PartialFile {
+pub(super) struct PartialFile {
     path: PathBuf,
     persisted: bool,
 }
 
 /// Writer for a plain or encrypted backup.
-enum BackupWriter {
+pub(super) enum BackupWriter {
     Plain(BufWriter<File>),
     Encrypted(Box<EncryptingWriter<BufWriter<File>>>),
 }
 
 impl PartialFile {
-    fn create(file: &Path) -> Result<Self> {
+    pub(super) fn create(file: &Path) -> Result<Self> {
         let mut name = file.file_name().unwrap_or_default().to_os_string();
         name.push(format!(".{}.part", std::process::id()));
         Ok(Self {
@@ -211,7 +211,7 @@ impl PartialFile {
         })
     }
 
-    fn sink(&mut self, passphrase: Option<&Passphrase>) -> Result<BackupWriter> {
+    pub(super) fn sink(&mut self, passphrase: Option<&Passphrase>) -> Result<BackupWriter> {
         let file = OpenOptions::new()
             .create_new(true)
             .write(true)
@@ -227,13 +227,13 @@ impl PartialFile {
         }
     }
 
-    fn sync(&self) -> Result<()> {
+    pub(super) fn sync(&self) -> Result<()> {
         let synced = File::open(&self.path).and_then(|file| file.sync_all());
         synced.map_err(|error| Error::io("sync", &self.path, &error))
     }
 
     /// Gives the file its final name. Fails if that name exists.
-    fn persist(&mut self, file: &Path) -> Result<()> {
+    pub(super) fn persist(&mut self, file: &Path) -> Result<()> {
         fs::hard_link(&self.path, file).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => exists_error(file),
             _ => Error::io("create", file, &error),
@@ -255,14 +255,14 @@ impl Drop for PartialFile {
 }
 
 impl BackupWriter {
-    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self {
             Self::Plain(file) => file.write_all(bytes),
             Self::Encrypted(file) => file.write_all(bytes),
         }
     }
 
-    fn finish(self) -> io::Result<()> {
+    pub(super) fn finish(self) -> io::Result<()> {
         let mut file = match self {
             Self::Plain(file) => file,
             Self::Encrypted(file) => file.finish()?,

@@ -62,7 +62,7 @@ fn detect_kind(text: &str) -> ConfigKind {
                 .is_some_and(|rest| rest.trim_start().starts_with('=')),
         })
     };
-    if has("[[backend]]") || has("listen") && !has("[gateway]") && !has("[raft]") {
+    if has("[[backend]]") || has("listen") && !has("[gateway]") && !has("[raft]") && !has("[metrics]") {
         ConfigKind::LoadBalancer
     } else if has("cluster") || has("[[server]]") {
         ConfigKind::Agent
@@ -87,6 +87,7 @@ mod tests {
             ("", ConfigKind::Server),
             ("cluster = \"eu\"\ndata_dir = \"x\"\n", ConfigKind::Agent),
             ("data_dir = \"x\"\n[[server]]\nname = \"a\"\n", ConfigKind::Agent),
+            ("cluster = \"eu\"\n[metrics]\nlisten = \"x\"\n", ConfigKind::Agent),
             ("listen = \"x\"\n", ConfigKind::LoadBalancer),
             ("[[backend]]\n", ConfigKind::LoadBalancer),
         ] {

@@ -31,7 +31,7 @@ pub(crate) struct DeleteArgs {
     /// Do not wait for the host to stop the control plane; use this if the host is gone
     #[arg(long)]
     pub(crate) force: bool,
-    /// Also drop its data for good, so that `undelete` cannot restore it
+    /// Also drop its data for good, so that `undelete` cannot restore it; its snapshots are kept
     #[arg(long)]
     pub(crate) purge: bool,
     #[command(flatten)]

@@ -9,6 +9,7 @@ mod backup;
 mod cluster;
 mod config;
 mod connect;
+mod cost;
 mod create;
 mod definition;
 mod delete;
@@ -35,6 +36,8 @@ mod reservation;
 mod restore;
 mod server;
 mod sleep;
+mod snapshot;
+mod snapshot_restore;
 mod space;
 mod status;
 mod store;
@@ -49,6 +52,7 @@ mod update;
 mod upgrade;
 mod user;
 mod version;
+mod webhook;
 
 use crate::app::App;
 use crate::daemon::ProcessArgs;
@@ -134,12 +138,18 @@ pub(crate) enum Command {
     Delete(delete::DeleteArgs),
     /// Restore a deleted tenant cluster with its data, or list those that can be restored
     Undelete(undelete::UndeleteArgs),
+    /// Take, list, restore and delete snapshots of tenant clusters
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Manage spaces, which are namespaces in connected clusters
     #[command(subcommand)]
     Space(space::SpaceCommand),
     /// Install Helm charts and manifests into tenant clusters, spaces and connected clusters
     #[command(subcommand)]
     App(apps::AppCommand),
+    /// Send signed notifications about lifecycle events to your own endpoints
+    #[command(subcommand)]
+    Webhook(webhook::WebhookCommand),
     /// Show the node pools and nodes of a tenant cluster, and why its pods wait for nodes
     Nodes(node::NodesArgs),
     /// Manage node claims, list providers, node types and pools, or join a machine to a tenant cluster
@@ -147,6 +157,8 @@ pub(crate) enum Command {
     Node(node::NodeCommand),
     /// Show the capacity, allocation and quota of GPUs by model, project or region
     Gpus(gpus::GpusArgs),
+    /// Show usage, cost and the savings from sleep by tenant cluster, project or owner
+    Cost(cost::CostArgs),
     /// Manage reservations of GPUs (administrators only)
     #[command(subcommand)]
     Reservation(reservation::ReservationCommand),
@@ -258,12 +270,15 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Logs(args) => block_on(logs::logs(app, &args)),
         Command::Delete(args) => block_on(delete::delete(app, &args)),
         Command::Template(command) => block_on(template::template(app, &command)),
+        Command::Snapshot(command) => block_on(snapshot::snapshot(app, &command)),
         Command::Undelete(args) => block_on(undelete::undelete(app, &args)),
+        Command::Webhook(command) => block_on(webhook::run(app, &command)),
         Command::App(command) => block_on(apps::run(app, &command)),
         Command::Space(command) => block_on(space::space(app, &command)),
         Command::Nodes(args) => block_on(node::nodes(app, &args)),
         Command::Node(node::NodeCommand::Client(command)) => block_on(node::node(app, &command)),
         Command::Node(node::NodeCommand::Process(command)) => node_process::run(app, command),
+        Command::Cost(args) => block_on(cost::cost(app, &args)),
         Command::Gpus(args) => block_on(gpus::gpus(app, &args)),
         Command::Reservation(command) => block_on(reservation::reservation(app, &command)),
         Command::Auth(command) => block_on(auth::auth(app, &command)),

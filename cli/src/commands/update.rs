@@ -74,7 +74,8 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
         wait_resolved(&management, args, &mut step).await?;
         step.done("template applied");
     }
-    app.output.line(&format!("{} updated", args.name))
+    app.output.line(&format!("{} updated", args.name))?;
+    super::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
 }
 
 /// Writes the change. Returns the tenant cluster as it was before, or `None` if there is no change.

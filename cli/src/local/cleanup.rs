@@ -53,7 +53,7 @@ pub(crate) fn regions_on_disk(layout: &Layout) -> Result<Vec<String>> {
 /// Removes the installation's files, and its home directory if that is then empty.
 pub(crate) fn remove_all(layout: &Layout) -> Result<()> {
     // Remove the plan last, so that an interrupted removal can be resumed.
-    for dir in ["regions", "log", "pki"] {
+    for dir in ["regions", "storage", "log", "pki"] {
         files::remove_dir(&layout.home().join(dir))?;
     }
     files::remove_with_leftovers(&layout.load_balancer_config())?;

@@ -186,10 +186,12 @@ fn server_toml(layout: &Layout, plan: &Plan, region: &Region, admin_sha256: &str
         region.tunnel(),
         region.store(),
     ));
+    text.push_str(&format!("\n[metrics]\nlisten = \"{}\"\n", region.server_metrics()));
     text.push_str(&format!(
         "\n[gateway.trusted_proxies]\nproxy_protocol = [\"{}\"]\n",
         plan.load_balancer_source()
     ));
+    text.push_str(&format!("\n[storage]\nurl = {}\n", path(&layout.storage())));
     text.push_str(&format!(
         "\n[bootstrap]\nadmin_key_id = {}\nadmin_key_sha256 = {}\n",
         quote(ADMIN_KEY_ID),
@@ -221,6 +223,7 @@ fn agent_toml(layout: &Layout, plan: &Plan, region: &Region) -> String {
         region.ip,
         name = quote(&region.name),
     );
+    text.push_str(&format!("\n[metrics]\nlisten = \"{}\"\n", region.agent_metrics()));
     for server in plan.regions() {
         text.push_str(&format!(
             "\n[[server]]\nname = {}\nregion = {}\naddress = \"{}\"\n",

@@ -15,6 +15,10 @@ pub(crate) const RAFT_PORT: u16 = 8444;
 pub(crate) const TUNNEL_PORT: u16 = 8445;
 /// TCP port of a server's etcd endpoint for administrators.
 pub(crate) const STORE_PORT: u16 = 8446;
+/// Port of a server's metrics.
+const SERVER_METRICS_PORT: u16 = 8447;
+/// Port of an agent's metrics.
+const AGENT_METRICS_PORT: u16 = 8448;
 /// Maximum number of regions. Each uses the address `127.<block>.<n>.1`.
 const MAX_REGIONS: usize = 9;
 /// Maximum path length of an agent's directory. Its socket paths add 20 bytes and must fit the 107-byte limit of
@@ -63,12 +67,13 @@ impl Region {
     }
 
     /// Returns the address, protocol and description of each port that the server listens on.
-    pub(crate) const fn ports(&self) -> [(SocketAddr, Protocol, &'static str); 4] {
+    pub(crate) const fn ports(&self) -> [(SocketAddr, Protocol, &'static str); 5] {
         [
             (self.gateway(), Protocol::Tcp, "the gateway"),
             (self.raft(), Protocol::Tcp, "the Raft service"),
             (self.tunnel(), Protocol::Udp, "the tunnel"),
             (self.store(), Protocol::Tcp, "the admin etcd endpoint"),
+            (self.server_metrics(), Protocol::Tcp, "the metrics endpoint"),
         ]
     }
 
@@ -80,6 +85,16 @@ impl Region {
     /// Returns the address of the etcd endpoint for administrators.
     pub(crate) const fn store(&self) -> SocketAddr {
         SocketAddr::new(IpAddr::V4(self.ip), STORE_PORT)
+    }
+
+    /// Returns the address of the server's metrics.
+    pub(crate) const fn server_metrics(&self) -> SocketAddr {
+        SocketAddr::new(IpAddr::V4(self.ip), SERVER_METRICS_PORT)
+    }
+
+    /// Returns the address of the agent's metrics.
+    pub(crate) const fn agent_metrics(&self) -> SocketAddr {
+        SocketAddr::new(IpAddr::V4(self.ip), AGENT_METRICS_PORT)
     }
 
     /// Returns the base URL of the gateway.
@@ -242,6 +257,11 @@ impl Layout {
     /// Returns the directory that contains all regions.
     pub(crate) fn regions(&self) -> PathBuf {
         self.home.join("regions")
+    }
+
+    /// Returns the directory for snapshots and backups, which all servers share.
+    pub(crate) fn storage(&self) -> PathBuf {
+        self.home.join("storage")
     }
 }
 

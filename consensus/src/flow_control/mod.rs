@@ -37,7 +37,7 @@ pub enum WriteClass {
         /// The key space's limit in writes per second, or 0 for no limit.
         per_second: u32,
     },
-    /// An administrator's restore. It is queued fairly, but exempt from both rate limits.
+    /// A step of a restore. It is queued fairly, but exempt from both rate limits.
     Admin,
 }
 

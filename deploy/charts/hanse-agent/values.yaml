@@ -54,6 +54,18 @@ persistence:
   size: 1Gi
   storageClass: ""
 
+# See docs/guides/monitoring.md.
+metrics:
+  # Serves /metrics on the container port "metrics".
+  enabled: false
+  # Secret whose key "token" has the bearer token for that port, with at least 16 characters.
+  tokenSecret: hanse-metrics
+  # Needs the Prometheus Operator. Set the labels that your Prometheus selects.
+  podMonitor:
+    enabled: false
+    interval: 30s
+    labels: {}
+
 # Further environment variables, such as HTTPS_PROXY or HANSE_LOG.
 env: []
 volumes: []

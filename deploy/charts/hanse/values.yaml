@@ -28,6 +28,13 @@ tls:
   # Secret of type kubernetes.io/tls with a public certificate for externalURL. Servers reload it when it changes.
   existingSecret: ""
 
+# Default storage for snapshots (docs/guides/snapshot-storage.md). Add config.backup.schedule for scheduled backups.
+storage:
+  # A bucket, such as s3://BUCKET/PREFIX?region=eu-central-1.
+  url: ""
+  # Secret with the credentials file under the key "credentials". Without it, the pods use their cloud identity.
+  existingSecret: ""
+
 # Values of this region.
 
 # Required. Name of the region. It cannot be changed.
@@ -91,6 +98,31 @@ agent:
     storageClass: ""
 
 # Values of both the servers and the agent.
+
+# See docs/guides/monitoring.md.
+metrics:
+  # Serves /metrics on the container port "metrics".
+  enabled: false
+  # Secret whose key "token" has the bearer token for that port, with at least 16 characters.
+  tokenSecret: hanse-metrics
+  # Needs the Prometheus Operator. Set the labels that your Prometheus selects.
+  podMonitor:
+    enabled: false
+    interval: 30s
+    labels: {}
+  # The alerts of servers and agents. Enable them in one release per Prometheus.
+  prometheusRule:
+    enabled: false
+    labels: {}
+    # Names of alerts to leave out.
+    disabled: []
+    # URL of your copy of docs/guides/alerts.md.
+    runbookURL: ""
+  # A ConfigMap for Grafana's dashboard sidecar. Enable it in one release per Grafana.
+  dashboards:
+    enabled: false
+    labels: {grafana_dashboard: "1"}
+    annotations: {}
 
 # Further environment variables, such as HTTPS_PROXY or HANSE_LOG.
 env: []

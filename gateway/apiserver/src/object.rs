@@ -73,7 +73,7 @@ pub fn add_finalizer(object: &mut Value, finalizer: &str) {
 }
 
 /// Initializes the metadata of a new object, and removes the fields that clients may not set.
-pub(crate) fn init_metadata(object: &mut Value, uid: String, now: Timestamp) {
+pub fn init_metadata(object: &mut Value, uid: String, now: Timestamp) {
     let meta = meta_mut(object);
     for key in [
         "deletionTimestamp",

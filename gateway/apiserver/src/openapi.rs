@@ -131,7 +131,23 @@ fn build_v3(registry: &KindRegistry, key: &str) -> Value {
         "info": { "title": "Hanse", "version": env!("CARGO_PKG_VERSION") },
         "paths": paths,
         "components": { "schemas": schemas },
+        "tags": tags(registry, group),
     })
+}
+
+/// Describes the subresources and special resources of a group, which have no schema, by their names in discovery.
+fn tags(registry: &KindRegistry, group: &str) -> Vec<Value> {
+    let mut tags = Vec::new();
+    for kind in registry.kinds_of(group) {
+        for subresource in kind.subresources() {
+            let name = format!("{}/{}", kind.names().plural, subresource.name);
+            tags.push(json!({ "name": name, "description": subresource.description }));
+        }
+    }
+    for special in registry.special_resources(group) {
+        tags.push(json!({ "name": special.plural, "description": special.description }));
+    }
+    tags
 }
 
 fn build_v2(registry: &KindRegistry) -> [Bytes; 2] {

@@ -41,6 +41,8 @@ pub struct Freshness {
     probes: Arc<watch::Sender<Probes>>,
     clock: SharedClock,
     max_age: Duration,
+    /// Monotonic time at which the tracker was created.
+    created: Duration,
     age_seconds: IntGauge,
 }
 
@@ -50,6 +52,7 @@ impl Freshness {
         let help = "Time since a quorum last confirmed that this server's replica of the management group is current.";
         Self {
             probes: Arc::new(watch::Sender::new(Probes::default())),
+            created: clock.mono(),
             clock,
             max_age,
             age_seconds: register(metrics, gauge("hanse_gateway_replica_age_seconds", help)),
@@ -145,7 +148,11 @@ impl Freshness {
                 probes.confirmed = Some(started);
             }
         });
-        let age = self.age().unwrap_or_default().as_secs();
+        // A replica that was never confirmed is at least as old as the process.
+        let age = self
+            .age()
+            .unwrap_or(clock.mono().saturating_sub(self.created))
+            .as_secs();
         self.age_seconds.set(i64::try_from(age).unwrap_or(i64::MAX));
     }
 }
@@ -157,6 +164,15 @@ mod tests {
     use hanse_runtime::clock::testing::ManualClock;
 
     const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test]
+    async fn replica_that_was_never_confirmed_is_not_exported_as_current() {
+        let clock = ManualClock::new(hanse_api::Timestamp::from_millis(0));
+        let freshness = Freshness::new(Arc::new(clock.clone()), DEFAULT_MAX_STALENESS, &Registry::new());
+        clock.advance(20 * SECOND);
+        freshness.probe(async { false }).await;
+        assert_eq!(freshness.age_seconds.get(), 20);
+    }
 
     fn tracker() -> (Freshness, ManualClock) {
         let clock = ManualClock::default();

@@ -3,7 +3,7 @@
 use crate::context::Context;
 use crate::template_engine::TemplateEngine;
 use async_trait::async_trait;
-use hanse_api::access::{Owner, PolicyRule, Principal, Target};
+use hanse_api::access::{Owner, PolicyRule, Principal, Roles, Target};
 use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::status::{Reason, Status};
@@ -13,6 +13,7 @@ use hanse_apiserver::kind::Kind;
 use hanse_auth::authz::roles::RoleCache;
 use hanse_auth::authz::{self, Authorizer};
 use hanse_oidc::config::Oidc;
+use hanse_runtime::http_client::Guard;
 use hanse_state::objects::Op;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -107,6 +108,7 @@ pub(crate) struct AuthzContext<'a> {
     pub(crate) backend: &'a Backend,
     authorizer: &'a Authorizer,
     pub(crate) oidc: Option<&'a Oidc>,
+    pub(crate) outbound: &'a Guard,
     pub(crate) templates: &'a TemplateEngine,
     pub(crate) principal: &'a Principal,
 }
@@ -117,6 +119,7 @@ impl<'a> AuthzContext<'a> {
             backend: &context.backend,
             authorizer: &context.authorizer,
             oidc: context.oidc.as_deref(),
+            outbound: &context.outbound,
             templates: &context.templates,
             principal,
         }
@@ -143,6 +146,12 @@ impl<'a> AuthzContext<'a> {
     /// Fails with 403 unless the caller may use the API of a tenant cluster, a space or a connected cluster.
     pub(crate) async fn require_use(&self, target: &Target<'_>) -> Result<(), Box<Status>> {
         self.authorizer.authorize(self.principal, &["use"], target).await
+    }
+
+    /// Returns the caller's roles for this version of an object in `project`.
+    pub(crate) async fn roles_for(&self, project: &str, object: &Value) -> Roles {
+        let mut roles = RoleCache::new(self.authorizer, self.principal);
+        roles.for_object(Some(project), Some(object)).await
     }
 
     /// Returns true if `owner` already has a role in `project`.

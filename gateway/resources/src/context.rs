@@ -9,6 +9,7 @@ use hanse_auth::authn::activity::ActivityTracker;
 use hanse_auth::authz::Authorizer;
 use hanse_auth::passwords::Passwords;
 use hanse_oidc::config::Oidc;
+use hanse_runtime::http_client::Guard;
 use hanse_state::objects::AuditAuthor;
 use std::sync::Arc;
 
@@ -39,6 +40,8 @@ pub struct Context {
     pub ca_pem: Arc<str>,
     /// The host names at which clients see a public certificate instead of one from that CA.
     pub public_names: PublicNames,
+    /// Decides which destinations URLs from project members may reach.
+    pub outbound: Guard,
 }
 
 /// Returns true if the gateway serves a public certificate for a host name.

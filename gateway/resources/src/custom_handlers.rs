@@ -4,12 +4,14 @@ use crate::context::Context;
 use crate::kinds::access_key::create::{self, KeyResource};
 use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
+use crate::kinds::cost;
 use crate::kinds::credentials::{self, TenantRef};
 use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
 use crate::kinds::nodes::token::{self, NODE_TOKEN};
 use crate::kinds::nodes::views;
 use crate::kinds::placement::{drain, moves};
 use crate::kinds::project::subresources::{project_clusters, project_templates};
+use crate::kinds::snapshot_restore;
 use crate::kinds::special::ALL;
 use crate::kinds::template_preview;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
@@ -66,6 +68,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
     is_subresource
         || creates_key
         || is_restore(info)
+        || snapshot_restore::handles(info)
         || views::is_log(info)
         || drain::is_drain_plan(info)
         || server::subresources::handles(info)
@@ -98,6 +101,9 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         source,
     } = request;
     let info = request.info;
+    if snapshot_restore::handles(info) && !info.namespace.is_empty() {
+        return Box::pin(snapshot_restore::serve(context, request)).await;
+    }
     let is_tenant_request = info.resource == VIRTUAL_CLUSTER_INSTANCES.plural;
     let is_namespaced = is_tenant_request || is_restore(info) || views::is_log(info);
     if info.namespace.is_empty() == is_namespaced || (find(info).is_some() && !info.subresource.is_empty()) {
@@ -152,6 +158,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
         _ if is_restore(info) => restore(context, request).await,
         ("virtualclusterinstances", "nodetoken", _) => Box::pin(token::create(context, request)).await,
         _ if drain::is_drain_plan(info) => Box::pin(drain::plan(context, principal, info)).await,
+        ("costreports", _, _) => Box::pin(cost::report(context, request)).await,
         ("gpucapacities", _, _) => views::gpu_capacities(context, principal, info).await,
         ("selves", _, _) => self_review::serve(context, request).await,
         ("users" | "teams", _, _) => user::subresources::serve(context, request).await,

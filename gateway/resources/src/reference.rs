@@ -116,6 +116,9 @@ fn special_section(special: &SpecialResource) -> String {
     let mut text = format!("\n## {}\n\n{}\n\n", special.plural, special.description);
     text += &format!("- Kind `{}`, cluster-scoped, `{base}`\n", special.kind);
     text += &format!("- Verbs: {}\n", code_list(special.verbs));
+    if special.verbs == ["get"] {
+        return text + &curl("GET", &format!("{base}/$NAME"), None);
+    }
     if special.example.is_empty() {
         return text + &curl("GET", &base, None);
     }

@@ -36,6 +36,13 @@ fn schema_of(resource: &str, subresource: &str) -> Value {
             &["apiVersion", "cluster", "from", "kind"].map(|name| (name, "string")),
         )),
         (_, "move") => strict(fields(&[("raft", "string")])),
+        ("virtualclusterinstances" | "virtualclustersnapshots", "restore") => closed(fields(&[
+            ("apiVersion", "string"),
+            ("into", "string"),
+            ("kind", "string"),
+            ("skipSafetySnapshot", "boolean"),
+            ("snapshot", "string"),
+        ])),
         (_, "restore") => strict(fields(&[("name", "string")])),
         (_, "nodetoken") => strict(node_token_spec()),
         (_, "keyrotation") => strict(fields(&[])),

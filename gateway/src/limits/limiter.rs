@@ -240,7 +240,9 @@ impl Limiter {
     ) -> Result<Account, Box<Status>> {
         // The holder of the credential pays, so that neither team keys nor impersonation multiply a limit. Only an
         // administrator who impersonates a user acts on that user's account.
-        let is_admin = caller.principal.is_in(GROUP_ADMINS);
+        // A key for Argo CD may belong to an administrator, but a project's administrators can read it.
+        let is_integration_key = caller.ignores_activity && caller.principal.scope.proxy_only;
+        let is_admin = caller.principal.is_in(GROUP_ADMINS) && !is_integration_key;
         let is_limited = !is_admin || !effective.is_in(GROUP_ADMINS);
         let creator = match !is_admin && caller.principal.user.starts_with(GROUP_TEAM_PREFIX) {
             true => Box::pin(self.creator_of_team_key(&caller.key)).await?,

@@ -41,6 +41,7 @@ use hanse_audit::context::{AuditContext, is_sensitive};
 use hanse_auth::authn::impersonation_headers::parse_headers;
 use hanse_auth::authz::long_running::{Grant, OwnedTarget, ProxyAuthorization};
 use hanse_auth::authz::record_original_user;
+use hanse_runtime::traces::Span;
 use hanse_state::objects::{ObjectKey, StoredObject};
 use hanse_tunnel::assertion::Claims;
 use hanse_tunnel::{RequestHead, Target};
@@ -182,6 +183,7 @@ pub(crate) async fn forward(
     let (tracked, hold) = wake::check(&state, (&upstream, &cluster), identity, (&info, headers)).await?;
     let mut _resume_permit = None;
     if let Some(hold) = hold {
+        let _span = Span::internal("wait for tenant", headers);
         (seat, _resume_permit) = hold.wait(&state, &account, seat).boxed().await?;
         authorized = authorize_again(&state, headers, &info, &upstream).boxed().await?;
         (cluster, target) = locate(&state, &upstream, &info, &mut authorized.upstream_identity)
@@ -285,6 +287,7 @@ async fn send(
     if audit::is_named_by_response(&info) {
         headers.remove(ACCEPT_ENCODING);
     }
+    let span = Span::client("tunnel", &mut headers).with("hanse.cluster", &admitted.cluster);
     let destination = (admitted.cluster.as_str(), &admitted.target);
     let head = RequestHead {
         request_id: audit.id.clone(),
@@ -309,7 +312,7 @@ async fn send(
         account: admitted.account,
         tracked: admitted.tracked,
     };
-    match protocol {
+    let result = match protocol {
         Some(protocol) if outgoing.info.may_upgrade() => {
             let client = hyper::upgrade::on(&mut request);
             switch::serve(state, outgoing, protocol, client).boxed().await
@@ -319,7 +322,13 @@ async fn send(
             outgoing.info.path
         ))),
         None => exchange::serve(state, outgoing, request.into_body()).await,
-    }
+    };
+    span.finish(
+        result
+            .as_ref()
+            .map_or_else(|status| status.code, |response| response.status().as_u16()),
+    );
+    result
 }
 
 /// Signs the assertion that identifies the caller to the agent. No request is forwarded without one.

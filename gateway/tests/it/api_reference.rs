@@ -22,6 +22,7 @@ async fn every_example_request_is_accepted() {
     // The example of a drill needs a quorum.
     let fixture = Fixture::with(|deps| deps.cluster_status = std::sync::Arc::new(crate::drills::ThreeServers)).await;
     crate::nodes::put_provider(&fixture).await;
+    crate::snapshots::put_tenant(&fixture, serde_json::json!({})).await;
     let admin = fixture.admin();
     let pages = api_reference();
     let mut sent = 0;
@@ -34,6 +35,7 @@ async fn every_example_request_is_accepted() {
         );
         for command in commands {
             let (path, body) = parse_command(command.split("\n```").next().unwrap());
+            let path = &path.replace("costreports/$NAME", "costreports/project");
             let (response, code) = match &body {
                 Some(body) => (admin.post(path, body).await, 201),
                 None => (admin.get(path).await, 200),

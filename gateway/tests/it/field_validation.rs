@@ -107,14 +107,14 @@ async fn patch_is_validated_only_for_the_fields_it_adds() {
 async fn ignored_fields_produce_a_warning() {
     let fixture = Fixture::start().await;
     let admin = fixture.admin();
-    let argo = json!({ "enabled": true });
+    let argo = json!({ "sso": { "enabled": true } });
     let limited = json!({ "metadata": { "name": "limited" }, "spec": { "argoCD": argo, "requireTemplate": { "disabled": true } } });
     let strict = "?fieldValidation=Strict";
     let created = admin.post(&format!("{API}/projects{strict}"), &limited).await;
     assert_eq!(created.ok()["spec"]["argoCD"], argo, "the field must be preserved");
     assert_eq!(
         warnings(&created),
-        ["299 - \"spec.argoCD is stored but has no effect in this version\""]
+        ["299 - \"spec.argoCD.sso is stored but has no effect in this version\""]
     );
     let path = format!("{API}/projects/limited{strict}");
     let renamed = admin.merge(&path, &json!({ "spec": { "displayName": "x" } })).await;

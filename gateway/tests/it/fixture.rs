@@ -252,6 +252,7 @@ impl Fixture {
             tenants: objects.store().clone(),
             objects: objects.clone(),
             hub: hub.clone(),
+            outbound: hanse_runtime::http_client::Guard::new(Default::default(), clock.clone()),
             cpu_isolation: CpuIsolation::start(clock.clone()).unwrap(),
             signer: Arc::new(Signer::new(&pki.server("eu-1").unwrap()).unwrap()),
             clock,

@@ -212,6 +212,7 @@ async fn start() -> Fixture {
     fixture.user("ann", &[]).await;
     make_bob_an_editor(&fixture).await;
     crate::nodes::put_provider(&fixture).await;
+    crate::snapshots::put_tenant(&fixture, json!({})).await;
     fixture
 }
 

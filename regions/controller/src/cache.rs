@@ -244,6 +244,12 @@ impl<T> KindCache<T> {
         self.items.iter()
     }
 
+    /// Iterates over the objects in `namespace`, ordered by name.
+    pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a CachedObject<T>> + use<'a, T> {
+        let range = ObjectRef::new(namespace, "")..ObjectRef::new(format!("{namespace}\0"), "");
+        self.items.range(range).map(|(_, cached)| cached)
+    }
+
     /// Returns true if the object exists but this version cannot decode it. Callers must not treat it as absent.
     pub fn is_unreadable(&self, object_ref: &ObjectRef) -> bool {
         self.unreadable.contains(object_ref)

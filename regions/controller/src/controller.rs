@@ -68,6 +68,8 @@ pub struct ControllerStats {
     pub plans: u64,
     /// Total number of plans whose steps were executed.
     pub steps: u64,
+    /// Total number of failed runs, without conflicts.
+    pub errors: u64,
     /// Message of the most recent failure.
     pub last_error: Option<String>,
 }
@@ -251,6 +253,7 @@ impl<R: Reconciler> Controller<R> {
         if conflict {
             tracing::debug!(controller = R::NAME, %key, failures, error = text, "plan conflicted with a concurrent change");
         } else {
+            self.stats.lock().errors += 1;
             tracing::warn!(controller = R::NAME, %key, failures, error = text, "step failed");
         }
         self.stats.lock().last_error = Some(format!("{key}: {text}"));

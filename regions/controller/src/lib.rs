@@ -6,12 +6,14 @@
 //! - [`controller`]: the loop that runs a reconciler, with a work queue, backoff and resync.
 //! - [`cache`]: the state that reconcilers plan from. [`reflector`] keeps it current by list and watch.
 //! - [`lease`]: leader election. The holder of the lease of a [`scope`] runs that scope's controllers.
+//! - [`limits`]: reads the limits of a project.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
 
 pub mod cache;
 pub mod controller;
 pub mod error;
 pub mod lease;
+pub mod limits;
 pub mod object_ref;
 pub mod reconciler;
 pub mod reflector;

@@ -27,7 +27,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 pub struct TunnelClusterApi {
     /// The connected agents.
     pub hub: Arc<dyn AgentHub>,
-    /// Signs the identity of [`PROVIDER_USER`].
+    /// Signs the identity of each request.
     pub signer: Arc<Signer>,
     /// Source of time.
     pub clock: SharedClock,
@@ -35,23 +35,36 @@ pub struct TunnelClusterApi {
     pub rng: SharedRng,
 }
 
+/// An API server behind an agent, and the identity to present to it.
+pub struct Recipient {
+    /// Connected cluster whose agent receives the request.
+    pub cluster: String,
+    /// The API server at that agent.
+    pub target: Target,
+    /// The identity that the agent impersonates.
+    pub principal: Principal,
+    /// Maximum size of a response in bytes.
+    pub max_response_bytes: usize,
+}
+
 impl TunnelClusterApi {
-    async fn send(
+    /// Sends a JSON request or merge patch without a time limit, and returns the status code and body of the response.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the agent is unreachable, or if the response is too large or malformed.
+    pub async fn send(
         &self,
-        cluster: &str,
+        to: &Recipient,
         method: &str,
         path: &str,
         body: Option<Value>,
     ) -> Result<(u16, Value), BoxError> {
         let (method, request_id) = (Method::from_bytes(method.as_bytes())?, self.rng.uuid());
         let assertion = self.signer.sign(&Claims {
-            principal: Principal {
-                user: PROVIDER_USER.to_owned(),
-                groups: vec![GROUP_AUTHENTICATED.to_owned()],
-                ..Principal::default()
-            },
-            cluster: cluster.to_owned(),
-            target: Target::Cluster,
+            principal: to.principal.clone(),
+            cluster: to.cluster.clone(),
+            target: to.target.clone(),
             request_id: request_id.clone(),
             not_after: self.clock.wall().plus(REQUEST_TIMEOUT),
         })?;
@@ -68,16 +81,18 @@ impl TunnelClusterApi {
         }
         let head = RequestHead {
             request_id,
-            target: Target::Cluster,
+            target: to.target.clone(),
             assertion,
             method,
             path_and_query: path.parse()?,
             headers,
             upgrade: false,
         };
-        let response = self.hub.request(cluster, head, full_body(body)).await?;
+        let response = self.hub.request(&to.cluster, head, full_body(body)).await?;
         let status = response.status();
-        let bytes = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await?;
+        let bytes = Limited::new(response.into_body(), to.max_response_bytes)
+            .collect()
+            .await?;
         match serde_json::from_slice(&bytes.to_bytes()) {
             Ok(body) => Ok((status.as_u16(), body)),
             // An API server answers in plain text for a group that it does not serve.
@@ -96,7 +111,17 @@ impl ClusterApi for TunnelClusterApi {
         path_and_query: &str,
         body: Option<Value>,
     ) -> Result<(u16, Value), ProviderError> {
-        let sending = self.send(cluster, method, path_and_query, body);
+        let to = Recipient {
+            principal: Principal {
+                user: PROVIDER_USER.to_owned(),
+                groups: vec![GROUP_AUTHENTICATED.to_owned()],
+                ..Principal::default()
+            },
+            cluster: cluster.to_owned(),
+            target: Target::Cluster,
+            max_response_bytes: MAX_RESPONSE_BYTES,
+        };
+        let sending = self.send(&to, method, path_and_query, body);
         let problem = match timeout(self.clock.as_ref(), REQUEST_TIMEOUT, sending).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(error)) => error.to_string(),

@@ -39,7 +39,7 @@ pub use agent_calls::{AgentCalls, CallError, Caller};
 pub use cache::{Change, NodesCache};
 pub use catalog::Catalog;
 pub use claims::Claims;
-pub use cluster_api::{PROVIDER_USER, TunnelClusterApi};
+pub use cluster_api::{PROVIDER_USER, Recipient, TunnelClusterApi};
 pub use environments::Environments;
 pub use pools::Pools;
 pub use reservations::Reservations;

@@ -106,10 +106,10 @@ impl Nodes {
     }
 
     /// Exports the metrics of claims and of the calls to providers.
-    pub fn export_metrics(&self, registry: &Registry) {
+    pub fn export_metrics(&self, registry: &Registry, clock: SharedClock) {
         let shared = Arc::clone(&self.shared);
         metrics::register_callback(registry, "nodes", move || {
-            shared.cache.read(|cache| shared.metrics.families(cache))
+            shared.cache.read(|cache| shared.metrics.families(cache, clock.wall()))
         });
     }
 }

@@ -3,13 +3,14 @@
 //! A count first rewrites the tenant's fence key. Every write that grows usage compares the revision of that key, so
 //! from then on no earlier reservation can be used, and usage can only shrink until the new account is stored.
 
-use crate::ledger::{TenantPolicy, decode_account, decode_tenant_id, load_quotas, put_account, rejected, unchanged};
+use crate::ledger::{TenantPolicy, decode_account, load_quotas, put_account, rejected, unchanged};
 use crate::usage::{needs_value, resources_for, usage};
 use bytes::Bytes;
 use hanse_api::Reason;
 use hanse_api::kinds::{QUOTA_ACCOUNTS, TENANT_STORES};
 use hanse_api::quantity::Quantity;
 use hanse_api::quota::{Account, Amounts, add};
+use hanse_api::resources::TenantStore;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 use hanse_state::pb::{self, compare, request_op::Request};
 use hanse_state::{Access, Store, StoreError, keys};
@@ -21,7 +22,7 @@ pub(crate) const FENCE_KEY: &[u8] = b"hanse/quota";
 /// The fence of an account that was counted without one. No reservation can be made before the next count.
 pub(crate) const UNFENCED: i64 = -1;
 /// Page size for objects whose values are read. Each may be about a megabyte.
-const VALUE_PAGE: i64 = 64;
+pub(crate) const VALUE_PAGE: i64 = 64;
 /// Page size for objects of which only the keys are read.
 const KEY_PAGE: i64 = 2000;
 
@@ -134,9 +135,15 @@ pub(crate) async fn count(
 ) -> Result<Count, ObjectError> {
     let store_key = ObjectKey::new(&TENANT_STORES, namespace, name);
     let store = objects.get(&store_key).await?;
-    let tenant = store.as_ref().and_then(|store| decode_tenant_id(&store.value));
+    let decoded = store
+        .as_ref()
+        .and_then(|store| serde_json::from_slice::<TenantStore>(&store.value).ok());
+    let spec = decoded.map(|store| store.spec);
     let mut ops = vec![unchanged(store_key, store.as_ref())];
-    let access = tenant.clone().map(Access::tenant);
+    // During a restore, the tenant is charged for the objects that it is about to have.
+    let access = spec
+        .as_ref()
+        .map(|spec| Access::tenant(spec.committed_staging().unwrap_or(&spec.tenant)));
     // The fence is read before the quotas, so that one that is written for a newer quota is never removed.
     let old_fence = match &access {
         Some(access) => unless_dropped(read(tenants, access, Bytes::from_static(FENCE_KEY), false).await)?,
@@ -149,7 +156,7 @@ pub(crate) async fn count(
     names.extend(TenantPolicy::load(objects, namespace, name).await?.0.limits.into_keys());
     let key = ObjectKey::new(&QUOTA_ACCOUNTS, namespace, name);
     let stored = objects.get_local(&key).await?;
-    let Some(tenant) = tenant.filter(|_| !names.is_empty()) else {
+    let Some((spec, access)) = spec.zip(access.clone()).filter(|_| !names.is_empty()) else {
         ops.push(match stored.map(|stored| stored.revision) {
             Some(expected) => Op::Delete { key, expected },
             None => unchanged(key, None),
@@ -161,7 +168,7 @@ pub(crate) async fn count(
         return Ok(Count { ops, obsolete_fence });
     };
     let before = stored.map(|stored| decode_account(&stored.value)).unwrap_or_default();
-    let mut account = fence_and_measure(tenants, tenant, &names, &before).await?;
+    let mut account = fence_and_measure(tenants, spec.tenant, access, &names, &before).await?;
     // Reservations may have changed the account meanwhile. They are void, unless they belong to a later count.
     let stored = objects.get(&key).await?;
     let stored_fence = stored.as_ref().map_or(0, |stored| decode_account(&stored.value).fence);
@@ -182,10 +189,10 @@ pub(crate) async fn count(
 async fn fence_and_measure(
     tenants: &dyn Store,
     tenant: String,
+    access: Access,
     names: &BTreeSet<String>,
     before: &Account,
 ) -> Result<Account, ObjectError> {
-    let access = Access::tenant(tenant.clone());
     // The names of the old account stay fenced, because it remains in force if this count is never stored.
     let fenced: BTreeSet<&str> = names.iter().chain(before.counted.keys()).map(String::as_str).collect();
     let put = Request::RequestPut(pb::PutRequest {

@@ -269,7 +269,7 @@ fn created(ops: &[Op], kind: KindName) -> Option<(&ObjectKey, &[u8])> {
     })
 }
 
-fn busy(problem: &str) -> ObjectError {
+pub(crate) fn busy(problem: &str) -> ObjectError {
     let status = Status::new(Reason::TooManyRequests, format!("{problem}; try again"));
     ObjectError::Rejected(Box::new(status.retry_after(1)))
 }

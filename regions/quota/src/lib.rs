@@ -4,8 +4,10 @@
 //! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.
 //! - `reserve`: makes reservations in the management group.
 //! - `count`: counts a tenant's usage in its key space, and voids its reservations.
+//! - `restore`: checks the objects of a snapshot before they replace those of a tenant.
 //! - `controller`: decides when to count, from the watches in `changes`.
 //! - `ledger`: reads quotas and accounts; `usage`: what a stored pod, claim or service counts for.
+//! - `requests`: what a tenant's pods request, for metering.
 //! - `status`: the usage that a project's status shows; `table`: per-key state in memory.
 
 mod changes;
@@ -13,7 +15,9 @@ mod controller;
 mod count;
 mod instances;
 mod ledger;
+mod requests;
 mod reserve;
+mod restore;
 mod status;
 mod store;
 mod table;
@@ -23,5 +27,7 @@ mod usage;
 
 pub use controller::{QuotaCache, QuotaController, follow};
 pub use instances::{InstanceQuotas, admit, commit, guarded_project};
+pub use requests::PodRequests;
+pub use restore::admit_staged;
 pub use status::{project_quotas, project_status};
 pub use store::{Directory, QuotaStore, Subject};

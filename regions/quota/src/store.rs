@@ -300,8 +300,8 @@ impl Store for QuotaStore {
         self.inner.set_limits(tenant, limits).await
     }
 
-    async fn restore(&self, tenant: &str, step: pb::command::RestoreSpace) -> Result<i64, StoreError> {
-        self.inner.restore(tenant, step).await
+    async fn restore(&self, access: &Access, step: pb::command::RestoreSpace) -> Result<i64, StoreError> {
+        self.inner.restore(access, step).await
     }
 
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError> {

@@ -66,6 +66,8 @@ pub(crate) struct Pod {
 pub(crate) struct PodSpec {
     #[prost(message, repeated, tag = "2")]
     pub(crate) containers: Vec<Container>,
+    #[prost(bytes = "bytes", tag = "10")]
+    pub(crate) node_name: Bytes,
     #[prost(message, repeated, tag = "20")]
     pub(crate) init_containers: Vec<Container>,
     #[prost(message, repeated, tag = "32")]
@@ -251,11 +253,21 @@ impl Side {
     }
 }
 
+fn is_synced(pod: &Bytes) -> bool {
+    !pod.windows(NOT_SYNCED.len()).any(|text| text == NOT_SYNCED)
+}
+
+/// Returns true if a stored pod has a node, or may have one on its host.
+pub(crate) fn is_scheduled(value: &Bytes) -> bool {
+    let spec = decode::<Pod>(value).ok().and_then(|pod| pod.spec);
+    spec.is_some_and(|spec| !spec.node_name.is_empty() || !is_synced(value))
+}
+
 fn add_pod(amounts: &mut Amounts, value: &Bytes) -> Result<(), Undecodable> {
     let pod: Pod = decode(value)?;
     let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
     let has_ended = status.phase == "Succeeded" || status.phase == "Failed";
-    if has_ended && !value.windows(NOT_SYNCED.len()).any(|text| text == NOT_SYNCED) {
+    if has_ended && is_synced(value) {
         amounts.remove(CountedResource::PODS.name);
         return Ok(());
     }

@@ -13,6 +13,7 @@ use hanse_api::Timestamp;
 use hanse_api::deletion::auto::{self, Stage};
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::VirtualClusterInstance;
+pub use hanse_api::resources::deletion::AUTO_DELETION_SCHEDULED;
 use hanse_api::sleep::last_activity;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
 use hanse_runtime::metrics::IntCounter;
@@ -23,8 +24,6 @@ use crate::cache::{Change, ManagementCache};
 use crate::conditions::{self, ObservedCondition};
 use crate::tenant_events::warning_op;
 
-/// The tenant cluster will be deleted unless it is used. Present only after a warning.
-pub const AUTO_DELETION_SCHEDULED: &str = "AutoDeletionScheduled";
 /// The tenant cluster has an inactivity limit, but cannot be deleted. Absent otherwise.
 pub const AUTO_DELETION_BLOCKED: &str = "VirtualClusterAutoDeletionBlocked";
 

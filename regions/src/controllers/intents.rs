@@ -302,7 +302,8 @@ fn is_tenant_known(cache: &ManagementCache, old: &TenantIntent) -> bool {
 }
 
 fn should_run(tenant: &VirtualClusterInstance, store: &TenantStore) -> bool {
-    (!tenant.status.is_asleep() || tenant.status.helm.is_some())
+    let is_stopped = tenant.status.is_asleep() || tenant.status.is_held_by_restore();
+    (!is_stopped || tenant.status.helm.is_some())
         && tenant.metadata.deletion_timestamp.is_none()
         && tenant.metadata.uid == store.spec.tenant
         && !awaits_template(tenant)

@@ -429,6 +429,7 @@ fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) 
         spec: TenantStoreSpec {
             limits: StoreLimits::default(),
             force_deletion: false,
+            staging: None,
             tenant: id.to_owned(),
             cluster: cluster.to_owned(),
             epoch: FIRST_EPOCH,

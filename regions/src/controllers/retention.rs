@@ -15,27 +15,15 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::deletion::retention::{Owners, excess};
-use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECTS, RETAINED_STORES};
-use hanse_api::limits::{
-    DEFAULTS_NAME, DELETED_TENANTS, DELETED_TENANTS_PER_OWNER, Limit, LimitScope, LimitValues, StringMap,
-};
-use hanse_api::meta::ObjectMeta;
-use hanse_api::name::project_of_namespace;
+use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, KindName, RETAINED_STORES};
+use hanse_api::limits::{DELETED_TENANTS, DELETED_TENANTS_PER_OWNER, Limit};
 use hanse_api::resources::{DeletedVirtualCluster, TenantStore};
+use hanse_controller::limits::project_limits;
 use hanse_controller::{Cache, ObjectRef, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, IntGauge, Registry};
-use hanse_state::objects::{ObjectKey, Op};
-use serde::Deserialize;
+use hanse_state::objects::Op;
 
 use crate::audit::with_deletion_reason;
-
-const CONFIG_MAPS: KindName = KindName {
-    group: "",
-    version: "v1",
-    kind: "ConfigMap",
-    plural: "configmaps",
-    namespaced: true,
-};
 
 /// Metrics of automatic deletion and of retention. Each server counts what its own controllers do.
 #[derive(Clone, Debug)]
@@ -289,38 +277,12 @@ impl Retention {
             what: format!("the retained store {object_ref}"),
             source,
         })?;
-        ctx.tenants
-            .drop_space(&store.spec.tenant)
-            .await
-            .map_err(StepError::TenantStore)?;
+        let staging = store.spec.staging.map(|staging| staging.id);
+        for space in staging.into_iter().chain([store.spec.tenant]) {
+            ctx.tenants.drop_space(&space).await.map_err(StepError::TenantStore)?;
+        }
         let outcome = ctx.commit(vec![Op::Delete { key, expected }]).await?;
         self.metrics.dropped.inc();
         Ok(outcome)
     }
-}
-
-/// The fields of a project or a ConfigMap that set limits.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct LimitSource {
-    metadata: ObjectMeta,
-    data: StringMap,
-}
-
-async fn read_local(ctx: &StepCtx, key: &ObjectKey) -> Result<LimitSource, StepError> {
-    let stored = ctx.objects.get_local(key).await.map_err(StepError::Management)?;
-    Ok(stored
-        .and_then(|stored| serde_json::from_slice(&stored.value).ok())
-        .unwrap_or_default())
-}
-
-/// Reads the metadata and the limits of the project with this namespace. The metadata is empty if there is none.
-pub(crate) async fn project_limits(ctx: &StepCtx, namespace: &str) -> Result<(ObjectMeta, LimitValues), StepError> {
-    let defaults = read_local(ctx, &ObjectKey::new(&CONFIG_MAPS, PLATFORM_NAMESPACE, DEFAULTS_NAME)).await?;
-    let project = match project_of_namespace(namespace) {
-        Some(name) => read_local(ctx, &ObjectKey::new(&PROJECTS, "", name)).await?,
-        None => LimitSource::default(),
-    };
-    let limits = LimitValues::resolve(LimitScope::Project, &defaults.data, &project.metadata.annotations);
-    Ok((project.metadata, limits))
 }

@@ -19,6 +19,8 @@
 
 mod deletion;
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::external::is_external;
@@ -36,10 +38,12 @@ use crate::conditions::{
     self, ISOLATED, ONLINE, ObservedCondition, READY, RECONCILED, SCHEDULED, STORE_LIMITED, SYNCED,
 };
 use crate::controllers::intents::tenant_intent;
+use crate::metrics::LifecycleMetrics;
 use crate::template_conditions::start_blocker;
 use crate::tenant_conditions::{HostState, deployed, isolated, online, ready};
 use crate::tenant_events::update_tenant;
 use crate::tenant_helm;
+use crate::tenant_restore;
 use crate::tenant_sleep;
 use crate::upgrades;
 
@@ -48,6 +52,8 @@ use crate::upgrades;
 pub struct TenantLifecycle {
     /// Scope whose tenant clusters are reconciled.
     pub scope: Scope,
+    /// Durations of wakes and failovers.
+    pub metrics: LifecycleMetrics,
 }
 
 /// A step of the `tenant_lifecycle` controller.
@@ -55,6 +61,8 @@ pub struct TenantLifecycle {
 pub enum Step {
     /// Writes the tenant cluster's status.
     UpdateStatus {
+        /// The tenant cluster before the change.
+        before: Arc<VirtualClusterInstance>,
         /// Namespace and name of the tenant cluster.
         object_ref: ObjectRef,
         /// The tenant cluster, with its new status.
@@ -154,10 +162,15 @@ impl Reconciler for TenantLifecycle {
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
             Step::UpdateStatus {
+                before,
                 object_ref,
                 tenant,
                 revision,
-            } => update_tenant(ctx, object_ref, tenant, *revision, Vec::new()).await,
+            } => {
+                let outcome = update_tenant(ctx, object_ref, tenant, *revision, Vec::new()).await?;
+                self.metrics.observe(&before.status, &tenant.status, ctx.clock.wall());
+                Ok(outcome)
+            }
             Step::SetLimits {
                 object_ref,
                 store,
@@ -273,6 +286,7 @@ fn plan_status_update(
     }
     let reason = format!("{reason}: {:?} {}", changed.status.phase, changed.status.reason);
     let step = Step::UpdateStatus {
+        before: Arc::clone(&tenant.object),
         object_ref: object_ref.clone(),
         tenant: Box::new(changed),
         revision: tenant.revision,
@@ -327,6 +341,7 @@ fn compute_status(
         tenant.status.kubernetes_version.clone_from(version);
     }
     tenant_sleep::explain(&host, tenant, &mut observed);
+    let has_no_data = tenant_restore::observe(cache, spec, now, &mut tenant.status, &mut observed);
     let applied = match tenant.status.helm {
         Some(_) => tenant_helm::observe(cache, object_ref, (&mut *tenant, &store.object), report),
         None if is_external(tenant) => None,
@@ -337,7 +352,7 @@ fn compute_status(
         None => conditions::clear(&mut tenant.status.conditions, upgrades::CONFIGURATION_APPLIED),
     }
     tenant.status.online = observed.iter().any(|o| o.kind == ONLINE && o.is_true());
-    let failed = !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
+    let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     conditions::clear(&mut tenant.status.conditions, RECONCILED);
     conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
     crate::tenant_placement::observe(cache, spec, now, &mut tenant.status);
@@ -400,6 +415,7 @@ mod tests {
 
     fn lifecycle() -> TenantLifecycle {
         TenantLifecycle {
+            metrics: LifecycleMetrics::default(),
             scope: Scope::Region(EU.into()),
         }
     }

@@ -92,14 +92,15 @@ impl Drop for InFlight<'_> {
     }
 }
 
-fn is_lease(key: &[u8]) -> bool {
-    key.windows(12).any(|window| window == b"regionleases")
+/// Returns true for the keys that are written on a timer: those of leases and of metering.
+fn is_periodic(key: &[u8]) -> bool {
+    key.windows(12).any(|window| window == b"regionleases") || key.starts_with(b"/registry/hanse.dev/usage")
 }
 
-fn changes_more_than_leases(txn: &pb::TxnRequest) -> bool {
+fn changes_objects(txn: &pb::TxnRequest) -> bool {
     txn.success.iter().any(|op| match &op.request {
-        Some(pb::request_op::Request::RequestPut(put)) => !is_lease(&put.key),
-        Some(pb::request_op::Request::RequestDeleteRange(delete)) => !is_lease(&delete.key),
+        Some(pb::request_op::Request::RequestPut(put)) => !is_periodic(&put.key),
+        Some(pb::request_op::Request::RequestDeleteRange(delete)) => !is_periodic(&delete.key),
         _ => false,
     })
 }
@@ -113,7 +114,7 @@ impl Store for FaultyStore {
 
     async fn txn(&self, access: &Access, req: pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
         let _in_flight = self.enter().await?;
-        let counts = changes_more_than_leases(&req);
+        let counts = changes_objects(&req);
         let response = self.inner.txn(access, req).await?;
         if counts && response.succeeded {
             self.writes.fetch_add(1, Ordering::Relaxed);
@@ -123,7 +124,7 @@ impl Store for FaultyStore {
 
     async fn txn_audited(&self, req: pb::TxnRequest, events: Vec<String>) -> Result<pb::TxnResponse, StoreError> {
         let _in_flight = self.enter().await?;
-        let counts = changes_more_than_leases(&req);
+        let counts = changes_objects(&req);
         let response = self.inner.txn_audited(req, events).await?;
         if counts && response.succeeded {
             self.writes.fetch_add(1, Ordering::Relaxed);
@@ -184,9 +185,9 @@ impl Store for FaultyStore {
         self.inner.set_fence(tenant, epoch).await
     }
 
-    async fn restore(&self, tenant: &str, step: pb::command::RestoreSpace) -> Result<i64, StoreError> {
+    async fn restore(&self, access: &Access, step: pb::command::RestoreSpace) -> Result<i64, StoreError> {
         let _in_flight = self.enter().await?;
-        self.inner.restore(tenant, step).await
+        self.inner.restore(access, step).await
     }
 
     async fn drop_space(&self, tenant: &str) -> Result<(), StoreError> {

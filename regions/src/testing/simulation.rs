@@ -241,11 +241,14 @@ impl Simulation {
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
         let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, &supervisor);
         let regions = Regions::start(RegionsDeps {
+            argocd: None,
+            webhooks: None,
             nodes: hanse_nodes::Nodes::start(nodes_deps, objects.clone(), Arc::clone(&self.shared)),
             server: server.clone(),
             objects: objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng)),
             tenants: Arc::clone(&tenants) as Arc<dyn Store>,
             hub: Arc::clone(&hub) as Arc<dyn hanse_tunnel::AgentHub>,
+            snapshots: None,
             api_server: Arc::new(NoApiServer),
             sealer: self.sealer.clone(),
             clock: Arc::clone(&self.shared),
@@ -424,7 +427,7 @@ impl Simulation {
             .collect()
     }
 
-    /// Returns the number of commits that changed anything other than leases.
+    /// Returns the number of commits that changed anything other than leases and usage.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }

@@ -25,7 +25,7 @@ pub enum ConfigError {
 /// Stage at which a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureStage {
-    /// The URL is invalid, or its host name could not be resolved.
+    /// The URL is invalid or not allowed, or its host name could not be resolved.
     Resolve,
     /// The connection was refused.
     Refused,

@@ -6,19 +6,24 @@
 //! the URL nor the body, which may hold secrets.
 //!
 //! `HTTPS_PROXY` and `NO_PROXY` are honoured, but loopback addresses are always reached directly.
+//!
+//! Use [`Client::guarded`] for every URL that a project member supplies.
 
 mod error;
+mod guard;
 mod proxy;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 pub use error::{ConfigError, FailureStage, TransportError};
+pub use guard::{Blocked, Guard, OutboundConfig};
 pub use reqwest::{Body, Url};
 pub use tls::{Trust, tls_config};
 
 use crate::clock::{SharedClock, timeout};
 use bytes::Bytes;
+use guard::{GuardedResolver, Route};
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
@@ -42,7 +47,7 @@ pub struct Limits {
 /// HTTPS client with a fixed set of trusted CAs and its own connection pool.
 pub struct Client {
     settings: Settings,
-    pool: Mutex<reqwest::Client>,
+    pool: Mutex<Pool>,
     clock: SharedClock,
 }
 
@@ -72,8 +77,32 @@ impl Client {
         let mut client = Self::new(trust, connect_timeout, clock)?;
         client.settings.allows_http = true;
         client.settings.pinned = (!addresses.is_empty()).then(|| (host.to_owned(), addresses.to_vec()));
-        client.pool = Mutex::new(client.settings.new_pool()?);
+        client.pool = Mutex::new(client.settings.new_pool(Route::HTTPS)?);
         Ok(client)
+    }
+
+    /// Creates a client that connects only to the destinations that `guard` allows, and never uses a proxy. Other
+    /// requests fail at [`FailureStage::Resolve`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if `trust` has no usable CA certificate.
+    pub fn guarded(
+        guard: &Guard,
+        trust: &Trust,
+        connect_timeout: Duration,
+        clock: SharedClock,
+    ) -> Result<Self, ConfigError> {
+        let settings = Settings {
+            tls: tls_config(trust)?,
+            proxy: None,
+            connect_timeout,
+            allows_http: true,
+            pinned: None,
+            guard: Some(guard.clone()),
+        };
+        let pool = Mutex::new(settings.new_pool(Route::HTTPS)?);
+        Ok(Self { settings, pool, clock })
     }
 
     fn with_proxy(
@@ -88,8 +117,9 @@ impl Client {
             connect_timeout,
             allows_http: false,
             pinned: None,
+            guard: None,
         };
-        let pool = Mutex::new(settings.new_pool()?);
+        let pool = Mutex::new(settings.new_pool(Route::HTTPS)?);
         Ok(Self { settings, pool, clock })
     }
 
@@ -114,7 +144,7 @@ impl Client {
     /// Fails if the request is invalid or gets no response. An error status is not an error.
     pub async fn send(&self, request: Request<impl Into<Body>>) -> Result<StreamingResponse, TransportError> {
         let request = convert_request(request, self.settings.allows_http)?;
-        let pool = self.pool.lock().clone();
+        let pool = self.pool_for(request.url()).await?;
         let response = pool.execute(request).await.map_err(TransportError::from_reqwest)?;
         if response.status().is_server_error() || response.status() == StatusCode::TOO_MANY_REQUESTS {
             self.discard_connections();
@@ -122,10 +152,30 @@ impl Client {
         Ok(StreamingResponse(response))
     }
 
+    /// Returns the pool for a request to `url`. A guarded client replaces its pool when the port or scheme changes.
+    async fn pool_for(&self, url: &Url) -> Result<reqwest::Client, TransportError> {
+        let Some(guard) = &self.settings.guard else {
+            return Ok(self.pool.lock().client.clone());
+        };
+        let rejected = |reason: String| TransportError::new(FailureStage::Resolve, reason);
+        let route = guard
+            .check_request(url)
+            .await
+            .map_err(|error| rejected(error.to_string()))?;
+        let mut pool = self.pool.lock();
+        if pool.route != route {
+            *pool = self
+                .settings
+                .new_pool(route)
+                .map_err(|error| rejected(error.to_string()))?;
+        }
+        Ok(pool.client.clone())
+    }
+
     /// Makes later requests use new connections, which a TCP load balancer can send to a healthier server.
     fn discard_connections(&self) {
         // The same settings have built a pool before, so this does not fail.
-        if let Ok(pool) = self.settings.new_pool() {
+        if let Ok(pool) = self.settings.new_pool(Route::HTTPS) {
             *self.pool.lock() = pool;
         }
     }
@@ -168,6 +218,12 @@ impl StreamingResponse {
     }
 }
 
+/// A connection pool, and the route that its resolver checks if the client is guarded.
+struct Pool {
+    client: reqwest::Client,
+    route: Route,
+}
+
 /// Everything that is needed to create a connection pool.
 struct Settings {
     tls: rustls::ClientConfig,
@@ -176,10 +232,11 @@ struct Settings {
     allows_http: bool,
     /// A host name, and the addresses that replace its lookup.
     pinned: Option<(String, Vec<SocketAddr>)>,
+    guard: Option<Guard>,
 }
 
 impl Settings {
-    fn new_pool(&self) -> Result<reqwest::Client, ConfigError> {
+    fn new_pool(&self, route: Route) -> Result<Pool, ConfigError> {
         let builder = reqwest::Client::builder()
             .tls_backend_preconfigured(self.tls.clone())
             .http1_only()
@@ -197,7 +254,12 @@ impl Settings {
             Some((host, addresses)) => builder.resolve_to_addrs(host, addresses),
             None => builder,
         };
-        builder.build().map_err(|error| ConfigError::Tls(error.to_string()))
+        let builder = match &self.guard {
+            Some(guard) => builder.dns_resolver(std::sync::Arc::new(GuardedResolver(guard.clone(), route))),
+            None => builder,
+        };
+        let client = builder.build().map_err(|error| ConfigError::Tls(error.to_string()))?;
+        Ok(Pool { client, route })
     }
 }
 

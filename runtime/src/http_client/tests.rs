@@ -265,3 +265,33 @@ async fn proxy_errors_name_the_proxy_but_not_its_password() {
     let invalid = settings(&[("HTTPS_PROXY", "http://ann:secret@[")]).to_proxy();
     assert!(matches!(invalid, Err(ConfigError::InvalidProxy)));
 }
+
+#[tokio::test]
+async fn guarded_client_checks_the_resolved_address_and_the_port() {
+    let (allowed, other) = (Server::start().await, Server::start().await);
+    // The second rule lets the name pass the checks that come before its lookup.
+    let rules = [
+        allowed.address.to_string(),
+        format!("localhost:{}", other.address.port()),
+    ];
+    let allow = rules.iter().map(|rule| rule.parse().unwrap()).collect();
+    let guard = Guard::new(
+        OutboundConfig {
+            allow,
+            deny: Vec::new(),
+        },
+        SystemClock::shared(),
+    );
+    let client = Client::guarded(&guard, &allowed.trust, LIMITS.timeout, SystemClock::shared()).unwrap();
+    for host in ["127.0.0.1", "localhost"] {
+        let get = |server: &Server| {
+            let url = format!("https://{host}:{}/", server.address.port());
+            client.send(Request::get(url).body("").unwrap())
+        };
+        get(&allowed).await.unwrap();
+        let error = get(&other).await.unwrap_err();
+        assert_eq!(error.stage, FailureStage::Resolve, "{error}");
+        assert!(error.reason.contains("outbound.allow"), "{error}");
+    }
+    assert_eq!(other.connections.load(Ordering::SeqCst), 0);
+}

@@ -2,6 +2,7 @@
 
 use hanse_api::Timestamp;
 use hanse_runtime::supervisor::error_chain;
+use hanse_storage::backup_status::BackupStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -16,6 +17,8 @@ pub struct InstallationFacts {
     pub servers: Vec<ServerFacts>,
     /// All connected clusters. Only a gateway reports them.
     pub agents: Vec<AgentFacts>,
+    /// Scheduled backups, if they are configured. Only a gateway reports them.
+    pub backups: Option<BackupStatus>,
     /// Errors that occurred while the facts were collected.
     pub problems: Vec<Problem>,
 }
@@ -44,6 +47,8 @@ pub enum Check {
     Versions,
     /// Connections of agents.
     Agents,
+    /// Scheduled backups.
+    Backups,
 }
 
 impl Check {
@@ -60,6 +65,7 @@ impl Check {
             Self::RoundTrip => "round-trip",
             Self::Versions => "versions",
             Self::Agents => "agents",
+            Self::Backups => "backups",
         }
     }
 }

@@ -38,5 +38,11 @@ pub(crate) async fn collect(node: &Node, objects: &Objects, clock: &SharedClock)
             .problems
             .push(Problem::new(Check::Agents, &error, "Read this server's log.")),
     }
+    match crate::scheduled_backups::status(objects).await {
+        Ok(status) => facts.backups = status,
+        Err(error) => facts
+            .problems
+            .push(Problem::new(Check::Backups, &error, "Read this server's log.")),
+    }
     facts
 }

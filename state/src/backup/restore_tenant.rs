@@ -128,13 +128,7 @@ impl ValidatedBackup {
         on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<RestoredSpace, BackupError> {
         self.check_compatible(store)?;
-        let mut steps = StepRunner {
-            store,
-            clock,
-            tenant: &self.tenant,
-            id,
-            next_step: 0,
-        };
+        let mut steps = StepRunner::new(store, clock, Access::tenant(&*self.tenant), id);
         steps.execute(Action::Begin(RestoreBegin {})).await?;
         // Leases come last in the file but must exist before their keys, so the file is read twice.
         let mut rows = FileRows::open(&self.path)?;
@@ -219,17 +213,38 @@ fn lease_step(chunk: Rows) -> Action {
 }
 
 /// Proposes the steps of a restore in sequence.
-struct StepRunner<'a> {
+pub struct StepRunner<'a> {
     store: &'a dyn Store,
     clock: &'a dyn Clock,
-    tenant: &'a str,
+    access: Access,
     id: u64,
     next_step: u64,
 }
 
-impl StepRunner<'_> {
+impl std::fmt::Debug for StepRunner<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StepRunner").finish_non_exhaustive()
+    }
+}
+
+impl<'a> StepRunner<'a> {
+    /// Creates the runner of one restore, whose `id` must be random.
+    pub fn new(store: &'a dyn Store, clock: &'a dyn Clock, access: Access, id: u64) -> Self {
+        Self {
+            store,
+            clock,
+            access,
+            id,
+            next_step: 0,
+        }
+    }
+
     /// Executes the next step, retrying until its outcome is known. This is safe because steps are idempotent.
-    async fn execute(&mut self, action: Action) -> Result<i64, BackupError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the store rejects the step, or stays unavailable for a minute.
+    pub async fn execute(&mut self, action: Action) -> Result<i64, StoreError> {
         let step = RestoreSpace {
             id: self.id,
             step: self.next_step,
@@ -237,16 +252,17 @@ impl StepRunner<'_> {
         };
         let deadline = self.clock.mono() + RETRY_TIMEOUT;
         loop {
-            match self.store.restore(self.tenant, step.clone()).await {
+            match self.store.restore(&self.access, step.clone()).await {
                 Ok(revision) => {
                     self.next_step += 1;
                     return Ok(revision);
                 }
                 Err(error) if error.retryable() && self.clock.mono() < deadline => {
-                    tracing::debug!(tenant = self.tenant, step = step.step, %error, "retrying restore step");
+                    let tenant = self.access.space.tenant();
+                    tracing::debug!(tenant, step = step.step, %error, "retrying restore step");
                     self.clock.sleep(RETRY_DELAY).await;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
     }

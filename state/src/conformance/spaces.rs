@@ -118,7 +118,7 @@ async fn restore(t: &Tenant, step: u64, action: Action) -> Result<i64, StoreErro
     let command = RestoreSpace { id: 7, step, action };
     let tried = async {
         loop {
-            match t.store.restore(t.access.space.tenant(), command.clone()).await {
+            match t.store.restore(&t.access, command.clone()).await {
                 Err(StoreError::LevelTooLow { .. }) => clock.sleep(Duration::from_millis(50)).await,
                 done => return done,
             }

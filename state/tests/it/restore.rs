@@ -293,19 +293,23 @@ async fn space_stays_closed_during_restore_and_across_restart() {
     let env = TestEnv::new().await;
     let t = Access::tenant("t");
     put(env.store(), &t, "a", "old").await;
-    env.store().restore("t", begin(1)).await.unwrap();
+    env.store().restore(&Access::tenant("t"), begin(1)).await.unwrap();
     assert_closed(env.store(), &t).await;
-    let first = env.store().restore("t", row(1, 1, "k1")).await.unwrap();
+    let first = env
+        .store()
+        .restore(&Access::tenant("t"), row(1, 1, "k1"))
+        .await
+        .unwrap();
     assert_eq!(
-        env.store().restore("t", row(1, 1, "k1")).await,
+        env.store().restore(&Access::tenant("t"), row(1, 1, "k1")).await,
         Ok(first),
         "a repeated step returns the same result"
     );
     let assert_rejected = |result| assert!(matches!(result, Err(StoreError::RestoreRejected(_))), "{result:?}");
-    assert_rejected(env.store().restore("t", row(1, 3, "k2")).await);
-    assert_rejected(env.store().restore("t", row(2, 2, "k2")).await);
-    assert_rejected(env.store().restore("t", row(1, 2, "k1")).await);
-    assert_rejected(env.store().restore("t", end(1, 2, 7)).await);
+    assert_rejected(env.store().restore(&Access::tenant("t"), row(1, 3, "k2")).await);
+    assert_rejected(env.store().restore(&Access::tenant("t"), row(2, 2, "k2")).await);
+    assert_rejected(env.store().restore(&Access::tenant("t"), row(1, 2, "k1")).await);
+    assert_rejected(env.store().restore(&Access::tenant("t"), end(1, 2, 7)).await);
     // A backup taken during the restore must be recognised as incomplete.
     let partial = env.file("partial", &env.backup(&Scope::Groups(vec![GroupId::TENANTS]), None));
     assert!(matches!(
@@ -318,18 +322,27 @@ async fn space_stays_closed_during_restore_and_across_restart() {
     let fixture = Fixture::with_engine(Arc::clone(&engine));
     let env = TestEnv { fixture, engine, dir };
     assert_closed(env.store(), &t).await;
-    env.store().restore("t", row(1, 2, "k2")).await.unwrap();
+    env.store()
+        .restore(&Access::tenant("t"), row(1, 2, "k2"))
+        .await
+        .unwrap();
     // A second restore supersedes the first, whose further steps are rejected.
-    env.store().restore("t", begin(2)).await.unwrap();
-    assert_rejected(env.store().restore("t", end(1, 3, 2)).await);
-    env.store().restore("t", row(2, 1, "only")).await.unwrap();
+    env.store().restore(&Access::tenant("t"), begin(2)).await.unwrap();
+    assert_rejected(env.store().restore(&Access::tenant("t"), end(1, 3, 2)).await);
+    env.store()
+        .restore(&Access::tenant("t"), row(2, 1, "only"))
+        .await
+        .unwrap();
     assert_closed(env.store(), &t).await;
-    let opened = env.store().restore("t", end(2, 2, 1)).await.unwrap();
-    assert_eq!(env.store().restore("t", end(2, 2, 1)).await, Ok(opened));
+    let opened = env.store().restore(&Access::tenant("t"), end(2, 2, 1)).await.unwrap();
+    assert_eq!(
+        env.store().restore(&Access::tenant("t"), end(2, 2, 1)).await,
+        Ok(opened)
+    );
     let all = env.all(&t).await;
     assert_eq!(all.kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>(), ["only"]);
     put(env.store(), &t, "only", "more").await;
-    env.store().restore("t", begin(3)).await.unwrap();
+    env.store().restore(&Access::tenant("t"), begin(3)).await.unwrap();
     env.store().drop_space("t").await.unwrap();
     let gone = env.store().range(&t, range("a")).await;
     assert!(matches!(gone, Err(StoreError::Fenced { .. })), "{gone:?}");
@@ -380,4 +393,14 @@ async fn invalid_backup_is_rejected_before_data_is_deleted() {
     for env in [env, other] {
         env.fixture.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fenced_restore_cannot_close_the_key_space() {
+    let env = TestEnv::new().await;
+    let stale = Access::tenant("t").with_epoch(1);
+    env.store().set_fence("t", 2).await.unwrap();
+    let result = env.store().restore(&stale, begin(1)).await;
+    assert!(matches!(result, Err(StoreError::Fenced { .. })), "{result:?}");
+    put(env.store(), &Access::tenant("t"), "a", "open").await;
 }

@@ -1,5 +1,7 @@
 import {
+  BookOpen,
   Boxes,
+  Coins,
   FolderKanban,
   Globe,
   Gpu,
@@ -41,6 +43,7 @@ export const ROUTES: Record<string, Load> = {
   '/projects/$name/{-$tab}': () => import('@/pages/projects/ProjectPage'),
   '/templates': () => import('@/pages/templates/TemplatesPage'),
   '/templates/$name/{-$tab}': () => import('@/pages/templates/TemplatePage'),
+  '/cost/{-$tab}': () => import('@/pages/cost/CostPage'),
 
   '/clusters': () => import('@/pages/clusters/ClustersPage'),
   '/clusters/$name/{-$tab}': () => import('@/pages/clusters/ClusterPage'),
@@ -62,6 +65,8 @@ export const ROUTES: Record<string, Load> = {
   '/profile/{-$tab}': () => import('@/pages/profile/ProfilePage'),
 
   '/audit': () => import('@/pages/audit/AuditPage'),
+  '/api-reference/{-$tab}': () => import('@/pages/api-reference/ReferencePage'),
+  '/api-reference/$group/$name': () => import('@/pages/api-reference/KindPage'),
 };
 
 /** The pages that need no session. */
@@ -92,6 +97,7 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
       { label: 'Apps', to: '/apps', icon: Package },
       { label: 'Projects', to: '/projects', icon: FolderKanban, key: 'p' },
       { label: 'Templates', to: '/templates', icon: LayoutTemplate, key: 'm' },
+      { label: 'Cost', to: '/cost', icon: Coins },
     ],
   },
   {
@@ -114,6 +120,7 @@ export const NAVIGATION: { title?: string; items: NavigationItem[] }[] = [
       { label: 'Identity providers', to: '/access/providers', icon: LogIn, requires: list(api.IDENTITY_PROVIDERS) },
       { label: 'Permission checks', to: '/access/review', icon: ShieldQuestionMark },
       { label: 'Audit log', to: '/audit', icon: ScrollText, key: 'a', requires: list(api.AUDIT_EVENTS) },
+      { label: 'API reference', to: '/api-reference', icon: BookOpen },
     ],
   },
 ];

@@ -25,7 +25,8 @@ export function confirm(confirmation: Confirmation): void {
   openDialog((close) => <ConfirmDialog {...confirmation} close={close} />);
 }
 
-function ConfirmDialog({
+/** The dialog of `confirm`. Render it directly if its body has fields that the action depends on. */
+export function ConfirmDialog({
   title,
   body,
   action,

@@ -40,6 +40,8 @@ enum Suite {
     Install,
     /// Losses of servers and agents, backups, membership changes, key rotation and node pools
     Operations,
+    /// Snapshots, monitoring with a real Prometheus, usage, notifications and GitOps
+    Services,
 }
 
 /// Runs the selected suites in order, and stops at the first that fails.
@@ -66,6 +68,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
                 })?;
             }
             Suite::Operations => run_module("e2e_operations", name)?,
+            Suite::Services => {
+                tools::programs::seaweedfs()?;
+                run_module("e2e_services", name)?;
+            }
             Suite::Etcd => etcd::run(name)?,
             Suite::Soak => {
                 tools::programs::informer()?;

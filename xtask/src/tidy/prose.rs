@@ -27,7 +27,6 @@ const RETIRED_WORDS: &[(&str, &str)] = &[
     ("courier", "syncer"),
     ("crew", "pool"),
     ("shelf", "cache"),
-    ("meter", "metric"),
     ("trail", "audit log"),
     ("room", "quota, capacity or space"),
 ];
@@ -91,7 +90,7 @@ pub(super) fn check(file: &Path, text: &str) -> Vec<Finding> {
             _ if is_typescript => ["//", "/*", "* "].iter().any(|start| trimmed.starts_with(start)),
             _ => trimmed.starts_with("//"),
         };
-        // HTML and ARIA have their own vocabulary, such as `meter`.
+        // HTML and ARIA have their own vocabulary.
         if is_typescript && !is_prose {
             continue;
         }
@@ -183,7 +182,7 @@ mod tests {
 
     #[test]
     fn typescript_code_may_use_the_vocabulary_of_html() {
-        assert_eq!(rules("a.tsx", "<div role=\"meter\" />"), [""; 0]);
+        assert_eq!(rules("a.tsx", "<DoorOpen />"), [""; 0]);
     }
 
     #[test]

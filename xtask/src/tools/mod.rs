@@ -38,6 +38,7 @@ pub(crate) fn ensure_test_tools() -> Result<()> {
     programs::etcdutl()?;
     programs::helm()?;
     programs::tofu()?;
+    programs::prometheus()?;
     programs::gotemplate()?;
     programs::kubevirt_crds()?;
     oidc_provider::ensure()

@@ -1,4 +1,5 @@
-//! Installs the OpenID provider that the login tests run against: a pinned npm package.
+//! Installs the OpenID provider that the login tests run against: a pinned npm package. The same lock file has
+//! the Standard Webhooks library, which the webhook tests verify signatures with.
 
 use std::fs;
 use std::path::PathBuf;

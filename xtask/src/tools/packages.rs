@@ -64,6 +64,12 @@ const TEST_PACKAGES: &[Requirement] = &[
         package: "systemd",
         present: || on_path("systemd-analyze").is_some(),
     },
+    CURL,
+    Requirement {
+        name: "Python",
+        package: "python3",
+        present: || on_path("python3").is_some(),
+    },
     NPM,
 ];
 
@@ -86,12 +92,14 @@ const MACHINE_PACKAGES: &[Requirement] = &[
         package: "haproxy",
         present: || Path::new("/usr/sbin/haproxy").is_file(),
     },
-    Requirement {
-        name: "curl",
-        package: "curl",
-        present: || Path::new("/usr/bin/curl").is_file(),
-    },
+    CURL,
 ];
+
+const CURL: Requirement = Requirement {
+    name: "curl",
+    package: "curl",
+    present: || Path::new("/usr/bin/curl").is_file(),
+};
 
 const NPM: Requirement = Requirement {
     name: "npm",
@@ -122,6 +130,23 @@ pub(crate) fn install_machine_packages() -> Result<()> {
 /// Installs the system's npm if there is none.
 pub(super) fn install_npm() -> Result<()> {
     install_all("npm", &[NPM])
+}
+
+/// Unpacks `package` into `out`. Installing it would also start its service.
+pub(super) fn unpack(step: &Step, package: &str, out: &Path) -> Result<()> {
+    if let Ok(prefix) = root_prefix() {
+        step.run(&mut apt(&prefix, &["update"]))
+            .context("refresh the package lists")?;
+    }
+    step.run(apt(&[], &["download", package]).current_dir(out))?;
+    for entry in std::fs::read_dir(out)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|extension| extension == "deb") {
+            step.run(Command::new("dpkg-deb").arg("--extract").arg(&file).arg(out))?;
+            std::fs::remove_file(&file)?;
+        }
+    }
+    Ok(())
 }
 
 fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> {

@@ -113,6 +113,38 @@ pub(crate) fn tofu() -> Result<PathBuf> {
     })
 }
 
+/// Installs Prometheus and promtool, unless both are on `PATH`. They come from the distribution, because conda-forge
+/// has no promtool.
+pub(crate) fn prometheus() -> Result<PathBuf> {
+    if let Some(program) = packages::on_path("promtool").and(packages::on_path("prometheus")) {
+        return Ok(program);
+    }
+    let program = ensure("prometheus", "debian", |step, out| {
+        packages::unpack(step, "prometheus", out)?;
+        // It has its own package since Debian 13.
+        if !out.join("usr/bin/promtool").is_file() {
+            packages::unpack(step, "promtool", out)?;
+        }
+        cache::relink(&out.join("bin"), Path::new("usr/bin"))
+    });
+    let program = program.context("install Prometheus; without apt-get, put prometheus and promtool on PATH")?;
+    let link = cache::root()?.join("tools/bin/promtool");
+    cache::relink(&link, &program.with_file_name("promtool"))?;
+    Ok(program)
+}
+
+/// Installs SeaweedFS, an S3 server. Without a conda client, it uses the `weed` on `PATH`.
+pub(crate) fn seaweedfs() -> Result<PathBuf> {
+    if conda::client().is_none() {
+        return packages::on_path("weed").context("install SeaweedFS, or micromamba so that xtask can install it");
+    }
+    let version = Versions::read()?.prebuilt.seaweedfs;
+    let packages = [format!("seaweedfs={version}")];
+    ensure("weed", &version, |step, out| {
+        conda::install(step, out, &packages, &["weed"])
+    })
+}
+
 pub(crate) fn cargo_deny() -> Result<PathBuf> {
     cargo_subcommand("cargo-deny", &Versions::read()?.cargo.deny)
 }

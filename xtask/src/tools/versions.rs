@@ -25,6 +25,7 @@ pub(super) struct PrebuiltVersions {
     /// Kubernetes versions, newest first.
     pub(super) kubernetes: Vec<String>,
     pub(super) helm: String,
+    pub(super) seaweedfs: String,
     pub(super) opentofu: String,
 }
 

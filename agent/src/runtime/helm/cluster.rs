@@ -10,7 +10,8 @@ use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::CLUSTER_ADMIN;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Secret, Service};
+use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kube::api::{DeleteParams, ListParams, LogParams, PartialObjectMeta, Patch, PatchParams, Preconditions};
 use kube::{Api, Client, Resource};
@@ -228,10 +229,26 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) async fn delete_synced_pods(&self) -> Result<(), Error> {
+        self.delete_synced::<Pod>("delete the tenant's pods").await
+    }
+
+    /// Deletes the host copies that a restore has made obsolete. The syncer copies these kinds in both directions, and
+    /// ignores a difference that arose while it was not running.
+    pub(super) async fn delete_synced_settings(&self) -> Result<(), Error> {
+        self.delete_synced::<ConfigMap>("delete synced ConfigMaps").await?;
+        self.delete_synced::<Secret>("delete synced Secrets").await?;
+        self.delete_synced::<Ingress>("delete synced Ingresses").await?;
+        self.delete_synced::<Service>("delete synced Services").await
+    }
+
+    async fn delete_synced<K>(&self, action: &'static str) -> Result<(), Error>
+    where
+        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + DeserializeOwned,
+    {
         let (params, synced) = (DeleteParams::default(), ListParams::default().labels(LABEL_SYNCED));
-        let api = self.api::<Pod>();
+        let api = self.api::<K>();
         let delete = api.delete_collection(&params, &synced);
-        self.runtime.bounded("delete the tenant's pods", delete).await.map(drop)
+        self.runtime.bounded(action, delete).await.map(drop)
     }
 
     /// Returns the line of a container's log that explains its last exit, if the log is available.

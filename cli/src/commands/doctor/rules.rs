@@ -5,6 +5,8 @@ use hanse_api::Timestamp;
 use hanse_api::version_skew::Skew;
 use hanse_server::diagnostics::facts::{AgentFacts, Check, Health, InstallationFacts, Port, ServerFacts};
 use hanse_server::files::MIN_FREE_SPACE;
+use hanse_server::storage::DIRECTORY_SETTING;
+use hanse_storage::backup_status::BackupStatus;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +20,8 @@ const SLOW_FSYNC_MS: f64 = 16.0;
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 /// Number of unapplied entries from which a server counts as lagging.
 const MAX_LAG: u64 = 10_000;
+/// Time after which a backup that is due should have finished.
+const MAX_BACKUP_DELAY: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of agents that a finding names.
 const MAX_NAMES: usize = 10;
 /// Subject of the findings that concern no single server.
@@ -79,6 +83,7 @@ pub(super) fn evaluate(facts: &InstallationFacts, now: Timestamp) -> Vec<Finding
     findings.extend(quorum(&facts.servers));
     findings.extend(versions(facts));
     findings.extend(agents(&facts.agents));
+    findings.extend(facts.backups.as_ref().map(|status| backups(status, now)));
     for server in &facts.servers {
         findings.extend(ports(server, &facts.observer));
         findings.extend(
@@ -157,7 +162,28 @@ fn settings(server: &ServerFacts) -> Option<Finding> {
     server.differing_settings.first()?;
     let message = format!("differs from other servers in {}", server.differing_settings.join(", "));
     let remedy = "Use the same values on every server, and restart those that changed.";
-    Some(Finding::new(Check::Configuration, &server.name, message).warn_if(true, remedy))
+    let finding = Finding::new(Check::Configuration, &server.name, message).fail_if(
+        server.differing_settings.iter().any(|key| key == DIRECTORY_SETTING),
+        "Mount the same file system at storage.url on every server and restart them, or use a bucket.",
+    );
+    Some(finding.warn_if(true, remedy))
+}
+
+fn backups(status: &BackupStatus, now: Timestamp) -> Finding {
+    let mut message = match &status.latest {
+        Some(latest) => format!("the newest backup is {} old", age(now.since(latest.time))),
+        None => "there is no backup".to_owned(),
+    };
+    message.extend(status.failure().map(|failure| format!("; {}", failure.message)));
+    Finding::new(Check::Backups, INSTALLATION, message)
+        .fail_if(
+            status.failure().is_some(),
+            "See \"Troubleshooting\" in docs/guides/snapshot-storage.md.",
+        )
+        .fail_if(
+            now.since(status.next_time) > MAX_BACKUP_DELAY,
+            "A backup is overdue. Read the log of the management group's leader.",
+        )
 }
 
 fn ports(server: &ServerFacts, observer: &str) -> Vec<Finding> {

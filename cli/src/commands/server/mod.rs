@@ -1,6 +1,7 @@
 //! `hanse server`: runs a server, or lists servers and changes their membership (docs/design/0009-membership.md).
 
 mod admin_key;
+mod backups;
 mod etcd_cert;
 mod init;
 mod join;
@@ -61,6 +62,11 @@ pub(crate) enum ServerCommand {
     /// List servers and their status
     #[command(visible_alias = "ls")]
     List(OutputArgs),
+    /// List and download the installation's scheduled backups
+    Backups {
+        #[command(subcommand)]
+        command: backups::BackupsCommand,
+    },
     /// Manage server join tokens
     Token {
         #[command(subcommand)]
@@ -168,6 +174,7 @@ async fn run_subcommand(app: &App, command: &ServerCommand) -> Result<Option<Pat
         ServerCommand::Token {
             command: TokenCommand::Create { region, ttl, output },
         } => token(app, region, *ttl, output.output).await.map(|()| None),
+        ServerCommand::Backups { command } => backups::run(app, command).await.map(|()| None),
         ServerCommand::AdminKey { config } => admin_key::create_admin_key(app, config).map(|()| None),
         ServerCommand::EtcdCert(args) => etcd_cert::issue_etcd_cert(app, args).map(|()| None),
         ServerCommand::Init(args) => Ok(args.setup.start.then_some(init::init(app, args).await?)),

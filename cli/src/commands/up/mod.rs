@@ -1,5 +1,6 @@
 //! `hanse up`: brings the local installation to a running state from any current state.
 
+mod allow_outbound;
 mod demo;
 mod exec_on_host;
 pub(super) mod launcher;
@@ -15,6 +16,7 @@ use crate::local::{cleanup, preflight};
 use crate::logins::{Login, Logins};
 use crate::output::progress::{Step, format_duration};
 use clap::Args;
+use hanse_runtime::address::Rule;
 use launcher::{DEMO_TENANT, Launcher};
 
 /// Default regions of a new installation.
@@ -38,6 +40,9 @@ pub(crate) struct UpArgs {
     /// Let `kubectl exec` in a simulated pod run its command on this machine (only for trusted users)
     #[arg(long)]
     pub(crate) exec_on_host: bool,
+    /// Let the webhooks and snapshot buckets of projects reach this local or private destination from now on
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESS:PORT")]
+    pub(crate) allow_outbound: Vec<Rule>,
 }
 
 /// Runs `hanse up`.
@@ -53,6 +58,7 @@ pub(crate) async fn up(app: &App, args: &UpArgs) -> Result<()> {
         cleanup::remove_all(&layout)?;
     }
     let (installation, lock) = prepared?;
+    allow_outbound::apply(app, &installation, &args.allow_outbound).await?;
     exec_on_host::apply(app, &installation, args.exec_on_host).await?;
     let regions = installation.plan.regions();
     let launcher = Launcher::new(app, &installation, &lock)?;
@@ -186,6 +192,7 @@ mod tests {
             no_tenant: false,
             demo: false,
             exec_on_host: false,
+            allow_outbound: Vec::new(),
         };
         let (new, existing) = resolve_plan(&layout, &args(&[], None)).unwrap();
         assert_eq!(

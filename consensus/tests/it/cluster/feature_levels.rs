@@ -10,7 +10,7 @@ use hanse_state::mvcc::feature_level::{FIRST_LEVEL, MAX_LEVEL};
 use hanse_state::pb::command::RestoreSpace;
 use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd};
-use hanse_state::{Store as _, StoreError};
+use hanse_state::{Access, Store as _, StoreError};
 use pb::consensus_server::{Consensus, ConsensusServer};
 use std::io;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     };
     let restore = async |id: NodeId, command: RestoreSpace| {
         let store = cluster.store(id, TENANTS);
-        let done = cluster.processes[&id].run(|_| async move { store.restore("t", command).await });
+        let done = cluster.processes[&id].run(|_| async move { store.restore(&Access::tenant("t"), command).await });
         done.await.unwrap()
     };
     // Wait until the leader has checked the level several times.
@@ -181,7 +181,7 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     wait_for("the level", || (store.machine().level() == MAX_LEVEL).then_some(())).await;
     let restore = async |command: RestoreSpace| {
         let store = cluster.store(1, TENANTS);
-        let done = cluster.processes[&1].run(|_| async move { store.restore("t", command).await });
+        let done = cluster.processes[&1].run(|_| async move { store.restore(&Access::tenant("t"), command).await });
         tokio::time::timeout(SOON, done).await.unwrap().unwrap()
     };
     restore(begin(0, Action::Begin(RestoreBegin {}))).await.unwrap();

@@ -59,9 +59,46 @@ storageClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{/* The section [metrics] of a configuration. Takes the port. */}}
+{{- define "hanse.metricsConfig" -}}
+listen: "0.0.0.0:{{ . }}"
+token_file: /etc/hanse/metrics/token
+{{- end }}
+
+{{/* The PodMonitor of a component, if it is enabled. Takes a list of the context, the component and the name. */}}
+{{- define "hanse.podMonitor" -}}
+{{- $values := (first .).Values }}
+{{- if $values.metrics.podMonitor.enabled }}
+{{- if not $values.metrics.enabled }}
+{{- fail "metrics.podMonitor.enabled needs metrics.enabled" }}
+{{- end }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- merge (include "hanse.metadata" . | fromYaml) (pick $values.metrics.podMonitor "labels") | toYaml | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {{- include "hanse.selector" (initial .) | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      interval: {{ $values.metrics.podMonitor.interval }}
+      authorization:
+        credentials: {name: {{ quote $values.metrics.tokenSecret }}, key: token}
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: hanse-{{ index . 1 }}}
+        # The names and addresses of pods repeat across regions.
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_name]
+          targetLabel: instance
+          replacement: "{{ with $values.region }}{{ . }}/{{ end }}$1"
+{{- end }}
+{{- end }}
+
 {{/*
 The objects that every agent has. Takes a dict with name, Release, Chart, and Values as in the chart hanse-agent. With
-waitForToken, the pod starts only when the Secret exists. With files, it mounts them and reads settings.json.
+waitForToken, the pod starts only when the Secret exists. With files, it mounts them and reads settings.json. With
+identifyCluster, it may read the UID of the cluster.
 */}}
 {{- define "hanse.agent" -}}
 {{- $metadata := include "hanse.metadata" (list . "agent" .name) | nindent 2 }}
@@ -77,6 +114,7 @@ waitForToken, the pod starts only when the Secret exists. With files, it mounts 
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- $metadata }}
+{{- include "hanse.podMonitor" (list . "agent" .name) }}
 {{- if .Values.token }}
 {{- $tokenSecret = print .name "-enrolment" }}
 {{- $_ := set $annotations "checksum/token" (sha256sum .Values.token) }}
@@ -119,7 +157,7 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [clusterrolebindings]
     verbs: [get, list, create, delete]
-  {{- if .files }}
+  {{- if .identifyCluster }}
   # The UID of this namespace identifies the cluster.
   - apiGroups: [""]
     resources: [namespaces]
@@ -201,12 +239,19 @@ spec:
           {{- with $env }}
           env: {{ toJson . }}
           {{- end }}
+          {{- if .Values.metrics.enabled }}
+          ports:
+            - {name: metrics, containerPort: 8448}
+          {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/hanse}
             - {name: token, mountPath: /etc/hanse/enrolment, readOnly: true}
             {{- if .files }}
             - {name: settings, mountPath: /etc/hanse/settings, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- end }}
+            {{- if .Values.metrics.enabled }}
+            - {name: metrics, mountPath: /etc/hanse/metrics, readOnly: true}
             {{- end }}
             {{- range .Values.volumeMounts }}
             - {{ toJson . }}
@@ -221,6 +266,10 @@ spec:
           configMap: {name: {{ quote .name }}}
         - name: tmp
           emptyDir: {sizeLimit: 1Gi}
+        {{- end }}
+        {{- if .Values.metrics.enabled }}
+        - name: metrics
+          secret: {secretName: {{ quote .Values.metrics.tokenSecret }}, defaultMode: 0440}
         {{- end }}
         {{- range .Values.volumes }}
         - {{ toJson . }}

@@ -12,6 +12,9 @@
 {{- $_ := set $settings "helm" $helm }}
 {{- $_ := set $settings "kubernetes" (dict "store_service" (print .Release.Name "-store")) }}
 {{- end }}
+{{- if .Values.metrics.enabled }}
+{{- $_ := set $settings "metrics" (include "hanse.metricsConfig" 8448 | fromYaml) }}
+{{- end }}
 {{- $_ := set $files "settings.json" (mergeOverwrite $settings (.Values.config | default dict) | toPrettyJson) }}
 {{- $agent := dict "name" .Release.Name "Release" .Release "Chart" .Chart "Values" .Values "files" $files }}
-{{- include "hanse.agent" $agent }}
+{{- include "hanse.agent" (set $agent "identifyCluster" true) }}

@@ -1,5 +1,14 @@
 {{- $release := pick .Values "region" "initialRegion" "addresses" "externalURL" "config" }}
 {{- $defaults := dict "gateway" (dict "agent_values" (dict "image" (pick .Values.image "repository"))) }}
+{{- if .Values.metrics.enabled }}
+{{- $_ := set $defaults "metrics" (include "hanse.metricsConfig" 8447 | fromYaml) }}
+{{- end }}
+{{- if or .Values.storage.url .Values.storage.existingSecret }}
+{{- $_ := set $defaults "storage" (dict "url" (required "storage.existingSecret needs storage.url" .Values.storage.url)) }}
+{{- end }}
+{{- if .Values.storage.existingSecret }}
+{{- $_ := set $defaults.storage "credentials_file" "/etc/hanse/storage/credentials" }}
+{{- end }}
 {{- $_ := set $release "config" (mergeOverwrite $defaults .Values.config) }}
 {{- $_ := set $release "name" .Release.Name }}
 {{- $_ := set $release "joinURL" (.Values.join.url | default .Values.externalURL) }}

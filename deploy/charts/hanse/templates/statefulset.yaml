@@ -1,6 +1,6 @@
 {{- $selector := include "hanse.selector" (list . "server") | fromYaml }}
 {{- /* Running servers need no restart when a server is added, or when the way to join changes. */}}
-{{- $settings := list .Values.externalURL .Values.config .Values.agent.enabled .Values.agent.cluster }}
+{{- $settings := list .Values.externalURL .Values.config .Values.storage .Values.agent.enabled .Values.agent.cluster }}
 {{- $checksum := dict "hanse.dev/settings-checksum" (toJson $settings | sha256sum) }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -48,6 +48,9 @@ spec:
             - {name: https, containerPort: 8443}
             - {name: raft, containerPort: 8444}
             - {name: tunnel, containerPort: 8445, protocol: UDP}
+            {{- if .Values.metrics.enabled }}
+            - {name: metrics, containerPort: 8447}
+            {{- end }}
           {{- if not .Values.maintenance }}
           # A starting server may wait ten minutes for its peers.
           startupProbe:
@@ -74,6 +77,12 @@ spec:
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/hanse/tls, readOnly: true}
             {{- end }}
+            {{- if .Values.metrics.enabled }}
+            - {name: metrics, mountPath: /etc/hanse/metrics, readOnly: true}
+            {{- end }}
+            {{- if .Values.storage.existingSecret }}
+            - {name: storage-credentials, mountPath: /etc/hanse/storage, readOnly: true}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -86,6 +95,14 @@ spec:
           secret: {secretName: {{ quote .Values.join.tokenSecret }}, defaultMode: 0440, optional: true}
         {{- with .Values.tls.existingSecret }}
         - name: tls
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- if .Values.metrics.enabled }}
+        - name: metrics
+          secret: {secretName: {{ quote .Values.metrics.tokenSecret }}, defaultMode: 0440}
+        {{- end }}
+        {{- with .Values.storage.existingSecret }}
+        - name: storage-credentials
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
         {{- range .Values.extraVolumes }}

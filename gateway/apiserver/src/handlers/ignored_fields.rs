@@ -7,12 +7,17 @@ use serde_json::Value;
 /// Returns a warning for each ignored field that `new` sets or changes compared with `old`.
 pub(crate) fn warnings(call: &ResourceRequest<'_>, old: &Value, new: &Value) -> Vec<String> {
     let is_new = |name: &&String| {
-        let (new_value, old_value) = (&new["spec"][name.as_str()], &old["spec"][name.as_str()]);
+        let (new_value, old_value) = (spec_field(new, name), spec_field(old, name));
         !is_unset(new_value) && new_value != old_value
     };
     let fields = schema::for_kind(call.kind).ignored_fields.iter().filter(is_new);
     let warnings = fields.map(|name| format!("spec.{name} is stored but has no effect in this version"));
     warnings.chain(call.kind.warnings(old, new)).collect()
+}
+
+/// Returns the field of `spec` at a path with dots between its parts.
+pub(super) fn spec_field<'a>(object: &'a Value, path: &str) -> &'a Value {
+    path.split('.').fold(&object["spec"], |value, name| &value[name])
 }
 
 /// Returns true if a value is empty or disables its feature.

@@ -4,7 +4,7 @@
 //! and clients keep working. Other kinds have no place to report it, and reject it.
 
 use super::ResourceRequest;
-use super::ignored_fields::is_unset;
+use super::ignored_fields::{is_unset, spec_field};
 use crate::kind::schema;
 use crate::object;
 use crate::options::cause;
@@ -48,10 +48,6 @@ pub(crate) fn admit(
         .map(|path| cause("FieldValueForbidden", &format!("spec.{path}"), message));
     let status = Status::invalid(names.group, names.kind, object::name(new), errors.collect());
     Err(Box::new(status))
-}
-
-fn spec_field<'a>(object: &'a Value, path: &str) -> &'a Value {
-    path.split('.').fold(&object["spec"], |value, name| &value[name])
 }
 
 /// Sets the condition if there are unsupported fields, and removes it otherwise.

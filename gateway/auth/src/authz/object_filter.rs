@@ -2,7 +2,7 @@
 //! read (docs/design/0019-filtered-lists.md).
 
 use super::Authorizer;
-use super::roles::RoleCache;
+use super::roles::{RoleCache, tenant_of_snapshot};
 use async_trait::async_trait;
 use hanse_api::access::{Action, Membership, Principal, ProjectRole, Role, Roles, Scope, Target, decide};
 use hanse_api::kinds::{KindName, PROJECTS};
@@ -137,7 +137,8 @@ impl ObjectFilter for RoleCache<'_> {
         let Some(project) = kind.project(namespace, name) else {
             return false;
         };
-        let granting = Some(object).filter(|_| kind.names().namespaced);
+        let tenant = tenant_of_snapshot(self.authorizer, kind.names(), object).await;
+        let granting = tenant.as_ref().or(Some(object)).filter(|_| kind.names().namespaced);
         let roles = self.for_object(Some(project), granting).await;
         let namespace = Some(namespace).filter(|namespace| !namespace.is_empty());
         allows_get(self.principal, kind.names(), namespace, name, &roles)

@@ -6,7 +6,7 @@ use hanse_api::access::{
 };
 use hanse_api::kinds::{
     APP_INSTANCES, APPS, CLUSTERS, DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS,
-    SHARED_SECRETS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    SHARED_SECRETS, SNAPSHOTS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
     VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
@@ -226,6 +226,7 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
         } => {
             let kind = KINDS_WITH_ACCESS_RULES
                 .into_iter()
+                .chain([&SNAPSHOTS])
                 .find(|k| (k.group, k.plural, k.namespaced) == (group, resource, namespace.is_some()))?;
             ObjectKey::new(kind, namespace.unwrap_or_default(), name)
         }
@@ -246,7 +247,20 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
     };
     // An undecodable object grants no permissions.
     let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
-    Some(object_access(&key.kind, &object))
+    let tenant = tenant_of_snapshot(authorizer, &key.kind, &object).await;
+    Some(object_access(&key.kind, tenant.as_ref().unwrap_or(&object)))
+}
+
+/// Returns the tenant cluster whose owner and access list apply to `object`, if that is a snapshot. Once the tenant
+/// cluster is deleted, only the owner in the snapshot applies.
+pub(super) async fn tenant_of_snapshot(authorizer: &Authorizer, kind: &KindName, object: &Value) -> Option<Value> {
+    if *kind != SNAPSHOTS {
+        return None;
+    }
+    let (namespace, spec) = (object["metadata"]["namespace"].as_str()?, &object["spec"]);
+    let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, spec["tenant"].as_str()?);
+    let tenant: Value = Box::pin(get_local(authorizer, &key)).await?;
+    (tenant["metadata"]["uid"] == spec["tenantUID"]).then_some(tenant)
 }
 
 /// Extracts the access rules from a stored object of `kind`. The rules in a template's definition apply to its tenant

@@ -47,7 +47,7 @@ fn apply_defaults(object: &mut Value) {
     ] {
         spec.entry(field).or_insert(value);
     }
-    redact_last_applied(object);
+    redact_last_applied(object, SECRET_FIELD);
 }
 
 impl Kind for IdentityProviders {

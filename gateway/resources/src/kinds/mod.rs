@@ -11,6 +11,7 @@ mod builtin;
 pub(crate) mod cluster;
 mod cluster_access;
 mod cluster_role_template;
+pub(crate) mod cost;
 pub(crate) mod credentials;
 pub(crate) mod deleted_virtual_cluster;
 mod deletion_protection;
@@ -35,6 +36,8 @@ pub(crate) mod scoped_token;
 mod secret;
 pub(crate) mod self_review;
 pub(crate) mod server;
+mod snapshot;
+pub(crate) mod snapshot_restore;
 mod space;
 pub(crate) mod special;
 mod storage_alias;
@@ -49,6 +52,7 @@ mod tenant_sleep;
 mod tests;
 pub(crate) mod user;
 mod virtual_cluster_instance;
+mod webhook;
 
 pub use apps::build_job as build_app_job;
 
@@ -77,6 +81,7 @@ static KINDS: &[&dyn KindHooks] = &[
     &virtual_cluster_instance::VirtualClusterInstances,
     // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.
     &deleted_virtual_cluster::DeletedVirtualClusters,
+    &snapshot::Snapshots,
     &space::SpaceInstances,
     &space::SpaceTemplates,
     &nodes::claim::NodeClaims,
@@ -91,6 +96,7 @@ static KINDS: &[&dyn KindHooks] = &[
     &apps::instance::AppInstances,
     &secret::PROJECT,
     &secret::SHARED,
+    &webhook::Webhooks,
     &user::Users,
     &team::Teams,
     &cluster_role_template::ClusterRoleTemplates,
@@ -118,6 +124,7 @@ static KINDS: &[&dyn KindHooks] = &[
     &audit::SINKS,
     &region::Regions,
     &placement::policy::PlacementPolicies,
+    &cost::PriceLists,
     &drill::Drills,
     &server::Servers,
 ];

@@ -34,11 +34,11 @@ fn hash_secret(object: &mut Value) {
         spec.insert(HASH_FIELD.to_owned(), hash.into());
         spec.remove(SECRET_FIELD);
     }
-    redact_last_applied(object);
+    redact_last_applied(object, SECRET_FIELD);
 }
 
 /// Removes the secret from kubectl's last-applied annotation. The next apply does not need it there.
-pub(super) fn redact_last_applied(object: &mut Value) {
+pub(super) fn redact_last_applied(object: &mut Value, field: &str) {
     let annotation = object
         .pointer_mut("/metadata/annotations")
         .and_then(|all| all.get_mut(LAST_APPLIED));
@@ -52,7 +52,7 @@ pub(super) fn redact_last_applied(object: &mut Value) {
         return;
     };
     if let Some(spec) = applied.get_mut("spec").and_then(Value::as_object_mut)
-        && spec.remove(SECRET_FIELD).is_some()
+        && spec.remove(field).is_some()
     {
         *annotation = format!("{applied}\n").into();
     }

@@ -2,6 +2,7 @@
 //! garbage collector deletes its contents first. An empty project is deleted immediately, in a transaction that
 //! requires it to be empty.
 
+pub(super) mod argocd;
 pub(crate) mod contents;
 pub(super) mod quotas;
 pub(crate) mod subresources;
@@ -11,6 +12,7 @@ use super::grants::admit_owner;
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
+use hanse_api::access::Principal;
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::project;
@@ -120,6 +122,7 @@ impl Kind for Projects {
         // Limits that an earlier version stored unchecked must not block unrelated changes.
         let existing = quotas::of(old).validate();
         errors.retain(|error| !existing.contains(error));
+        errors.extend(argocd::validate_status(old, new));
         let has_finalizer = |object: &Value| object::finalizers(object).contains(&FINALIZER_CONTENTS);
         if object::is_terminating(old) && has_finalizer(old) && !has_finalizer(new) {
             errors.push(Cause {
@@ -134,6 +137,16 @@ impl Kind for Projects {
 
 #[async_trait]
 impl KindHooks for Projects {
+    async fn mutate(
+        &self,
+        context: &Context,
+        principal: &Principal,
+        old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), Box<Status>> {
+        argocd::admit_project(AuthzContext::new(context, principal), old, new).await
+    }
+
     /// Project administrators may change the members, display name and description. Any other field, such as the
     /// allowed clusters, requires `update` on `projects/<field>`.
     async fn admit_change(

@@ -11,6 +11,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{ProjectSecret, SecretSpec, secret};
 use hanse_api::status::{Cause, Status};
 use hanse_apiserver::backend::Backend;
+use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
 use hanse_apiserver::object::meta_str;
@@ -120,6 +121,15 @@ impl KindHooks for Secrets {
         new: &Value,
     ) -> Result<(), Box<Status>> {
         admit_grants(authz_context, self.names, old, new).await
+    }
+
+    async fn admit_delete(
+        &self,
+        backend: &Backend,
+        authz_context: Option<AuthzContext<'_>>,
+        object: &Value,
+    ) -> Result<DeletePlan, Box<Status>> {
+        super::snapshot::admit_secret_deletion(backend, authz_context.is_some(), object).await
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {

@@ -123,6 +123,16 @@ pub(crate) static ALL: &[SpecialResource] = &[
     ),
     SpecialResource {
         group: HANSE_GROUP,
+        verbs: &["get"],
+        ..read_only(
+            ("costreports", "costreport", "CostReport"),
+            "Usage and cost of the caller's projects. The name is the grouping: `tenant`, `project` or `owner`. The \
+             optional query parameters are `start` and `end` (RFC 3339), `step` (`hour`, `day` or `month`), \
+             `project`, `tenant`, `owner`, `currency` and `limit`.",
+        )
+    },
+    SpecialResource {
+        group: HANSE_GROUP,
         ..read_only(
             ("gpucapacities", "gpucapacity", "GpuCapacity"),
             "The capacity, allocation, use, reservations and quotas of the GPUs of one model, by region and project. \

@@ -88,6 +88,8 @@ pub(super) async fn admit(
     reject_invalid(instance_kind, &name, validation_errors(kind, old, &future))?;
     if old.is_some() {
         // For a create, the later admission sees the definition itself.
+        let authz_context = AuthzContext::new(context, principal);
+        Box::pin(super::snapshot::admit_settings(authz_context, old, &future)).await?;
         admit_version(&context.backend, old, &future).await?;
         super::tenant_helm::admit_release(&context.backend, old, &future).await?;
     }

@@ -89,6 +89,7 @@ impl Kind for VirtualClusterInstances {
             },
             super::placement::moves::MOVE,
             super::nodes::token::NODE_TOKEN,
+            super::snapshot_restore::RESTORE,
         ]
     }
 
@@ -206,9 +207,11 @@ impl KindHooks for VirtualClusterInstances {
     ) -> Result<(), Box<Status>> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         admit_auto_deletion(authz_context, old, new).await?;
+        Box::pin(super::snapshot::admit_settings(authz_context, old, new)).await?;
         admit_version(authz_context.backend, old, new).await?;
         super::tenant_helm::admit_release(authz_context.backend, old, new).await?;
         super::placement::policy::admit_tenant(authz_context.backend, old, new).await?;
+        super::project::argocd::admit_tenant(authz_context, old, new).await?;
         super::project::quotas::admit_owner(authz_context, old, new).await?;
         admit_grants(authz_context, kind, old, new).await
     }
@@ -287,6 +290,13 @@ fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance
             reason: "FieldValueForbidden".into(),
             message: "Forbidden: only the server writes the runtime and the release".into(),
             field: "status.helm".into(),
+        }];
+    }
+    if old.status.restore != new.status.restore {
+        return vec![Cause {
+            reason: "FieldValueForbidden".into(),
+            message: "Forbidden: only the server writes it; use `hanse snapshot restore`".into(),
+            field: "status.restore".into(),
         }];
     }
     if old.status.placement == new.status.placement {

@@ -14,6 +14,7 @@ use hanse_api::kinds::{
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{DeletedVirtualCluster, TenantStore, VirtualClusterInstance};
+use hanse_controller::limits::project_limits;
 use hanse_controller::{CachedObject, ObjectRef, Plan, StepCtx, StepError, StepOutcome, encode};
 use hanse_state::StoreError;
 use hanse_state::objects::Op;
@@ -22,7 +23,6 @@ use super::{Step as LifecycleStep, plan_status_update};
 use crate::audit::already_audited;
 use crate::cache::ManagementCache;
 use crate::conditions::{self, CLEANED_UP, ObservedCondition};
-use crate::controllers::retention::project_limits;
 use crate::tenant_conditions::HostState;
 
 /// A step of a tenant cluster's deletion.
@@ -55,7 +55,10 @@ pub(super) fn plan_deletion(
     store: &CachedObject<TenantStore>,
     now: Timestamp,
 ) -> Plan<LifecycleStep> {
-    let Some(waiting) = deletion_blocker(cache, store) else {
+    // An undelete must not find a key space that is only partly restored.
+    let restoring = tenant.and(store.object.spec.staging.as_ref());
+    let restoring = restoring.map(|_| ObservedCondition::no(CLEANED_UP, "Restoring", "a restore is finishing"));
+    let Some(waiting) = restoring.or_else(|| deletion_blocker(cache, store)) else {
         let step = Step::Retire {
             object_ref: object_ref.clone(),
             tenant: tenant.cloned(),
@@ -370,7 +373,10 @@ mod tests {
         let (mut fixture, _) = hosted();
         fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped(EU));
         assert!(plan(&fixture).is_empty());
-        let fleet = TenantLifecycle { scope: Scope::Fleet };
+        let fleet = TenantLifecycle {
+            scope: Scope::Fleet,
+            metrics: Default::default(),
+        };
         let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;
         let [planned] = &steps[..] else { panic!("{steps:?}") };
         let LifecycleStep::UpdateStatus { tenant, .. } = &planned.step else {
@@ -391,7 +397,10 @@ mod tests {
         deleting.metadata.finalizers = vec![FINALIZER_TENANT.into()];
         deleting.metadata.deletion_timestamp = Some(START);
         fixture.tenant(&deleting);
-        let fleet = TenantLifecycle { scope: Scope::Fleet };
+        let fleet = TenantLifecycle {
+            scope: Scope::Fleet,
+            metrics: Default::default(),
+        };
         let steps = fleet.plan(&fixture.cache, &tenant_ref("demo"), START).steps;
         assert!(matches!(&steps[..], [p] if matches!(p.step, LifecycleStep::Delete(Step::Finalize { .. }))));
     }

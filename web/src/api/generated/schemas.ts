@@ -1769,8 +1769,21 @@ export interface components {
                     /** @description Name of the template, or `*` for all templates. */
                     name?: string;
                 }[];
-                /** @description Integration with Argo CD. Not supported in this version. */
-                argoCD?: Record<string, unknown>;
+                /** @description Registers the tenant clusters that have the label `loft.sh/import-argocd: "true"` with Argo CD. */
+                argoCD?: {
+                    /** @description Connected cluster in which Argo CD runs. Set either this or `virtualClusterInstance`. */
+                    cluster?: string;
+                    /** @description If false, all keys are revoked and the cluster Secrets are removed. */
+                    enabled?: boolean;
+                    /** @description Namespace in which Argo CD runs. The default is `argocd`. */
+                    namespace?: string;
+                    /** @description Creates an AppProject. Not supported in this version. */
+                    project?: Record<string, unknown>;
+                    /** @description Configures Argo CD to log users in through the platform. Not supported in this version. */
+                    sso?: Record<string, unknown>;
+                    /** @description Tenant cluster of this project in which Argo CD runs. */
+                    virtualClusterInstance?: string;
+                };
                 /** @description Node profile of the pools and claims that name none. */
                 defaultNodeProfile?: string;
                 /** @description Human-readable description. */
@@ -1825,6 +1838,18 @@ export interface components {
             };
             /** @description Observed state of a project. */
             status?: {
+                /** @description Set while `spec.argoCD` is enabled. The condition `ArgoCDSynced` reports the state of the integration. */
+                argoCD?: {
+                    /** @description The user or team that last changed `spec.argoCD`. The cluster Secrets are written with its permissions. */
+                    enabledBy?: {
+                        /** @description Name of the team, if the creator used a team's key. */
+                        team?: string;
+                        /** @description UID of the user or team. */
+                        uid?: string;
+                        /** @description Name of the user. */
+                        user?: string;
+                    };
+                };
                 /** @description Conditions that describe the current state. */
                 conditions?: {
                     /**
@@ -2779,6 +2804,45 @@ export interface components {
                 reason?: string;
                 /** @description Hash of the latest registration token of an external tenant cluster, until an agent has found its vCluster. */
                 registrationHash?: string;
+                /** @description The latest restore from a snapshot. */
+                restore?: {
+                    /** @description Name of the tenant cluster that the snapshot was taken of, if this one is a clone of it. */
+                    clonedFrom?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which it completed or failed.
+                     */
+                    finishedAt?: string;
+                    /** @description Unique ID of the restore. */
+                    id?: string;
+                    /** @description Kubernetes version that wrote the snapshot. */
+                    kubernetesVersion?: string;
+                    /** @description What the restore is doing, or why it has failed. */
+                    message?: string;
+                    /** @description Progress of the current phase, from 0 to 100. */
+                    percent?: number;
+                    /**
+                     * @description Current phase.
+                     * @enum {string}
+                     */
+                    phase?: "Verifying" | "Stopping" | "Saving" | "Replacing" | "Completed" | "Failed";
+                    /**
+                     * Format: date-time
+                     * @description Time at which the current phase began.
+                     */
+                    phaseStartedAt?: string;
+                    /** @description Name of the snapshot of the replaced data. Restoring it undoes this restore. */
+                    safetySnapshot?: string;
+                    /** @description Name of the snapshot. */
+                    snapshot?: string;
+                    /** @description UID of the snapshot. */
+                    snapshotUID?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time of the request.
+                     */
+                    startedAt?: string;
+                };
                 /**
                  * @description Runtime of the control plane. It is that of the first host, and never changes.
                  * @enum {string}
@@ -2872,6 +2936,18 @@ export interface components {
                 };
                 /** @description Sleep settings and statistics. Computed on request. */
                 sleepModeConfig?: Record<string, unknown>;
+                /** @description State of the schedule in `snapshots.auto`. */
+                snapshots?: {
+                    /** @description Name of the scheduled snapshot that has not finished yet. */
+                    active?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time of the next scheduled snapshot.
+                     */
+                    nextTime?: string;
+                    /** @description Cron expression and time zone that the next time was computed from. */
+                    schedule?: string;
+                };
                 /** @description Objects applied in the host namespace. */
                 spaceObjects?: Record<string, unknown>;
                 /** @description Version to which the tenant cluster is being upgraded. Empty if it runs the requested one. */
@@ -3573,6 +3649,32 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
+        /** @description The prices at which usage is recorded. Its name is `default`, and without it the defaults apply. A change affects only later usage. */
+        "dev.hanse.v1.PriceList": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description Prices, as decimal strings such as "0.25". The price of a node is the `cost` of its node type. */
+            spec?: {
+                /** @description Price of a control plane per hour. The default is 0.10. */
+                controlPlaneHour?: string;
+                /** @description Price of one requested CPU per hour, on shared nodes. The default is 0.01. */
+                cpuHour?: string;
+                /** @description ISO 4217 code of the currency of these prices and of the costs of node types. The default is USD. */
+                currency?: string;
+                /** @description Price of one GPU per hour by model, in addition to the cost of its node type. The default is 0. */
+                gpuHour?: {
+                    [key: string]: string;
+                };
+                /** @description Price of one requested GiB of memory per hour, on shared nodes. The default is 0.002. */
+                memoryGiBHour?: string;
+            };
+            /** @description Observed state. */
+            status?: Record<string, unknown>;
+        };
         /** @description A region: a failure domain with its own servers and connected clusters. It cannot be deleted while it has connected clusters. */
         "dev.hanse.v1.Region": {
             /** @description Group and version of this object. */
@@ -3701,6 +3803,208 @@ export interface components {
                 }[];
                 /** @description Version of the server binary. */
                 version?: string;
+            };
+        };
+        /** @description An encrypted copy of all objects of a tenant cluster. Creating this object takes it, and deleting the object deletes its file. Both need `update` on the tenant cluster, and cluster-admin inside it. */
+        "dev.hanse.v1.VirtualClusterSnapshot": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description What a snapshot is taken of. Only the description can be changed. */
+            spec?: {
+                /** @description Note for users, of at most 256 bytes. */
+                description?: string;
+                /** @description User or team that controls the snapshot once the tenant cluster is deleted. The server sets it to the tenant cluster's owner, if the owner is cluster-admin there. */
+                owner?: {
+                    /** @description Name of a team. */
+                    team?: string;
+                    /** @description Name of a user. */
+                    user?: string;
+                };
+                /** @description Name of the tenant cluster, in the same project. */
+                tenant?: string;
+                /** @description UID of the tenant cluster. The default is that of the one that has the name now. */
+                tenantUID?: string;
+            };
+            /** @description Observed state of a snapshot. */
+            status?: {
+                /** @description Number of times that a server has started to write it. */
+                attempts?: number;
+                /** @description Bucket that holds the file. Absent for the installation's storage. */
+                bucket?: {
+                    /** @description Name of the ProjectSecret with the credentials. */
+                    secretName?: string;
+                    /** @description URL of the bucket and of the prefix in it. */
+                    url?: string;
+                };
+                /** @description Size of the file in bytes. While it runs, the bytes that were written so far. */
+                bytes?: number;
+                /**
+                 * Format: date-time
+                 * @description Time at which it is deleted because its tenant cluster was deleted. Absent while the tenant cluster exists.
+                 */
+                expires?: string;
+                /** @description Location, checksum and sealed key of the file, once it has completed. */
+                file?: {
+                    /** @description Identifies the directory that the file was written to. It is empty for a bucket. */
+                    directoryId?: string;
+                    /** @description Path below the directory or the bucket's prefix. */
+                    path?: string;
+                    /** @description The file's key, encrypted with the installation's key and bound to the path, size and checksum. */
+                    sealedKey?: string;
+                    /** @description SHA-256 of the encrypted file, in hex. */
+                    sha256?: string;
+                    /** @description Size of the encrypted file. */
+                    sizeBytes?: number;
+                };
+                /**
+                 * Format: date-time
+                 * @description Time at which it completed or failed.
+                 */
+                finishedAt?: string;
+                /**
+                 * @description Template, parameters and annotations of the tenant cluster, for a clone after its deletion. Absent if they are
+                 *     larger than 16 KiB.
+                 */
+                instance?: Record<string, unknown>;
+                /** @description Kubernetes version of the tenant cluster. During an upgrade, it is the new one. */
+                kubernetesVersion?: string;
+                /** @description Why it has failed, or why its file cannot be deleted. */
+                message?: string;
+                /**
+                 * @description Progress.
+                 * @enum {string}
+                 */
+                phase?: "Pending" | "Running" | "Completed" | "Failed";
+                /**
+                 * @description Runtime of the tenant cluster.
+                 * @enum {string}
+                 */
+                runtime?: "process" | "helm";
+                /**
+                 * Format: int64
+                 * @description Number that orders finished snapshots by the time at which they were taken.
+                 */
+                sequence?: number;
+                /** @description Address range of the tenant cluster's Services. */
+                serviceCIDR?: string;
+                /**
+                 * Format: date-time
+                 * @description Time whose state it holds.
+                 */
+                takenAt?: string;
+                /**
+                 * @description Why it was taken.
+                 * @enum {string}
+                 */
+                trigger?: "Manual" | "Schedule" | "Restore";
+            };
+        };
+        /** @description An HTTPS endpoint that receives the signed lifecycle events of its project, at least once. In the namespace `vcluster-platform`, it receives those of all projects. */
+        "dev.hanse.v1.Webhook": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description The receiver of a webhook, and its events. */
+            spec?: {
+                /** @description CA certificates of the receiver, in PEM. By default, the servers' system trust store is used. */
+                caCertificates?: string;
+                /** @description Types of events to send. If it is empty, all are sent. */
+                events?: ("tenant.ready" | "tenant.failed" | "tenant.failed_over" | "tenant.auto_deletion_scheduled" | "quota.nearly_used" | "snapshot.failed")[];
+                /**
+                 * @description Signing secret: `whsec_` and 24 to 64 random bytes in base64. During a rotation, give two, separated by a
+                 *     space. It is stored sealed and never returned. An update that omits it keeps it.
+                 */
+                secret?: string;
+                /** @description URL to which events are posted. It must be a public HTTPS URL, unless the operator allows its destination. */
+                url?: string;
+            };
+            /** @description Progress of a webhook's deliveries. */
+            status?: {
+                /** @description The condition `Delivering`, which is true if the last request succeeded. */
+                conditions?: {
+                    /**
+                     * Format: date-time
+                     * @description Time at which `status` last changed.
+                     */
+                    lastTransitionTime?: string;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /**
+                     * Format: int64
+                     * @description Generation of `spec` that the condition was computed for.
+                     */
+                    observedGeneration?: number;
+                    /** @description Machine-readable reason, in CamelCase. */
+                    reason?: string;
+                    /** @description `True`, `False` or `Unknown`. */
+                    status?: string;
+                    /** @description Type of the condition, in CamelCase. */
+                    type: string;
+                }[];
+                /** @description Number of failed deliveries since the last successful request. */
+                consecutiveFailures?: number;
+                /** @description Number of events that the receiver has acknowledged, without test events. */
+                delivered?: number;
+                /** @description Number of events that were discarded, because they expired or the backlog was full. */
+                dropped?: number;
+                /** @description The last request, other than a test. */
+                lastAttempt?: {
+                    /** @description ID of the event, as in the `webhook-id` header. */
+                    eventID?: string;
+                    /** @description Type of the event. */
+                    eventType?: string;
+                    /** @description Status of the response, or the reason why there was none. */
+                    message?: string;
+                    /** @description True if the receiver responded with a 2xx status. */
+                    succeeded?: boolean;
+                    /**
+                     * Format: date-time
+                     * @description Time at which the request ended.
+                     */
+                    time?: string;
+                };
+                /**
+                 * Format: date-time
+                 * @description Time at which an event was last discarded.
+                 */
+                lastDropTime?: string;
+                /** @description The last test request. */
+                lastTest?: {
+                    /** @description ID of the event, as in the `webhook-id` header. */
+                    eventID?: string;
+                    /** @description Type of the event. */
+                    eventType?: string;
+                    /** @description Status of the response, or the reason why there was none. */
+                    message?: string;
+                    /** @description True if the receiver responded with a 2xx status. */
+                    succeeded?: boolean;
+                    /**
+                     * Format: date-time
+                     * @description Time at which the request ended.
+                     */
+                    time?: string;
+                };
+                /**
+                 * Format: date-time
+                 * @description Time of the next retry. New events do not wait for it.
+                 */
+                nextRetryTime?: string;
+                /**
+                 * Format: int64
+                 * @description Generation of `spec` that the status was computed for.
+                 */
+                observedGeneration?: number;
+                /** @description Value of the annotation `hanse.dev/test-request` that `lastTest` was sent for. */
+                observedTestRequest?: string;
+                /** @description Number of events that wait for delivery. */
+                pending?: number;
             };
         };
         /** @description Non-secret key-value data, as used by Kubernetes tools. */

@@ -95,6 +95,8 @@ export function objectOf(event: AuditEvent): string {
 const NOUNS = new Map([
   ['virtualclusterinstances', 'tenant cluster'],
   ['virtualclustertemplates', 'template'],
+  ['virtualclustersnapshots', 'snapshot'],
+  ['pricelists', 'price list'],
   ['spaceinstances', 'space'],
   ['spacetemplates', 'space template'],
   ['appinstances', 'installed app'],

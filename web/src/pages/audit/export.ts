@@ -1,5 +1,6 @@
 /** The file formats of exported audit events. */
 
+import { toCsv } from '@/lib/csv';
 import { annotation, type AuditEvent, objectOf, projectOf, resourceOf, resultOf, userOf } from './event';
 
 /** Returns the line that `hanse audit export` writes: the event, with its link of the hash chain in annotations. */
@@ -24,14 +25,7 @@ const COLUMNS: Record<string, (event: AuditEvent) => string | number | undefined
   request: (event) => event.status.auditID,
 };
 
-/** Quotes a field. Any caller can put a user name in the log, and a spreadsheet would run one as a formula. */
-function field(value: string | number | undefined): string {
-  const text = String(value ?? '').replace(/^(?=\s*[=+@-])/, "'");
-  return `"${text.replaceAll('"', '""')}"`;
-}
-
-/** Returns the events as CSV (RFC 4180). */
+/** Returns the events as CSV. */
 export function csv(events: AuditEvent[]): string {
-  const rows = events.map((event) => Object.values(COLUMNS).map((read) => field(read(event))));
-  return [Object.keys(COLUMNS), ...rows].map((row) => `${row.join(',')}\r\n`).join('');
+  return toCsv(COLUMNS, events);
 }

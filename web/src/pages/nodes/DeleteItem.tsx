@@ -8,7 +8,6 @@ import { command } from '@/lib/format';
 
 interface DeleteItemProps {
   resource: Resource;
-  /** An object without a namespace. */
   object: KubeObject;
   /** What the object is, such as `provider`. */
   noun: string;
@@ -18,7 +17,7 @@ interface DeleteItemProps {
 
 /** A menu item that deletes an object after a confirmation. */
 export function DeleteItem({ resource, object, noun, consequence, onDeleted }: DeleteItemProps) {
-  const { name } = object.metadata;
+  const { namespace, name } = object.metadata;
   const ask = () =>
     confirm({
       title: `Delete ${name}?`,
@@ -30,6 +29,7 @@ export function DeleteItem({ resource, object, noun, consequence, onDeleted }: D
         'kubectl',
         '--context',
         'hanse_management',
+        ...(namespace ? ['-n', namespace] : []),
         'delete',
         `${resource.plural}.${apiGroup(resource)}`,
         name,
@@ -41,7 +41,7 @@ export function DeleteItem({ resource, object, noun, consequence, onDeleted }: D
       },
     });
   return (
-    <ActionMenuItem danger icon={Trash2} requires={{ verb: 'delete', resource, name }} onClick={ask}>
+    <ActionMenuItem danger icon={Trash2} requires={{ verb: 'delete', resource, namespace, name }} onClick={ask}>
       Delete
     </ActionMenuItem>
   );

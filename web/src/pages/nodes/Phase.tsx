@@ -4,7 +4,9 @@ import { Badge, type Tone } from '@/components/Badge';
 const STYLES = new Map<string, { tone: Tone; icon?: LucideIcon }>([
   ['Available', { tone: 'success', icon: CircleCheck }],
   ['Active', { tone: 'success', icon: CircleCheck }],
+  ['Completed', { tone: 'success', icon: CircleCheck }],
   ['Failed', { tone: 'danger', icon: CircleX }],
+  ['Deleting', { tone: 'warning', icon: Trash2 }],
   ['Draining', { tone: 'warning', icon: Trash2 }],
   ['Releasing', { tone: 'warning', icon: Trash2 }],
   ['Terminating', { tone: 'warning', icon: Trash2 }],
@@ -13,7 +15,7 @@ const STYLES = new Map<string, { tone: Tone; icon?: LucideIcon }>([
   ['Ended', { tone: 'neutral' }],
 ]);
 
-/** The phase of a claim, a provider, a node type or a reservation. */
+/** The phase of a claim, a provider, a node type, a reservation or a snapshot. */
 export function Phase({ phase, hint }: { phase: string; hint?: string }) {
   return (
     <Badge {...(STYLES.get(phase) ?? { tone: 'info', icon: CircleDashed })} hint={hint}>

@@ -25,6 +25,11 @@ test.each([
   ['unplaceable', tenant(unmet('Scheduled'), { creationTimestamp: RECENT }), ['a cannot be placed']],
   ['inactive', tenant({ phase: 'Ready', deletion: { scheduledAt: RECENT } }), ['a will be deleted']],
   ['failed', tenant({ phase: 'Failed' }), ['a has failed']],
+  [
+    'missing snapshots',
+    tenant({ phase: 'Ready', ...unmet('ScheduledSnapshots') }),
+    ['Scheduled snapshots of a are failing'],
+  ],
   ['outdated', tenant({ phase: 'Ready', ...unmet('TemplateSynced') }), ['1 tenant cluster is behind template t']],
 ])('a tenant cluster that is %s', (_, subject, want) => {
   expect(titles({ tenants: [subject] })).toEqual(want);

@@ -50,6 +50,18 @@ function tenantProblem(tenant: Tenant, now: number): Problem | undefined {
   return isStuck ? problem('warning', 'is still starting') : undefined;
 }
 
+function snapshotProblem(tenant: Tenant): Problem | undefined {
+  const schedule = findCondition(tenant, 'ScheduledSnapshots');
+  if (schedule?.status !== 'False') return undefined;
+  return {
+    tone: 'warning',
+    title: `Scheduled snapshots of ${tenant.metadata.name} are failing`,
+    detail: sentence(schedule.message ?? ''),
+    to: paths.tenant(projectOf(tenant), tenant.metadata.name, 'snapshots'),
+    since: schedule.lastTransitionTime,
+  };
+}
+
 function clusterProblem({ metadata, status }: Cluster): Problem | undefined {
   const connected = status?.conditions?.find(({ type }) => type === 'AgentConnected');
   if (status?.online) return undefined;
@@ -86,6 +98,7 @@ export function findProblems({ tenants, clusters, regionProblems }: Fleet, now: 
       'more tenant cluster',
       unhealthy,
     ),
+    ...capped(tenants.map(snapshotProblem), 'more snapshot schedule', '/tenants'),
   ];
   const outdated = countBy(tenants.filter(outdatedReason), ({ spec }) => spec?.templateRef?.name ?? '');
   for (const [template, count] of [...outdated].slice(0, MAX_NAMED)) {

@@ -1,7 +1,7 @@
 import { Group, Switch, Text } from '@mantine/core';
 import { Lock } from 'lucide-react';
-import { useMemo } from 'react';
-import { useObject } from '@/api/live';
+import { lazy, useMemo } from 'react';
+import { useList, useObject } from '@/api/live';
 import { PROJECTS, type Project } from '@/api/resources';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
@@ -24,12 +24,20 @@ import { PolicyTab } from './PolicyTab';
 import { QuotasTab } from './QuotasTab';
 import { SecretsTab } from './SecretsTab';
 
+const IntegrationsTab = lazy(async () => ({
+  default: (await import('./integrations/IntegrationsTab')).IntegrationsTab,
+}));
+
 const BREADCRUMBS = [{ label: 'Projects', to: '/projects' }];
 
 export default function ProjectPage() {
   const { name = '' } = useRouteParams();
+  const state = useObject(PROJECTS, name);
+  // A member may watch the list of their projects, but not one of them by name.
+  const listed = useList(PROJECTS, { enabled: state.unwatched === true }).items;
+  const data = listed.find(({ metadata }) => metadata.name === name) ?? state.data;
   return (
-    <ObjectPage state={useObject(PROJECTS, name)} title={name} breadcrumbs={BREADCRUMBS}>
+    <ObjectPage state={{ ...state, data }} title={name} breadcrumbs={BREADCRUMBS}>
       {(project) => <Details key={project.metadata.uid} project={project} />}
     </ObjectPage>
   );
@@ -76,6 +84,7 @@ function Details({ project }: { project: Project }) {
           { id: 'quotas', label: 'Quotas', content: <QuotasTab project={project} /> },
           { id: 'allowed', label: 'Policy', content: <PolicyTab project={project} /> },
           { id: 'secrets', label: 'Secrets', content: <SecretsTab project={project} /> },
+          { id: 'integrations', label: 'Integrations', content: <IntegrationsTab project={project} /> },
           { id: 'settings', label: 'Settings', content: <Settings project={project} /> },
         ]}
       />

@@ -19,6 +19,7 @@ const AppsTab = lazy(async () => ({ default: (await import('../apps/InstalledApp
 const WorkloadsTab = lazy(async () => ({ default: (await import('../workloads/WorkloadsTab')).WorkloadsTab }));
 const NodesTab = lazy(async () => ({ default: (await import('../nodes/NodesTab')).NodesTab }));
 const PlacementTab = lazy(async () => ({ default: (await import('./PlacementTab')).PlacementTab }));
+const SnapshotsTab = lazy(async () => ({ default: (await import('../snapshots/SnapshotsTab')).SnapshotsTab }));
 const LogsTab = lazy(async () => ({ default: (await import('../workloads/ControlPlaneLogsTab')).ControlPlaneLogsTab }));
 
 export default function TenantPage() {
@@ -58,6 +59,7 @@ function tabs(tenant: Tenant): Tab[] {
     isManaged && { id: 'logs', label: 'Logs', content: <LogsTab tenant={tenant} /> },
     { id: 'configuration', label: 'Configuration', content: <ConfigurationTab tenant={tenant} /> },
     isManaged && { id: 'upgrade', label: 'Upgrade', content: <UpgradeTab tenant={tenant} /> },
+    isManaged && { id: 'snapshots', label: 'Snapshots', content: <SnapshotsTab tenant={tenant} /> },
     isManaged && { id: 'placement', label: 'Placement', content: <PlacementTab tenant={tenant} /> },
     isManaged && { id: 'sleep', label: 'Sleep', content: <SleepTab tenant={tenant} /> },
     { id: 'sharing', label: 'Sharing', content: <SharingTab tenant={tenant} /> },

@@ -117,7 +117,12 @@ impl Worker<'_> {
         if let Some(grant) = &self.grant {
             let observed = cluster.observe(true).await?;
             if observed.pods.is_empty() && !observed.has_synced_pods {
-                vcluster_state::prepare_wake(grant).await?;
+                if vcluster_state::is_restored(grant).await? {
+                    Box::pin(cluster.delete_synced_settings()).await?;
+                    Box::pin(vcluster_state::prepare_install(grant)).await?;
+                } else {
+                    vcluster_state::prepare_wake(grant).await?;
+                }
             }
         }
         cluster

@@ -99,7 +99,7 @@ pub(super) async fn list<T: DeserializeOwned>(
 }
 
 /// Returns the node types of all providers. The stored NodeTypes lag behind a provider that was just applied.
-async fn declared_types(backend: &Backend) -> Result<Vec<NodeType>, Box<Status>> {
+pub(super) async fn declared_types(backend: &Backend) -> Result<Vec<NodeType>, Box<Status>> {
     let providers: Vec<NodeProvider> = list(backend, &NODE_PROVIDERS, None).await?;
     Ok(providers.iter().flat_map(node_catalog::node_types).collect())
 }

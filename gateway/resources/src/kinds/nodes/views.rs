@@ -4,8 +4,8 @@ use super::{declared_types, find, list};
 use crate::context::Context;
 use hanse_api::access::{Action, Principal, Target, decide};
 use hanse_api::kinds::{
-    GPU_RESERVATIONS, HANSE_GROUP, LOFT_GROUP, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROFILES, NODE_TYPES,
-    PROJECTS,
+    GPU_RESERVATIONS, HANSE_GROUP, KindName, LOFT_GROUP, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_LOGS, NODE_PROFILES,
+    NODE_TYPES, PROJECTS,
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_namespace;
@@ -109,10 +109,10 @@ pub(crate) async fn gpu_capacities(
 async fn visible_capacities(context: &Context, principal: &Principal) -> Result<Vec<GpuCapacity>, Box<Status>> {
     let backend = &context.backend;
     let mut cache = RoleCache::new(&context.authorizer, principal);
-    let sees_all = may_list_claims(&mut cache, principal, None).await;
+    let sees_all = may_list(&mut cache, principal, &NODE_CLAIMS, None).await;
     let mut projects = Vec::new();
     for project in list::<Project>(backend, &PROJECTS, None).await? {
-        if sees_all || may_list_claims(&mut cache, principal, Some(&project.metadata.name)).await {
+        if sees_all || may_list(&mut cache, principal, &NODE_CLAIMS, Some(&project.metadata.name)).await {
             projects.push(project);
         }
     }
@@ -139,11 +139,17 @@ async fn visible_capacities(context: &Context, principal: &Principal) -> Result<
     Ok(report)
 }
 
-async fn may_list_claims(cache: &mut RoleCache<'_>, principal: &Principal, project: Option<&str>) -> bool {
+/// Returns true if the caller may list `kind` in a project, or in all projects.
+pub(in crate::kinds) async fn may_list(
+    cache: &mut RoleCache<'_>,
+    principal: &Principal,
+    kind: &KindName,
+    project: Option<&str>,
+) -> bool {
     let (roles, namespace) = (cache.for_object(project, None).await, project.map(project_namespace));
     let target = Target::Resource {
-        group: NODE_CLAIMS.group,
-        resource: NODE_CLAIMS.plural,
+        group: kind.group,
+        resource: kind.plural,
         subresource: None,
         namespace: namespace.as_deref(),
         name: None,

@@ -1,31 +1,60 @@
-//! The operator's allow-list: the `[egress]` section of `agent.toml`.
+//! Entries of an operator's allow-lists and deny-lists.
 
-use super::address::{Host, Scope, split_port};
+use super::{Host, Scope, split_port};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Destinations outside a tenant that its API server may connect to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct EgressConfig {
-    /// Servers of webhooks and aggregated APIs. The list applies to all tenants of the agent.
-    #[serde(default)]
-    pub allow: Vec<Rule>,
+/// An IP network in CIDR notation, or a single address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Network(IpNet);
+
+impl Network {
+    /// Returns true if `ip` is in the network.
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        self.0.contains(&ip)
+    }
 }
 
-/// An entry of the allow-list: `NAME:PORT`, `ADDRESS:PORT` or `CIDR:PORT`, with IPv6 in brackets.
+impl TryFrom<String> for Network {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match (text.parse::<IpNet>(), text.parse::<IpAddr>()) {
+            (Ok(network), _) => Ok(Self(network.trunc())),
+            (_, Ok(ip)) => Ok(Self(ip.to_canonical().into())),
+            (Err(_), Err(_)) => Err(format!(
+                "{text:?} must be an address or a CIDR, such as \"203.0.113.0/24\""
+            )),
+        }
+    }
+}
+
+impl From<Network> for String {
+    fn from(network: Network) -> Self {
+        network.0.to_string()
+    }
+}
+
+/// An entry of an allow-list: `NAME:PORT`, `ADDRESS:PORT` or `CIDR:PORT`, with IPv6 in brackets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Rule {
-    pub(super) hosts: Hosts,
-    pub(super) port: u16,
+    /// The allowed hosts.
+    pub hosts: Hosts,
+    /// The allowed port.
+    pub port: u16,
 }
 
+/// The hosts that a rule matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Hosts {
+pub enum Hosts {
+    /// One DNS name, in canonical form.
     Name(String),
+    /// All addresses of a network.
     Network(IpNet),
 }
 

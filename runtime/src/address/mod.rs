@@ -1,7 +1,11 @@
 //! Parsing and classification of network addresses.
 
-use hanse_api::name::check_subdomain;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+mod rule;
+
+pub use rule::{Hosts, Network, Rule};
+
+use hanse_meta::name::check_subdomain;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 /// Instance metadata services outside the link-local ranges: Alibaba, Azure and Oracle, then AWS and Google on IPv6.
 const METADATA_SERVICES: [IpAddr; 5] = [
@@ -14,17 +18,21 @@ const METADATA_SERVICES: [IpAddr; 5] = [
 
 /// Reach of an IP address (RFC 6890).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub enum Scope {
     /// Never a destination: unspecified, link-local, multicast and metadata addresses, and IPv6 addresses that embed an
     /// IPv4 address.
     Reserved,
+    /// This host only.
     Loopback,
+    /// Not routed on the internet, including the range for carrier-grade NAT.
     Private,
+    /// Routed on the internet.
     Public,
 }
 
 impl Scope {
-    pub(super) fn of(ip: IpAddr) -> Self {
+    /// Classifies `ip`.
+    pub fn of(ip: IpAddr) -> Self {
         match ip {
             _ if METADATA_SERVICES.contains(&ip) => Self::Reserved,
             _ if ip.is_loopback() => Self::Loopback,
@@ -45,9 +53,15 @@ impl Scope {
     }
 }
 
+/// Determines whether `ip` belongs to this host, by binding to it. If that is inconclusive, it is assumed to.
+pub fn is_on_host(ip: IpAddr) -> bool {
+    let bound = UdpSocket::bind((ip.to_canonical(), 0));
+    !bound.is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)
+}
+
 /// A host in canonical form.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Host {
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Host {
     /// A DNS name in lower case, without a trailing dot.
     Name(String),
     /// An IP address. An IPv4-mapped IPv6 address is stored as IPv4.
@@ -55,7 +69,8 @@ pub(super) enum Host {
 }
 
 impl Host {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    /// Parses a DNS name, or an IP address without brackets.
+    pub fn parse(text: &str) -> Option<Self> {
         if let Ok(ip) = text.parse::<IpAddr>() {
             return Some(Self::Ip(ip.to_canonical()));
         }
@@ -64,15 +79,18 @@ impl Host {
     }
 }
 
-/// The host and port that an API server asks for.
+/// The destination of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    pub(super) host: Host,
-    pub(super) port: u16,
+pub struct Target {
+    /// The name or address.
+    pub host: Host,
+    /// The port, which is not 0.
+    pub port: u16,
 }
 
 impl Target {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    /// Parses `HOST:PORT`, with IPv6 in brackets.
+    pub fn parse(text: &str) -> Option<Self> {
         let (host, port) = split_port(text)?;
         Some(Self {
             host: Host::parse(host)?,
@@ -82,7 +100,7 @@ impl Target {
 }
 
 /// Splits `HOST:PORT` or `[HOST]:PORT`. Only a host in brackets may contain a colon.
-pub(super) fn split_port(text: &str) -> Option<(&str, u16)> {
+fn split_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let port = port.parse().ok().filter(|port| *port != 0)?;
     match host.strip_prefix('[') {

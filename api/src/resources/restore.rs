@@ -1,0 +1,112 @@
+//! The restore of a tenant cluster from a snapshot (docs/design/0061-restore.md).
+
+use crate::time::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Key that a restore adds to the key space of a vCluster. The agent deletes it once it has prepared the host.
+pub const RESTORED_KEY: &str = "hanse/restored";
+
+/// Request and response of the `restore` subresource of a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RestoreRequest {
+    /// Name of the snapshot. The default is the latest one that is not a safety snapshot.
+    pub snapshot: String,
+    /// Name of a new tenant cluster to restore into. If it is empty, the tenant cluster itself is restored.
+    pub into: String,
+    /// Replaces the current data without taking a snapshot of it first.
+    pub skip_safety_snapshot: bool,
+    /// ID of the restore in `status.restore`. Only the response has it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub id: String,
+}
+
+/// Phase of a restore.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum RestorePhase {
+    /// The snapshot is being read and verified. The control plane keeps running.
+    #[default]
+    Verifying,
+    /// The control plane is stopping.
+    Stopping,
+    /// A snapshot of the current data is being taken.
+    Saving,
+    /// The data is being replaced. From this phase on, the restore is retried until it completes.
+    Replacing,
+    /// The tenant cluster has the data of the snapshot.
+    Completed,
+    /// The restore has ended without changing any data.
+    Failed,
+}
+
+/// The latest restore of a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RestoreStatus {
+    /// Unique ID of the restore.
+    pub id: String,
+    /// Name of the snapshot.
+    pub snapshot: String,
+    /// UID of the snapshot.
+    #[serde(rename = "snapshotUID")]
+    pub snapshot_uid: String,
+    /// Kubernetes version that wrote the snapshot.
+    pub kubernetes_version: String,
+    /// Name of the tenant cluster that the snapshot was taken of, if this one is a clone of it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub cloned_from: String,
+    /// Name of the snapshot of the replaced data. Restoring it undoes this restore.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub safety_snapshot: String,
+    /// Current phase.
+    pub phase: RestorePhase,
+    /// What the restore is doing, or why it has failed.
+    pub message: String,
+    /// Progress of the current phase, from 0 to 100.
+    pub percent: u32,
+    /// Time of the request.
+    pub started_at: Timestamp,
+    /// Time at which the current phase began.
+    pub phase_started_at: Timestamp,
+    /// Time at which it completed or failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<Timestamp>,
+}
+
+impl RestoreStatus {
+    /// Returns true until the restore has completed or failed.
+    pub const fn is_active(&self) -> bool {
+        !matches!(self.phase, RestorePhase::Completed | RestorePhase::Failed)
+    }
+
+    /// Returns true if the restore fills a new tenant cluster.
+    pub const fn is_clone(&self) -> bool {
+        !self.cloned_from.is_empty()
+    }
+
+    /// Returns true if the control plane must not run. A clone never starts without its data.
+    pub const fn holds_tenant(&self) -> bool {
+        match self.phase {
+            RestorePhase::Verifying | RestorePhase::Failed => self.is_clone(),
+            RestorePhase::Stopping | RestorePhase::Saving | RestorePhase::Replacing => true,
+            RestorePhase::Completed => false,
+        }
+    }
+
+    /// Begins `phase` at `now`.
+    pub fn enter(&mut self, phase: RestorePhase, now: Timestamp) {
+        let message = match phase {
+            RestorePhase::Verifying => "reading and verifying the snapshot",
+            RestorePhase::Stopping => "stopping the control plane",
+            RestorePhase::Saving if self.safety_snapshot.is_empty() => "checking the quotas",
+            RestorePhase::Saving => "taking a snapshot of the current data",
+            RestorePhase::Replacing => "writing the data",
+            RestorePhase::Completed => "the data is restored",
+            RestorePhase::Failed => "the restore has failed",
+        };
+        (self.phase, self.phase_started_at, self.message) = (phase, now, message.to_owned());
+        self.percent = if phase == RestorePhase::Completed { 100 } else { 0 };
+        self.finished_at = (!self.is_active()).then_some(now);
+    }
+}

@@ -1,0 +1,161 @@
+//! `hanse snapshot restore`: restores a tenant cluster from a snapshot, or clones it.
+
+use super::create::check_name;
+use crate::app::App;
+use crate::client::ManagementClient;
+use crate::client::management::path;
+use crate::error::{Error, ErrorClass, Result};
+use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
+use crate::output::progress::{Step, format_duration};
+use crate::tenant;
+use clap::Args;
+use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_namespace;
+use hanse_api::resources::restore::{RestorePhase, RestoreRequest, RestoreStatus};
+use hanse_api::resources::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::snapshots::is_restorable;
+use serde::Deserialize as _;
+use std::time::Duration;
+
+/// Interval between polls while waiting.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Options of `snapshot restore`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct SnapshotRestoreArgs {
+    /// Name of the tenant cluster that the snapshot was taken of
+    tenant: String,
+    /// Name of the snapshot [default: the latest manual or scheduled one]
+    snapshot: Option<String>,
+    #[command(flatten)]
+    project: ProjectArgs,
+    /// Create a new tenant cluster with this name from the snapshot, and leave the original as it is
+    #[arg(long, value_name = "NEW")]
+    into: Option<String>,
+    /// Do not ask before replacing the current data
+    #[arg(short, long)]
+    yes: bool,
+    /// Do not take a snapshot of the current data first; the restore then cannot be undone
+    #[arg(long, conflicts_with = "into")]
+    skip_safety_snapshot: bool,
+    /// Do not wait for the restore to complete
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    timeout: TimeoutArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `hanse snapshot restore`.
+pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()> {
+    args.into.as_deref().map(check_name).transpose()?;
+    let management = app.management()?;
+    let (name, project) = (args.into.as_ref().unwrap_or(&args.tenant), &args.project.project);
+    let url = format!("{}/restore", source_path(&management, args).await?);
+    let mut request = RestoreRequest {
+        snapshot: args.snapshot.clone().unwrap_or_default(),
+        into: args.into.clone().unwrap_or_default(),
+        skip_safety_snapshot: args.skip_safety_snapshot,
+        ..RestoreRequest::default()
+    };
+    if !args.yes && args.into.is_none() {
+        let checked = management.post(format!("{url}?dryRun=All"), &request).await?;
+        request.snapshot = management.parse::<RestoreRequest>(&checked)?.snapshot;
+        let warning = format!(
+            "this restarts {name}, and replaces its objects with those in snapshot {}; objects that were created \
+             later are deleted, including volume claims",
+            request.snapshot
+        );
+        app.output.confirm(&warning, "tenant cluster", name)?;
+    }
+    let RestoreRequest { snapshot, id, .. } = management.parse(&management.post(url, &request).await?)?;
+    let summary = if args.no_wait {
+        format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project} -o yaml`")
+    } else {
+        let next = match wait(app, &management, args, name, &id).await?.safety_snapshot.as_str() {
+            "" => format!("use it with `hanse connect {name} --project {project}`"),
+            safety => format!("undo this with `hanse snapshot restore {name} {safety} --project {project}`"),
+        };
+        format!("{name} restored from {snapshot}; {next}")
+    };
+    let instance = tenant::require(&management, project, name).await?;
+    if app.output.print_document(args.output.output, &instance)? {
+        return Ok(());
+    }
+    app.output.line(&summary)
+}
+
+/// Returns the path of the tenant cluster, or that of the snapshot to clone if its tenant cluster was deleted.
+async fn source_path(management: &ManagementClient, args: &SnapshotRestoreArgs) -> Result<String> {
+    let namespace = project_namespace(&args.project.project);
+    let live = tenant::require(management, &args.project.project, &args.tenant).await;
+    let own = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(&args.tenant));
+    if live.is_ok() && (args.into.is_none() || args.snapshot.is_none()) {
+        return Ok(own);
+    }
+    let mut all: Vec<Snapshot> = match management.list(&SNAPSHOTS, Some(&namespace)).await {
+        Ok(all) => all,
+        Err(error) => return Err(live.err().unwrap_or(error)),
+    };
+    all.retain(|found| match &args.snapshot {
+        _ if found.spec.tenant != args.tenant => false,
+        Some(name) => found.metadata.name == *name,
+        None => is_restorable(found) && found.status.trigger != SnapshotTrigger::Restore,
+    });
+    match (live, all.iter().max_by_key(|found| found.status.sequence)) {
+        (live, None) => live.map(|_| own),
+        (Ok(live), Some(found)) if live["metadata"]["uid"] == found.spec.tenant_uid => Ok(own),
+        (Err(error), Some(_)) if args.into.is_none() => {
+            Err(error.with_hint("if it was deleted, restore its snapshot into a new tenant cluster with --into NAME"))
+        }
+        (_, Some(found)) => Ok(path(&SNAPSHOTS, Some(&namespace), Some(&found.metadata.name))),
+    }
+}
+
+/// Waits until the restore `id` has completed, and the tenant cluster `name` is ready or asleep.
+async fn wait(
+    app: &App,
+    management: &ManagementClient,
+    args: &SnapshotRestoreArgs,
+    name: &str,
+    id: &str,
+) -> Result<RestoreStatus> {
+    let (project, timeout) = (&args.project.project, args.timeout.timeout);
+    let mut step = Step::start(app.output, &app.clock, &format!("restoring {name}"));
+    loop {
+        let status = match tenant::require(management, project, name).await {
+            Err(error) if error.kind().retryable() => error.to_string(),
+            Err(error) => return Err(error),
+            Ok(vci) => {
+                let restore = RestoreStatus::deserialize(&vci["status"]["restore"]).unwrap_or_default();
+                match restore.phase {
+                    _ if restore.id != id => return Err(Error::failed("another restore has started since")),
+                    RestorePhase::Failed => {
+                        return Err(Error::failed(format!("cannot restore {name}: {}", restore.message)));
+                    }
+                    RestorePhase::Completed if tenant::is_asleep(&vci) => {
+                        step.done("restored; it stays asleep");
+                        return Ok(restore);
+                    }
+                    RestorePhase::Completed => {
+                        let remaining = timeout.saturating_sub(step.elapsed());
+                        tenant::wait_ready(management, project, name, &mut step, remaining).await?;
+                        step.done("ready");
+                        return Ok(restore);
+                    }
+                    _ if tenant::host(&vci).is_empty() => tenant::waiting_for(&vci),
+                    _ if restore.percent == 0 => restore.message,
+                    _ => format!("{} ({}%)", restore.message, restore.percent),
+                }
+            }
+        };
+        if step.elapsed() >= timeout {
+            let message = format!("{name} is not restored after {}: {status}", format_duration(timeout));
+            let hint = format!("it continues in the background; see `hanse get {name} --project {project} -o yaml`");
+            return Err(Error::new(ErrorClass::TimedOut, message).with_hint(hint));
+        }
+        step.set_status(&status);
+        app.clock.sleep(POLL_INTERVAL).await;
+    }
+}

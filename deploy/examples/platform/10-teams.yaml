@@ -1,0 +1,32 @@
+# A whole platform as manifests: see docs/guides/gitops.md. kubectl applies the files in the order of their names.
+apiVersion: management.loft.sh/v1
+kind: User
+metadata:
+  name: priya
+spec:
+  displayName: Priya
+  email: priya@example.com
+---
+apiVersion: management.loft.sh/v1
+kind: User
+metadata:
+  name: marco
+spec:
+  displayName: Marco
+  email: marco@example.com
+---
+apiVersion: management.loft.sh/v1
+kind: Team
+metadata:
+  name: platform
+spec:
+  displayName: Platform engineers
+  users: [priya]
+---
+apiVersion: management.loft.sh/v1
+kind: Team
+metadata:
+  name: web
+spec:
+  displayName: Web developers
+  users: [marco]

@@ -1,0 +1,10 @@
+apiVersion: management.loft.sh/v1
+kind: AppInstance
+metadata:
+  name: settings
+  namespace: p-shop
+spec:
+  owner: {team: web}
+  templateRef: {name: shop-settings}
+  destination:
+    virtualCluster: {name: staging}

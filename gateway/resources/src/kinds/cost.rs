@@ -1,0 +1,149 @@
+//! The price list and cost reports (docs/design/0062-usage.md).
+
+use super::nodes::views::may_list;
+use super::nodes::{declared_types, find, list};
+use crate::admission::KindHooks;
+use crate::context::Context;
+use crate::request::SpecialRequest;
+use hanse_api::access::Principal;
+use hanse_api::cost::CostGrouping;
+use hanse_api::kinds::{COST_REPORTS, KindName, PRICE_LISTS, PROJECTS, USAGE_RECORDS};
+use hanse_api::resources::Project;
+use hanse_api::resources::price_list::{self, PRICE_LIST_NAME, PriceListSpec};
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, check, column};
+use hanse_apiserver::query::Query;
+use hanse_auth::authz::roles::RoleCache;
+use hanse_autoscaler::allocation;
+use hanse_usage::{ReportQuery, Visibility};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+pub(super) struct PriceLists;
+
+impl Kind for PriceLists {
+    fn names(&self) -> &'static KindName {
+        &PRICE_LISTS
+    }
+
+    fn singular(&self) -> &'static str {
+        "pricelist"
+    }
+
+    fn description(&self) -> &'static str {
+        "The prices at which usage is recorded. Its name is `default`, and without it the defaults apply. A change \
+         affects only later usage."
+    }
+
+    fn example(&self) -> Value {
+        json!({
+            "metadata": { "name": PRICE_LIST_NAME },
+            "spec": { "controlPlaneHour": "0.25", "gpuHour": { "h100": "0.50" } },
+        })
+    }
+
+    fn has_status(&self) -> bool {
+        false
+    }
+
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas::of::<PriceListSpec, ()>()
+    }
+
+    fn is_served_as_stored(&self, _extended: bool) -> bool {
+        true
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[
+            column("Currency", "Currency of all prices"),
+            column("Control Plane", "Price of a control plane per hour"),
+            column("CPU", "Price of a requested CPU per hour"),
+            column("Memory", "Price of a requested GiB per hour"),
+        ];
+        COLUMNS
+    }
+
+    fn cells(&self, object: &Value) -> Vec<Value> {
+        let spec: PriceListSpec = hanse_api::json::decode(&object["spec"]).unwrap_or_default();
+        let cells = [
+            spec.currency,
+            spec.control_plane_hour,
+            spec.cpu_hour,
+            spec.memory_gib_hour,
+        ];
+        cells.map(Value::from).to_vec()
+    }
+
+    fn validate(&self, object: &Value) -> Vec<Cause> {
+        check(object, price_list::validate)
+    }
+}
+
+impl KindHooks for PriceLists {}
+
+/// Handles `get` of a cost report, whose name is its grouping.
+pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let (name, backend) = (request.info.name.as_str(), &context.backend);
+    let group_by: CostGrouping = serde_json::from_value(name.into()).map_err(|_| {
+        let message = format!("there is no cost report {name:?}; the reports are tenant, project and owner");
+        Status::new(Reason::NotFound, message)
+    })?;
+    let query = Query::parse(request.uri.query().unwrap_or_default())
+        .and_then(|parameters| ReportQuery::parse(group_by, parameters.pairs()))
+        .map_err(|message| Status::new(Reason::BadRequest, message))?;
+    let visibility = visibility(context, request.principal, query.project.as_deref()).await?;
+    let report = hanse_usage::report(&backend.objects, &query, &visibility, backend.clock.wall()).await;
+    let mut report = report.map_err(|error| registry_error(&error))?;
+    if matches!(visibility, Visibility::All) && !report.prices.gpu_hour.is_empty() {
+        report.warnings.extend(unknown_models(context, &report.prices).await?);
+    }
+    let mut object = json!(report);
+    object["apiVersion"] = COST_REPORTS.api_version().into();
+    object["kind"] = COST_REPORTS.kind.into();
+    object["metadata"] = json!({ "name": name });
+    Ok(object)
+}
+
+/// Returns a warning for each GPU price that applies to no node type. Admission accepts those, because a price may have
+/// to be set before its provider exists.
+async fn unknown_models(context: &Context, prices: &PriceListSpec) -> Result<Vec<String>, Box<Status>> {
+    let types = declared_types(&context.backend).await?;
+    let known = Vec::from_iter(types.iter().map(|node_type| allocation(node_type, "").gpu_model));
+    let is_unknown = |model: &&String| !known.iter().any(|known| known.eq_ignore_ascii_case(model));
+    let warning = |model| format!("no node type has the GPU model {model:?} of the price list; see `hanse gpus`");
+    Ok(prices.gpu_hour.keys().filter(is_unknown).map(warning).collect())
+}
+
+/// Returns the projects in which the caller may list `usagerecords`. Fails if they do not include the `selected` one.
+async fn visibility(
+    context: &Context,
+    principal: &Principal,
+    selected: Option<&str>,
+) -> Result<Visibility, Box<Status>> {
+    let (backend, mut cache) = (&context.backend, RoleCache::new(&context.authorizer, principal));
+    if may_list(&mut cache, principal, &USAGE_RECORDS, None).await {
+        return Ok(Visibility::All);
+    }
+    let projects: Vec<Project> = match selected {
+        Some(name) => Vec::from_iter(find(backend, &PROJECTS, "", name).await?.map(|(project, _)| project)),
+        None => list(backend, &PROJECTS, None).await?,
+    };
+    let mut visible = BTreeMap::new();
+    for Project { metadata, .. } in projects {
+        if may_list(&mut cache, principal, &USAGE_RECORDS, Some(&metadata.name)).await {
+            visible.insert(metadata.name, metadata.uid);
+        }
+    }
+    if let Some(name) = selected.filter(|_| visible.is_empty()) {
+        let message = format!(
+            "user {:?} may not see the usage of project {name:?}; check the name, the project's members, and the \
+             scope of the access key",
+            principal.user
+        );
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
+    }
+    Ok(Visibility::Projects(visible))
+}

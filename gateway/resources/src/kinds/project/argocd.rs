@@ -1,0 +1,102 @@
+//! Admission for the Argo CD integration (docs/design/0064-gitops.md).
+
+use crate::admission::AuthzContext;
+use hanse_api::access::{GROUP_TEAM_PREFIX, Target, changes_grants};
+use hanse_api::kinds::{KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::project_of_namespace;
+use hanse_api::resources::KeyCreator;
+use hanse_api::resources::argocd::{ArgoCdSpec, ArgoCdStatus, FIELD};
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object;
+use hanse_state::objects::ObjectKey;
+use serde_json::{Value, json};
+
+/// Validates a change of `spec.argoCD`, and records the caller as the one whose permissions the integration uses.
+pub(super) async fn admit_project(
+    authz_context: AuthzContext<'_>,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), Box<Status>> {
+    if old.is_some_and(|old| old["spec"][FIELD] == new["spec"][FIELD]) {
+        return Ok(());
+    }
+    let Some(spec) = ArgoCdSpec::if_enabled(&new["spec"][FIELD]) else {
+        if let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) {
+            status.remove(FIELD);
+        }
+        return Ok(());
+    };
+    let (project, errors) = (object::name(new), spec.validate());
+    if !errors.is_empty() {
+        return Err(Box::new(Status::invalid(
+            PROJECTS.group,
+            PROJECTS.kind,
+            project,
+            errors,
+        )));
+    }
+    // The controller checks the caller's permissions, but does not know the scope of this request's key. A key that
+    // may write the project has all of its tenant clusters in scope.
+    if let target @ Target::Cluster { .. } = spec.target(project) {
+        authz_context.require_use(&target).await?;
+    }
+    let enabled_by = caller(authz_context).await?;
+    object::member_mut(new, "status").insert(FIELD.into(), json!(ArgoCdStatus { enabled_by }));
+    Ok(())
+}
+
+async fn caller(authz_context: AuthzContext<'_>) -> Result<KeyCreator, Box<Status>> {
+    let (user, mut caller) = (&authz_context.principal.user, KeyCreator::default());
+    match user.strip_prefix(GROUP_TEAM_PREFIX) {
+        Some(team) => caller.team = team.to_owned(),
+        None => caller.user = user.clone(),
+    }
+    let subject = caller.subject();
+    let (kind, name) = subject.kind_and_name();
+    let message = "spec.argoCD uses the permissions of the caller, who must be a stored user or team";
+    let stored = read(authz_context.backend, kind, name).await?;
+    let stored = stored.ok_or_else(|| Box::new(Status::new(Reason::Forbidden, message)))?;
+    caller.uid = object::meta_str(&stored, "uid").to_owned();
+    Ok(caller)
+}
+
+/// Rejects a write of `status.argoCD`, by which the caller could use another user's permissions.
+pub(super) fn validate_status(old: &Value, new: &Value) -> Option<Cause> {
+    (old["status"][FIELD] != new["status"][FIELD]).then(|| Cause {
+        reason: "FieldValueForbidden".into(),
+        message: "Forbidden: the server sets it when spec.argoCD changes".into(),
+        field: "status.argoCD".into(),
+    })
+}
+
+/// Lets only a project's administrators change who may access the tenant cluster that receives its keys. A member could
+/// otherwise create one with that name, keep a service account token of it, and hand it over to an administrator.
+pub(crate) async fn admit_tenant(
+    authz_context: AuthzContext<'_>,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Box<Status>> {
+    let namespace = object::meta_str(new, "namespace");
+    let is_change = old.is_some_and(|old| changes_grants(&old["spec"], &new["spec"]));
+    let Some(project) = project_of_namespace(namespace).filter(|_| is_change) else {
+        return Ok(());
+    };
+    let project = read(authz_context.backend, &PROJECTS, project).await?;
+    if project.unwrap_or_default()["spec"][FIELD]["virtualClusterInstance"] != object::name(new) {
+        return Ok(());
+    }
+    let allowed = authz_context
+        .require("create", &VIRTUAL_CLUSTER_INSTANCES, Some("access"), (namespace, None))
+        .await;
+    let message = "the project's spec.argoCD names this tenant cluster, so only the project's administrators may \
+                   change who has access to it";
+    allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
+}
+
+async fn read(backend: &Backend, kind: &KindName, name: &str) -> Result<Option<Value>, Box<Status>> {
+    let stored = backend.objects.get(&ObjectKey::new(kind, "", name)).await;
+    let stored = stored.map_err(|error| registry_error(&error))?;
+    stored.as_ref().map(Backend::parse).transpose()
+}

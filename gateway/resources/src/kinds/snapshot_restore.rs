@@ -1,0 +1,325 @@
+//! The `restore` subresource of tenant clusters and snapshots (docs/design/0061-restore.md). It records the request in
+//! the status of the tenant cluster, or of a new clone, and a controller restores the data.
+
+use super::nodes::find;
+use super::snapshot::{require_control, require_tenant_control};
+use super::virtual_cluster_instance::VirtualClusterInstances;
+use crate::admission::AuthzContext;
+use crate::context::Context;
+use hanse_api::access::Principal;
+use hanse_api::intent::Runtime;
+use hanse_api::kinds::{self, KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
+use hanse_api::resources::restore::{RestorePhase, RestoreRequest, RestoreStatus};
+use hanse_api::resources::snapshot::{Snapshot, SnapshotTrigger};
+use hanse_api::snapshots::{self, check_version};
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::tenant_config::TenantConfig;
+use hanse_apiserver::backend::{Backend, stored_json};
+use hanse_apiserver::body::{self, Response};
+use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::handlers::ApiRequest;
+use hanse_apiserver::hooks::Hooks;
+use hanse_apiserver::kind::{Kind, Subresource, WriteInfo, typed};
+use hanse_apiserver::negotiation::decode;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_apiserver::{object, response};
+use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use http::{Method, StatusCode};
+use serde_json::{Value, json};
+
+const TENANTS: &KindName = &VIRTUAL_CLUSTER_INSTANCES;
+/// Discovery information of the subresource of a tenant cluster.
+pub(super) const RESTORE: Subresource = Subresource {
+    name: "restore",
+    kind: "RestoreRequest",
+    verbs: &["create"],
+    description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest. It \
+         saves the current ones first, unless `skipSafetySnapshot` is true. With `into`, it creates a clone of that \
+         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress.",
+};
+/// Discovery information of the subresource of a snapshot.
+pub(super) const CLONE: Subresource = Subresource {
+    description: "Creates the tenant cluster `into` from this snapshot, even if the original was deleted.",
+    ..RESTORE
+};
+/// Annotations that a clone gets from its source.
+const CLONED_ANNOTATIONS: [&str; 8] = [
+    ANNOTATION_PLACEMENT_POLICY,
+    kinds::ANNOTATION_CHART_VERSION,
+    kinds::ANNOTATION_REQUESTED_REGION,
+    kinds::ANNOTATION_SIMULATED_GPUS,
+    kinds::ANNOTATION_SIMULATED_NODES,
+    kinds::ANNOTATION_STORE_BYTES,
+    kinds::ANNOTATION_STORE_KEYS,
+    kinds::ANNOTATION_STORE_WRITES,
+];
+/// Maximum number of attempts when the objects change concurrently.
+const MAX_ATTEMPTS: usize = 10;
+
+/// Returns true if the request is for either subresource.
+pub(crate) fn handles(info: &RequestInfo) -> bool {
+    let is_for = |kind: &KindName| info.group == kind.group && info.version == "v1" && info.resource == kind.plural;
+    info.subresource == RESTORE.name && (is_for(TENANTS) || is_for(&SNAPSHOTS))
+}
+
+/// Authorizes and handles a request for either subresource.
+pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<Response, Box<Status>> {
+    let (info, principal) = (request.info, request.principal);
+    let (verb, kind) = if info.resource == TENANTS.plural {
+        ("update", TENANTS)
+    } else {
+        ("get", &SNAPSHOTS)
+    };
+    AuthzContext::new(context, principal)
+        .require(verb, kind, None, (&info.namespace, Some(&info.name)))
+        .await?;
+    if request.method != Method::POST {
+        return Err(method_not_allowed());
+    }
+    let bytes = body::read(request.headers, request.body, request.body_limit).await?;
+    let sent: Value = decode(request.headers, &bytes)?;
+    crate::request_schemas::check(info, &sent)?;
+    let sent = hanse_api::json::decode(&sent).map_err(|error| Status::new(Reason::BadRequest, error.to_string()))?;
+    let call = Call {
+        context,
+        principal,
+        info,
+        sent,
+    };
+    for _ in 0..MAX_ATTEMPTS {
+        let (RestoreStatus { snapshot, id, .. }, ops) = Box::pin(call.prepare()).await?;
+        match context.backend.objects.commit(ops).await {
+            Ok(_) => {
+                let mut accepted = json!(RestoreRequest {
+                    snapshot,
+                    id,
+                    ..call.sent
+                });
+                accepted["apiVersion"] = kind.api_version().into();
+                accepted["kind"] = RESTORE.kind.into();
+                return Ok(response::json(StatusCode::CREATED, &accepted));
+            }
+            Err(ObjectError::PreconditionFailed { index: 0, .. }) if !call.sent.into.is_empty() => {
+                return Err(Box::new(Status::already_exists(
+                    TENANTS.group,
+                    TENANTS.plural,
+                    &call.sent.into,
+                )));
+            }
+            Err(ObjectError::PreconditionFailed { .. }) => {}
+            Err(error) => return Err(registry_error(&error)),
+        }
+    }
+    Err(Box::new(Status::conflict(kind.group, kind.plural, &info.name)))
+}
+
+/// One request.
+struct Call<'a> {
+    context: &'a Context,
+    principal: &'a Principal,
+    info: &'a RequestInfo,
+    sent: RestoreRequest,
+}
+
+impl Call<'_> {
+    fn invalid(&self, field: &str, problem: &str) -> Box<Status> {
+        let cause = Cause {
+            reason: "FieldValueInvalid".into(),
+            message: format!("Invalid value: {problem}"),
+            field: field.into(),
+        };
+        Box::new(Status::invalid(
+            &self.info.group,
+            RESTORE.kind,
+            &self.info.name,
+            vec![cause],
+        ))
+    }
+
+    /// Admits the request. Returns the new restore, and the operations that start it.
+    async fn prepare(&self) -> Result<(RestoreStatus, Vec<Op>), Box<Status>> {
+        let (backend, info) = (&self.context.backend, self.info);
+        let authz_context = AuthzContext::new(self.context, self.principal);
+        if info.resource == SNAPSHOTS.plural {
+            if self.sent.into.is_empty() {
+                return Err(self.invalid("into", "\"\": must be the name of the new tenant cluster"));
+            }
+            if !self.sent.snapshot.is_empty() && self.sent.snapshot != info.name {
+                return Err(self.invalid("snapshot", "must be empty, or the name in the URL"));
+            }
+            let (snapshot, unchanged) = self.snapshot(&info.name, None).await?;
+            require_control(authz_context, &snapshot).await?;
+            return Box::pin(self.prepare_clone(&snapshot, unchanged, &Value::Null)).await;
+        }
+        let key = ObjectKey::new(TENANTS, &info.namespace, &info.name);
+        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = stored.ok_or_else(|| Status::not_found(TENANTS.group, TENANTS.plural, &info.name))?;
+        let mut value = Backend::parse(&stored)?;
+        require_tenant_control(authz_context, &value).await?;
+        let uid = object::meta_str(&value, "uid");
+        let name = match self.sent.snapshot.as_str() {
+            "" => self.latest(uid).await?,
+            name => name.to_owned(),
+        };
+        let (snapshot, unchanged) = self.snapshot(&name, Some(uid)).await?;
+        if !self.sent.into.is_empty() {
+            return Box::pin(self.prepare_clone(&snapshot, unchanged, &value)).await;
+        }
+        let tenant: VirtualClusterInstance =
+            hanse_api::json::decode(&value).map_err(|error| Backend::decode_error(&stored, &error))?;
+        let is_busy = tenant.status.restore.as_ref().is_some_and(|other| other.is_active());
+        let busy = is_busy.then_some("another restore is in progress; wait until it has ended");
+        if let Some(problem) = busy.or_else(|| snapshots::blocker(&tenant)) {
+            let message = format!("tenant cluster {:?} cannot be restored: {problem}", info.name);
+            return Err(Box::new(Status::new(Reason::Conflict, message)));
+        }
+        let mut restore = self.new_restore(&snapshot, &tenant.status.kubernetes_version)?;
+        if !self.sent.skip_safety_snapshot {
+            let prefix = snapshots::name_prefix(&info.name, restore.started_at);
+            restore.safety_snapshot = format!("{prefix}{:.5}", restore.id);
+        }
+        object::meta_mut(&mut value).remove("resourceVersion");
+        object::member_mut(&mut value, "status").insert("restore".into(), json!(restore));
+        let (value, expected) = (stored_json(&value)?, stored.revision);
+        Ok((restore, vec![Op::Update { key, value, expected }, unchanged]))
+    }
+
+    /// Returns the name of a tenant cluster's latest snapshot. Safety snapshots do not count, or repeating a restore
+    /// would undo it.
+    async fn latest(&self, uid: &str) -> Result<String, Box<Status>> {
+        let mut pages = self
+            .context
+            .backend
+            .objects
+            .pager(&SNAPSHOTS, Some(&self.info.namespace));
+        let mut latest = None;
+        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+            let all = list
+                .items
+                .iter()
+                .filter_map(|stored| serde_json::from_slice::<Snapshot>(&stored.value).ok());
+            let own = all.filter(|found| found.spec.tenant_uid == uid && snapshots::is_restorable(found));
+            let regular = own.filter(|found| found.status.trigger != SnapshotTrigger::Restore);
+            latest = latest.max(regular.map(|found| (found.status.sequence, found.metadata.name)).max());
+        }
+        latest.map(|(_, name)| name).ok_or_else(|| {
+            let name = &self.info.name;
+            let message = format!(
+                "tenant cluster {name:?} has no completed manual or scheduled snapshot; see `hanse snapshot list {name}`"
+            );
+            Box::new(Status::new(Reason::NotFound, message))
+        })
+    }
+
+    /// Returns a snapshot that can be restored, and the precondition that it has not changed. One of another tenant
+    /// cluster than `uid` is treated as missing.
+    async fn snapshot(&self, name: &str, uid: Option<&str>) -> Result<(Snapshot, Op), Box<Status>> {
+        let found = find::<Snapshot>(&self.context.backend, &SNAPSHOTS, &self.info.namespace, name).await?;
+        let found = found.filter(|(snapshot, _)| uid.is_none_or(|uid| snapshot.spec.tenant_uid == uid));
+        let found = found.ok_or_else(|| {
+            let message = format!("the tenant cluster has no snapshot {name:?}; see `hanse snapshot list`");
+            Status::new(Reason::NotFound, message)
+        })?;
+        if !snapshots::is_restorable(&found.0) {
+            let problem = format!("{name:?}: it has not completed, or is being deleted; choose another snapshot");
+            return Err(self.invalid("snapshot", &problem));
+        }
+        Ok(found)
+    }
+
+    /// Returns a restore of `snapshot` into a tenant cluster with this Kubernetes `version`.
+    fn new_restore(&self, snapshot: &Snapshot, version: &str) -> Result<RestoreStatus, Box<Status>> {
+        let (backend, written) = (&self.context.backend, &snapshot.status.kubernetes_version);
+        check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem))?;
+        let mut restore = RestoreStatus {
+            id: backend.rng.uuid(),
+            snapshot: snapshot.metadata.name.clone(),
+            snapshot_uid: snapshot.metadata.uid.clone(),
+            kubernetes_version: written.clone(),
+            started_at: backend.clock.wall(),
+            ..RestoreStatus::default()
+        };
+        restore.enter(RestorePhase::Verifying, restore.started_at);
+        Ok(restore)
+    }
+
+    /// Admits a clone like any new tenant cluster. It has the definition that the snapshot recorded, or else that of
+    /// the `current` tenant cluster.
+    async fn prepare_clone(
+        &self,
+        snapshot: &Snapshot,
+        unchanged: Op,
+        current: &Value,
+    ) -> Result<(RestoreStatus, Vec<Op>), Box<Status>> {
+        let (context, principal, kind) = (self.context, self.principal, &VirtualClusterInstances);
+        let (namespace, name, source) = (&self.info.namespace, &self.sent.into, &snapshot.status);
+        AuthzContext::new(context, principal)
+            .require("create", TENANTS, None, (namespace, None))
+            .await?;
+        let original = [&source.instance, current].into_iter().find(|found| !found.is_null());
+        let problem = "the definition of its tenant cluster was too large to record; clone it through the tenant \
+                       cluster, after `hanse undelete` if necessary";
+        let mut tenant = copy_definition(
+            original.ok_or_else(|| self.invalid("snapshot", problem))?,
+            namespace,
+            name,
+        );
+        let now = context.backend.clock.wall();
+        object::init_metadata(&mut tenant, context.backend.rng.uuid(), now);
+        kind.prepare(&mut tenant, principal);
+        Hooks::mutate(context, kind, principal, None, &mut tenant).await?;
+        Hooks::set_defaults(context, kind, &mut tenant).await?;
+        let reject = |errors| Box::new(Status::invalid(TENANTS.group, TENANTS.kind, name, errors));
+        let version = pin_version(&mut tenant, snapshot).map_err(|error| reject(vec![error]))?;
+        let mut errors = [object::validate_metadata(&tenant), kind.validate(&tenant)].concat();
+        let (user, user_agent) = (principal.user.as_str(), "");
+        errors.extend(kind.apply_commands(&Value::Null, &mut tenant, WriteInfo { user, user_agent, now }));
+        if !errors.is_empty() {
+            return Err(reject(errors));
+        }
+        let mut restore = self.new_restore(snapshot, &version)?;
+        restore.cloned_from.clone_from(&snapshot.spec.tenant);
+        tenant["status"]["restore"] = json!(restore);
+        tenant["status"]["runtime"] = json!(source.runtime.unwrap_or_default());
+        tenant["status"]["serviceCIDR"] = json!(source.service_cidr);
+        Hooks::admit_change(context, kind, principal, None, &tenant).await?;
+        let guards = Hooks::admit_create(context, kind, &tenant).await?;
+        let (key, value) = (ObjectKey::new(TENANTS, namespace, name), stored_json(&tenant)?);
+        Ok((restore, [vec![Op::Create { key, value }, unchanged], guards].concat()))
+    }
+}
+
+/// Returns a new tenant cluster with the definition of `original`, but without its owner, sharing and host.
+fn copy_definition(original: &Value, namespace: &str, name: &str) -> Value {
+    let subset = |fields: &Value, names: &[&str]| {
+        let mut fields = fields.as_object().cloned().unwrap_or_default();
+        fields.retain(|name, value| names.contains(&name.as_str()) && value != "");
+        fields
+    };
+    let annotations = subset(&original["metadata"]["annotations"], &CLONED_ANNOTATIONS);
+    json!({
+        "apiVersion": TENANTS.api_version(), "kind": TENANTS.kind,
+        "metadata": { "name": name, "namespace": namespace, "annotations": annotations },
+        "spec": subset(&original["spec"], &["parameters", "template", "templateRef"]),
+    })
+}
+
+/// Returns the Kubernetes version that a clone requests. If its definition has none, it gets that of the snapshot.
+fn pin_version(tenant: &mut Value, snapshot: &Snapshot) -> Result<String, Cause> {
+    let decoded: VirtualClusterInstance = typed(tenant)?;
+    if let Some(requested) = TenantConfig::of(&decoded).requested_version(&decoded.metadata) {
+        return Ok(requested.to_owned());
+    }
+    // A host may no longer have the patch release, but the image of a vCluster needs one.
+    let parts = if snapshot.status.runtime == Some(Runtime::Helm) {
+        3
+    } else {
+        2
+    };
+    let written = snapshot.status.kubernetes_version.trim_start_matches('v');
+    let version = Vec::from_iter(written.split(['.', '-', '+']).take(parts)).join(".");
+    tenant["metadata"]["annotations"][kinds::ANNOTATION_KUBERNETES_VERSION] = version.as_str().into();
+    Ok(version)
+}

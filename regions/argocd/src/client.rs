@@ -1,0 +1,131 @@
+//! Requests for the Secrets at a destination. They bypass the gateway, so they are no activity of a tenant cluster.
+//!
+//! The destination is not trusted, and a response may quote a key. Errors therefore repeat only the status code.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hanse_api::kinds::TENANT_STORES;
+use hanse_api::name::{check_subdomain, project_namespace};
+use hanse_api::resources::TenantStore;
+use hanse_nodes::Recipient;
+use hanse_runtime::clock::timeout;
+use hanse_state::objects::ObjectKey;
+use hanse_tunnel::Target;
+use serde_json::{Value, json};
+
+use crate::access::Access;
+use crate::error::{Problem, SyncError, problem};
+use crate::registration::{Destination, RegistrationSpec, read};
+use crate::secret::LABEL_PROJECT_UID;
+
+/// Time limit for all requests of one pass. The next pass continues the work.
+const PASS_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum size of a response in bytes, enough for the Secrets of the largest project.
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+
+pub(crate) fn unavailable() -> Problem {
+    let message = "the cluster in which Argo CD runs is asleep, is not ready or does not respond in time";
+    problem("DestinationUnavailable", message)
+}
+
+/// A client for one pass.
+pub(crate) struct Client<'a> {
+    access: Access<'a>,
+    recipient: Recipient,
+    destination: Destination,
+    deadline: Duration,
+}
+
+impl<'a> Client<'a> {
+    /// Returns a client that acts as the one who enabled the integration.
+    pub(crate) async fn new(access: Access<'a>, registration: &RegistrationSpec) -> Result<Self, SyncError> {
+        let destination = registration.destination.clone();
+        let (cluster, target) = match destination.spec.virtual_cluster_instance.as_str() {
+            "" => (destination.spec.cluster.clone(), Target::Cluster),
+            name => {
+                let key = ObjectKey::new(&TENANT_STORES, project_namespace(access.project), name);
+                let (store, _) = read::<TenantStore>(access.ctx, &key).await?.ok_or_else(unavailable)?;
+                let id = destination.cluster_uid.clone();
+                (store.spec.cluster, Target::Tenant { id })
+            }
+        };
+        let recipient = Recipient {
+            cluster,
+            target,
+            principal: access.writer(registration).await?,
+            max_response_bytes: MAX_RESPONSE_BYTES,
+        };
+        Ok(Self {
+            deadline: access.ctx.clock.mono() + PASS_TIMEOUT,
+            access,
+            recipient,
+            destination,
+        })
+    }
+
+    /// Returns the project's Secrets by name.
+    pub(crate) async fn list(&self) -> Result<BTreeMap<String, Value>, Problem> {
+        let query = format!("?labelSelector={LABEL_PROJECT_UID}%3D{}", self.destination.project_uid);
+        let list = self.send("GET", &query, None).await?;
+        let named = |secret: &Value| {
+            let name = secret["metadata"]["name"].as_str()?;
+            check_subdomain(name).is_ok().then(|| (name.to_owned(), secret.clone()))
+        };
+        Ok(list["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(named)
+            .collect())
+    }
+
+    /// Creates a Secret, or patches the listed version of it. Neither can overwrite a Secret of someone else.
+    pub(crate) async fn write(&self, mut secret: Value, listed: Option<&Value>, dry_run: bool) -> Result<(), Problem> {
+        let query = format!("?fieldManager=hanse{}", if dry_run { "&dryRun=All" } else { "" });
+        let Some(listed) = listed else {
+            return self.send("POST", &query, Some(secret)).await.map(drop);
+        };
+        secret["metadata"]["resourceVersion"] = listed["metadata"]["resourceVersion"].clone();
+        let path = format!("/{}{query}", secret["metadata"]["name"].as_str().unwrap_or_default());
+        self.send("PATCH", &path, Some(secret)).await.map(drop)
+    }
+
+    /// Deletes a listed Secret.
+    pub(crate) async fn delete(&self, name: &str, listed: &Value) -> Result<(), Problem> {
+        let options = json!({ "preconditions": { "uid": listed["metadata"]["uid"] } });
+        self.send("DELETE", &format!("/{name}"), Some(options)).await.map(drop)
+    }
+
+    async fn send(&self, method: &str, suffix: &str, body: Option<Value>) -> Result<Value, Problem> {
+        let (clock, namespace) = (self.access.ctx.clock.as_ref(), self.destination.spec.namespace());
+        let left = self.deadline.checked_sub(clock.mono()).ok_or_else(unavailable)?;
+        let path = format!("/api/v1/namespaces/{namespace}/secrets{suffix}");
+        let sending = self.access.deps.clusters.send(&self.recipient, method, &path, body);
+        let response = timeout(clock, left, sending).await.map_err(|_| unavailable())?;
+        let (code, body) = response.map_err(|error| {
+            tracing::info!(project = self.access.project, %error, "cannot reach the cluster of Argo CD");
+            unavailable()
+        })?;
+        let user = &self.recipient.principal.user;
+        Err(match (method, code) {
+            (_, 200..=299) | ("DELETE", 404) => return Ok(body),
+            (_, 403) => problem(
+                "Forbidden",
+                format!("{user} may not list, create, patch or delete Secrets in namespace {namespace}; allow that"),
+            ),
+            ("POST", 404) => problem(
+                "NamespaceNotFound",
+                format!("namespace {namespace} does not exist; install Argo CD there, or set spec.argoCD.namespace"),
+            ),
+            ("POST", 409) => problem(
+                "SecretConflict",
+                "a Secret with its name exists, and does not belong to this project; delete that Secret",
+            ),
+            _ => problem(
+                "RequestFailed",
+                format!("{method} of Secrets in namespace {namespace} failed with HTTP {code}; check that cluster"),
+            ),
+        })
+    }
+}

@@ -1,0 +1,197 @@
+//! The reconciler. Its key is the name of a project.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::kinds::PROJECTS;
+use hanse_api::meta::{Condition, set_condition};
+use hanse_api::resources::Project;
+use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED, FIELD};
+use hanse_controller::{CachedObject, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::{ObjectKey, Op};
+use serde_json::{Value, json};
+
+use crate::access::{Access, ENABLE_AGAIN};
+use crate::cache::{ArgoCdCache, Tenant};
+use crate::deps::ArgoCd;
+use crate::error::{Problem, problem, split};
+use crate::registration::{Destination, read};
+use crate::sync::{Desired, DestinationSync};
+
+/// Interval between the passes of a project whose condition is false.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of a project's former destinations that wait for the removal of their Secrets. The Secrets of further
+/// ones are left behind.
+const MAX_FORMER_DESTINATIONS: usize = 3;
+
+/// The work for one project.
+#[derive(Debug)]
+pub struct SyncProject {
+    name: String,
+    project: Option<CachedObject<Project>>,
+    /// `None` if the integration is disabled.
+    desired: Option<Result<Desired, Problem>>,
+    /// Former destinations, each with true if its cluster still exists.
+    former: Vec<(Destination, bool)>,
+}
+
+/// Returns the UID of the cluster in which Argo CD runs, and the tenant cluster if it is one.
+fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Option<(&'a str, Option<&'a Tenant>)> {
+    if spec.virtual_cluster_instance.is_empty() {
+        return Some((&cache.clusters.get_by_name(&spec.cluster)?.object.metadata.uid, None));
+    }
+    let tenant = cache.tenants.get(project)?.get(&spec.virtual_cluster_instance)?;
+    Some((&tenant.uid, Some(tenant.as_ref())))
+}
+
+fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<Desired, Problem> {
+    let name = &project.metadata.name;
+    let message = format!("an earlier version stored the field without checking permissions; {ENABLE_AGAIN}");
+    let status = project.status.argo_cd.as_ref();
+    let status = status.ok_or_else(|| problem("Forbidden", message))?;
+    let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
+    let (uid, tenant) = locate(cache, name, &spec).ok_or_else(|| problem("DestinationNotFound", message))?;
+    let mut tenants = cache.tenants.get(name).cloned().unwrap_or_default();
+    tenants.retain(|_, tenant| tenant.is_imported);
+    Ok(Desired {
+        destination: Destination {
+            project: name.clone(),
+            project_uid: project.metadata.uid.clone(),
+            spec,
+            cluster_uid: uid.to_owned(),
+        },
+        enabled_by: status.enabled_by.clone(),
+        is_ready: tenant.is_none_or(|tenant| tenant.is_ready),
+        readers: tenant.map(|tenant| tenant.subjects.clone()).unwrap_or_default(),
+        tenants,
+    })
+}
+
+#[async_trait]
+impl Reconciler for ArgoCd {
+    type Cache = ArgoCdCache;
+    type Key = String;
+    type Step = SyncProject;
+
+    const NAME: &'static str = "argocd";
+    /// Bounds the delay for what is not watched: users, teams, roles, and the Secrets themselves.
+    const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+    fn affected_keys(&self, _cache: &ArgoCdCache, project: &String) -> Vec<String> {
+        vec![project.clone()]
+    }
+
+    fn keys(&self, cache: &ArgoCdCache) -> Vec<String> {
+        cache.project_names()
+    }
+
+    fn plan(&self, cache: &ArgoCdCache, name: &String, now: Timestamp) -> Plan<SyncProject> {
+        let project = cache.projects.get_by_name(name);
+        let project = project.filter(|project| project.object.metadata.deletion_timestamp.is_none());
+        let desired = project.and_then(|project| {
+            let spec = ArgoCdSpec::if_enabled(project.object.spec.other.get(FIELD)?)?;
+            Some(desired(cache, &project.object, spec))
+        });
+        let current = desired.iter().flatten().next().map(|desired| desired.destination.id());
+        let mut former = Vec::new();
+        for (id, registration) in cache.registrations.iter() {
+            let destination = &registration.object.spec.destination;
+            if destination.project == *name && Some(&id.name) != current.as_ref() {
+                let cluster = locate(cache, name, &destination.spec);
+                let exists = cluster.is_some_and(|(uid, _)| uid == destination.cluster_uid);
+                former.push((destination.clone(), exists));
+            }
+        }
+        let mut conditions = project
+            .into_iter()
+            .flat_map(|project| &project.object.status.conditions);
+        let condition = conditions.find(|condition| condition.kind == CONDITION_SYNCED);
+        if desired.is_none() && former.is_empty() && condition.is_none() {
+            return Plan::converged();
+        }
+        let step = SyncProject {
+            name: name.clone(),
+            project: project.cloned(),
+            desired,
+            former,
+        };
+        let is_failing = condition.is_some_and(|condition| !condition.is_true());
+        Plan::one("the state of the integration changed", step)
+            .with_requeue(is_failing.then(|| now.plus(RETRY_INTERVAL)))
+    }
+
+    async fn step(&self, ctx: &StepCtx, step: &SyncProject) -> Result<StepOutcome, StepError> {
+        let access = Access {
+            deps: self,
+            ctx,
+            project: &step.name,
+        };
+        let mut retired = Vec::new();
+        for (destination, exists) in &step.former {
+            let mut pass = DestinationSync::start(access, destination).await?;
+            pass.retire().await?;
+            retired.push((pass, !exists || retired.len() >= MAX_FORMER_DESTINATIONS));
+        }
+        let mut result = match &step.desired {
+            Some(Ok(desired)) => {
+                let pass = DestinationSync::start(access, &desired.destination).await?;
+                Some(split(pass.register(desired).await)?)
+            }
+            Some(Err(problem)) => Some(Err(problem.clone())),
+            None => None,
+        };
+        for (pass, leave_secrets) in retired {
+            if let Err(cause) = split(pass.remove(leave_secrets).await)? {
+                let message = format!("Secrets with revoked keys remain at a former destination: {cause}");
+                match &mut result {
+                    Some(Ok(summary)) => *summary = format!("{summary}; {message}"),
+                    Some(Err(_)) => {}
+                    None => result = Some(Err(problem("RemovalPending", message))),
+                }
+            }
+        }
+        match &step.project {
+            Some(project) => report(ctx, project, result).await,
+            None => Ok(StepOutcome::Converged),
+        }
+    }
+}
+
+/// Sets the project's condition, or removes it if there is no result.
+async fn report(
+    ctx: &StepCtx,
+    project: &CachedObject<Project>,
+    result: Option<Result<String, Problem>>,
+) -> Result<StepOutcome, StepError> {
+    let mut conditions = project.object.status.conditions.clone();
+    if let Some(result) = result {
+        let (status, reason, message) = match result {
+            Ok(message) => ("True", "Synced", message),
+            Err(Problem { reason, message }) => ("False", reason, message),
+        };
+        let condition = Condition {
+            kind: CONDITION_SYNCED.to_owned(),
+            status: status.to_owned(),
+            observed_generation: project.object.metadata.generation,
+            last_transition_time: ctx.clock.wall(),
+            reason: reason.to_owned(),
+            message,
+        };
+        set_condition(&mut conditions, condition);
+    } else {
+        conditions.retain(|condition| condition.kind != CONDITION_SYNCED);
+    }
+    if conditions == project.object.status.conditions {
+        return Ok(StepOutcome::Converged);
+    }
+    // Encoding the typed project would drop empty fields from its `spec`, which the next apply would then change.
+    let key = ObjectKey::new(&PROJECTS, "", &project.object.metadata.name);
+    let stored = read::<Value>(ctx, &key).await?;
+    let Some((mut object, expected)) = stored.filter(|(_, revision)| *revision == project.revision) else {
+        return Err(StepError::Conflict(format!("Project {}", key.name)));
+    };
+    object["status"]["conditions"] = json!(conditions);
+    let value = object.to_string().into();
+    ctx.commit(vec![Op::Update { key, value, expected }]).await
+}

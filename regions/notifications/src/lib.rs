@@ -1,0 +1,24 @@
+//! Signed webhooks for lifecycle events, delivered at least once (docs/design/0063-notifications.md).
+//!
+//! - `event`: the events, and which changes of an object cause them.
+//! - `outbox`: stores one delivery per event and webhook, in the transaction that causes the event.
+//! - `quota`: the controller that reports nearly used quotas.
+//! - `cache`, `plan`, `dispatcher`: the controller that sends deliveries, retries them and writes the status.
+//! - `sender`: signs and sends one request. `metrics`: the Prometheus metrics.
+
+mod cache;
+mod dispatcher;
+mod event;
+mod metrics;
+mod outbox;
+mod plan;
+mod quota;
+mod sender;
+#[cfg(test)]
+mod tests;
+
+pub use cache::WebhookCache;
+pub use dispatcher::Dispatcher;
+pub use outbox::with_outbox;
+pub use quota::{QuotaAlertCache, QuotaAlerts};
+pub use sender::Unseal;

@@ -1,0 +1,211 @@
+//! The `restores` controller: restores tenant clusters from snapshots (docs/design/0061-restore.md).
+//!
+//! **Flow.** The snapshot is read into a staging key space while the tenant runs. The tenant then stops, and a safety
+//! snapshot is taken. One transaction commits the staging key space, which is then copied over the tenant's.
+//!
+//! **Guarantees.** Before that transaction, the tenant's data is unchanged. After it, the restore needs only the
+//! replicated store, so any server can finish it. Each attempt fences the earlier ones.
+//!
+//! - `job`: the phases of one restore.
+//! - `copy`: moves keys from a file or from another key space.
+//! - `rules`: decides which stored objects are restored.
+
+mod copy;
+mod job;
+mod rules;
+
+use crate::files::Files;
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_api::kinds::{KindName, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::resources::TenantStore;
+use hanse_api::resources::restore::RestoreStatus;
+use hanse_controller::{Cache, ObjectRef, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::metrics::{self, GaugeGuard, Histogram, IntCounterVec, IntGauge, Registry, register};
+use hanse_state::StoreError;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks while a restore waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of snapshots that are read at once. Each project gets one turn at a time, because its bucket may be
+/// slow on purpose.
+const MAX_READS: usize = 4;
+
+/// Reason why a phase did not finish.
+#[derive(Debug)]
+enum Failure {
+    /// The restore cannot succeed. The message is for the user.
+    Fatal(String),
+    /// The phase should be repeated.
+    Retry(StepError),
+}
+
+impl From<StepError> for Failure {
+    fn from(error: StepError) -> Self {
+        Self::Retry(error)
+    }
+}
+
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Self {
+        Self::Retry(StepError::TenantStore(error))
+    }
+}
+
+/// Reconciler of the restores of all tenant clusters.
+#[derive(Clone)]
+pub struct Restores {
+    files: Files,
+    /// Namespaces of the projects for which a snapshot is being read.
+    reading: Arc<Mutex<BTreeSet<String>>>,
+    results: IntCounterVec,
+    duration: Histogram,
+    in_progress: IntGauge,
+}
+
+impl std::fmt::Debug for Restores {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Restores").finish_non_exhaustive()
+    }
+}
+
+/// A project's turn to read a snapshot. It ends on drop.
+struct Turn<'a>(&'a Restores, &'a str);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.reading.lock().remove(self.1);
+    }
+}
+
+impl Restores {
+    /// Creates the reconciler and registers its metrics.
+    pub fn new(files: Files, registry: &Registry) -> Self {
+        let help = "Restores of tenant clusters that have ended, including clones.";
+        let results = metrics::counter_vec("hanse_restores_total", help, &["result"]);
+        for result in ["completed", "failed"] {
+            results.with_label_values(&[result]);
+        }
+        let help = "Time from the request for a restore until its data is in place.";
+        let buckets = vec![1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1800.0];
+        let duration = metrics::histogram("hanse_restore_duration_seconds", help, buckets);
+        let help = "Restores that have not ended. It is 0 except on the fleet coordinator.";
+        Self {
+            files,
+            reading: Arc::default(),
+            results: register(registry, results),
+            duration: register(registry, duration),
+            in_progress: register(registry, metrics::gauge("hanse_restores_in_progress", help)),
+        }
+    }
+
+    /// Returns an empty cache for this reconciler.
+    pub fn cache(&self) -> RestoreCache {
+        RestoreCache {
+            active: BTreeMap::new(),
+            staged: BTreeSet::new(),
+            in_progress: self.in_progress.clone(),
+        }
+    }
+
+    fn take_turn<'a>(&'a self, namespace: &'a str) -> Option<Turn<'a>> {
+        let mut reading = self.reading.lock();
+        (reading.len() < MAX_READS && reading.insert(namespace.to_owned())).then(|| Turn(self, namespace))
+    }
+}
+
+/// The tenant clusters that have an unfinished restore or a staging key space. Steps read everything else from the
+/// store, because a stale view must never cause a key space to be replaced or dropped.
+#[derive(Debug)]
+pub struct RestoreCache {
+    active: BTreeMap<ObjectRef, GaugeGuard>,
+    staged: BTreeSet<ObjectRef>,
+    in_progress: IntGauge,
+}
+
+fn has_staging(store: &[u8]) -> bool {
+    serde_json::from_slice::<TenantStore>(store).is_ok_and(|store| store.spec.staging.is_some())
+}
+
+fn has_active_restore(tenant: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Tenant {
+        status: Status,
+    }
+    #[derive(Deserialize)]
+    struct Status {
+        restore: RestoreStatus,
+    }
+    serde_json::from_slice::<Tenant>(tenant).is_ok_and(|tenant| tenant.status.restore.is_active())
+}
+
+impl Cache for RestoreCache {
+    type Change = ObjectRef;
+
+    fn kinds(&self) -> Vec<KindName> {
+        vec![VIRTUAL_CLUSTER_INSTANCES, TENANT_STORES]
+    }
+
+    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<ObjectRef> {
+        self.active.clear();
+        self.staged.clear();
+        let changes = objects.iter().flat_map(|(kind, object)| self.on_put(*kind, object));
+        changes.collect()
+    }
+
+    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<ObjectRef> {
+        let key = object.object_ref.clone();
+        if kind == TENANT_STORES && has_staging(&object.value) {
+            self.staged.insert(key.clone());
+        } else if kind != TENANT_STORES && has_active_restore(&object.value) {
+            let count = || GaugeGuard::new(&self.in_progress);
+            self.active.entry(key.clone()).or_insert_with(count);
+        } else {
+            return self.on_delete(kind, object);
+        }
+        vec![key]
+    }
+
+    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<ObjectRef> {
+        if kind == TENANT_STORES {
+            self.staged.remove(&object.object_ref);
+        } else {
+            self.active.remove(&object.object_ref);
+        }
+        Vec::new()
+    }
+}
+
+#[async_trait]
+impl Reconciler for Restores {
+    type Cache = RestoreCache;
+    type Key = ObjectRef;
+    /// The tenant cluster whose restore to continue.
+    type Step = ObjectRef;
+
+    const NAME: &'static str = "restores";
+    const CONCURRENCY: usize = 2 * MAX_READS;
+
+    fn affected_keys(&self, _cache: &RestoreCache, change: &ObjectRef) -> Vec<ObjectRef> {
+        vec![change.clone()]
+    }
+
+    fn keys(&self, cache: &RestoreCache) -> Vec<ObjectRef> {
+        cache.active.keys().chain(&cache.staged).cloned().collect()
+    }
+
+    fn plan(&self, cache: &RestoreCache, key: &ObjectRef, now: Timestamp) -> Plan<ObjectRef> {
+        if !cache.active.contains_key(key) && !cache.staged.contains(key) {
+            return Plan::converged();
+        }
+        Plan::one("a restore is in progress", key.clone()).with_requeue(Some(now.plus(POLL_INTERVAL)))
+    }
+
+    async fn step(&self, ctx: &StepCtx, key: &ObjectRef) -> Result<StepOutcome, StepError> {
+        Box::pin(job::advance(self, ctx, key)).await
+    }
+}

@@ -1,0 +1,135 @@
+//! Metrics of tenant clusters, connected clusters and controllers.
+//!
+//! Gauges are read at scrape time, so none outlives its object or its lease.
+
+use hanse_api::Timestamp;
+use hanse_api::resources::VciStatus;
+use hanse_api::resources::virtual_cluster_instance::Phase;
+use hanse_controller::{ControllerStats, Scope};
+use hanse_runtime::metrics::{self, Histogram, MetricFamily, counter_value, gauge_value, with_label};
+
+use crate::cache::ManagementCache;
+
+/// Upper bounds of the buckets for the start of a control plane, in seconds.
+const START_BUCKETS: [f64; 14] = [
+    1.0, 2.0, 3.0, 5.0, 7.5, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0, 600.0,
+];
+
+/// Durations of wakes and failovers. Only the server that commits the end of one records it. Clones share their values.
+#[derive(Clone, Debug)]
+pub struct LifecycleMetrics {
+    wake: Histogram,
+    failover: Histogram,
+}
+
+impl Default for LifecycleMetrics {
+    fn default() -> Self {
+        Self {
+            wake: metrics::histogram(
+                "hanse_tenant_wake_duration_seconds",
+                "Time from the wake of a tenant cluster until it is ready.",
+                START_BUCKETS.to_vec(),
+            ),
+            failover: metrics::histogram(
+                "hanse_tenant_failover_duration_seconds",
+                "Time from the loss of a tenant cluster's host until it is ready on another.",
+                START_BUCKETS.to_vec(),
+            ),
+        }
+    }
+}
+
+impl LifecycleMetrics {
+    /// Records the wake or the failover that a committed change of status has completed.
+    pub(crate) fn observe(&self, before: &VciStatus, after: &VciStatus, now: Timestamp) {
+        if before.sleep.is_waking()
+            && !after.sleep.is_waking()
+            && after.phase == Phase::Ready
+            && let Some(wake) = &after.sleep.last_wake
+        {
+            self.wake.observe(now.since(wake.time).as_secs_f64());
+        }
+        if let (Some(earlier), Some(change)) = (before.placement.history.last(), after.placement.history.last())
+            && let (None, Some(lost), Some(ready)) = (earlier.ready_at, change.lost_at, change.ready_at)
+        {
+            self.failover.observe(ready.since(lost).as_secs_f64());
+        }
+    }
+
+    pub(crate) fn families(&self) -> Vec<MetricFamily> {
+        metrics::collect(&[&self.wake, &self.failover])
+    }
+}
+
+/// Returns the gauges of all tenant clusters and connected clusters.
+pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let tenants = metrics::gauge_vec(
+        "hanse_tenants",
+        "Number of tenant clusters in the installation, by phase.",
+        &["phase"],
+    );
+    for phase in [Phase::Pending, Phase::Ready, Phase::Sleeping, Phase::Failed] {
+        let matches = cache
+            .tenants
+            .iter()
+            .map(|(_, tenant)| tenant.object.status.phase == phase);
+        tenants
+            .with_label_values(&[&format!("{phase:?}")])
+            .set(matches.map(i64::from).sum());
+    }
+    let mut families = metrics::collect(&[&tenants]);
+    for (key, cluster) in cache.clusters.iter() {
+        let (name, status) = (&key.name, &cluster.object.status);
+        if status.phase.is_empty() || cache.is_revoked(name) {
+            continue;
+        }
+        let gauges = [
+            gauge_value(
+                "hanse_cluster_online",
+                "1 if the agent of a connected cluster is online.",
+                status.online,
+            ),
+            gauge_value(
+                "hanse_cluster_tenants",
+                "Number of tenant clusters that are assigned to a connected cluster.",
+                cache.tenants_on(name) as u64,
+            ),
+        ];
+        families.extend(gauges.map(|gauge| with_label(gauge, "agent", name)));
+    }
+    families
+}
+
+/// Returns the metrics of a controller that runs on this server.
+pub(crate) fn controller_families(scope: &Scope, controller: &str, stats: &ControllerStats) -> [MetricFamily; 5] {
+    [
+        gauge_value(
+            "hanse_controller_queue_depth",
+            "Number of keys that are due.",
+            stats.due as u64,
+        ),
+        gauge_value(
+            "hanse_controller_failing_keys",
+            "Number of keys whose last run failed.",
+            stats.failing as u64,
+        ),
+        counter_value("hanse_controller_reconciles_total", "Number of runs.", stats.plans),
+        counter_value(
+            "hanse_controller_changes_total",
+            "Number of runs that changed something.",
+            stats.steps,
+        ),
+        counter_value(
+            "hanse_controller_errors_total",
+            "Number of failed runs, without conflicts.",
+            stats.errors,
+        ),
+    ]
+    .map(|family| {
+        with_label(
+            with_label(family, "controller", controller),
+            "lease",
+            scope.lease_name(),
+        )
+    })
+}

@@ -1,0 +1,142 @@
+//! The `usage` controller. It replays the store's history instead of planning from a cache, because it needs every
+//! state of an object, and not only the latest.
+
+use crate::calendar::{seconds, timestamp};
+use crate::history;
+use crate::sampler::Sampler;
+use crate::writer::Writer;
+use async_trait::async_trait;
+use hanse_api::Timestamp;
+use hanse_controller::{NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::clock::timeout;
+use hanse_runtime::metrics::{self, IntCounter, IntGauge, Registry};
+use std::time::Duration;
+use tokio::sync::Mutex;
+
+/// Seconds by which the watermark lags the clock. A change is dated before it is committed, and by another server.
+pub(crate) const WATERMARK_DELAY: i64 = 5;
+/// Timeout for one pass. The next one continues after the last transaction.
+const PASS_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum number of unchanged meters that one pass records.
+const MAX_OVERDUE: usize = 1000;
+
+/// Metrics of metering.
+#[derive(Clone, Debug)]
+pub struct UsageMetrics {
+    metered_until: IntGauge,
+    gaps: IntCounter,
+    sample_failures: IntCounter,
+}
+
+impl Default for UsageMetrics {
+    fn default() -> Self {
+        Self {
+            metered_until: metrics::gauge(
+                "hanse_usage_metered_until_seconds",
+                "Unix time up to which this server has metered usage. The maximum over all servers is the watermark.",
+            ),
+            gaps: metrics::counter(
+                "hanse_usage_history_gaps_total",
+                "Number of times that changes were compacted before they were metered.",
+            ),
+            sample_failures: metrics::counter(
+                "hanse_usage_sample_failures_total",
+                "Number of times that the pods of a tenant cluster could not be read for metering.",
+            ),
+        }
+    }
+}
+
+impl UsageMetrics {
+    /// Exports the metrics.
+    pub fn register(&self, registry: &Registry) {
+        metrics::register(registry, self.metered_until.clone());
+        metrics::register(registry, self.gaps.clone());
+        metrics::register(registry, self.sample_failures.clone());
+    }
+}
+
+/// Reconciler that records usage. It runs under the fleet lease.
+#[derive(Debug)]
+pub struct UsageController {
+    metrics: UsageMetrics,
+    /// The writer is absent before the first pass, and after one that did not complete.
+    state: Mutex<(Option<Writer>, Sampler)>,
+}
+
+impl UsageController {
+    /// Creates a controller that continues from the stored cursor.
+    pub fn new(metrics: UsageMetrics) -> Self {
+        Self {
+            metrics,
+            state: Mutex::default(),
+        }
+    }
+
+    async fn pass(&self, ctx: &StepCtx, writer: Option<Writer>, sampler: &mut Sampler) -> Result<Writer, StepError> {
+        let (mut writer, has_history) = match writer {
+            Some(writer) => (writer, true),
+            None => {
+                let mut writer = Writer::load(&ctx.objects).await.map_err(StepError::Management)?;
+                let resumed = history::resume(&mut writer.ledger, &ctx.objects).await;
+                (writer, resumed.map_err(StepError::Management)?)
+            }
+        };
+        // The target revision includes every change before the new watermark, and none after the new `now`.
+        let until = seconds(ctx.clock.wall()) - WATERMARK_DELAY;
+        let target = ctx.objects.revision().await.map_err(StepError::Management)?;
+        let cursor = &mut writer.ledger.cursor;
+        cursor.now = cursor.now.max(seconds(ctx.clock.wall()));
+        if cursor.until == 0 {
+            cursor.until = until;
+        }
+        if !(has_history && history::replay(&mut writer, ctx, target).await?) {
+            if writer.ledger.cursor.revision > 0 {
+                let since = timestamp(writer.ledger.cursor.until);
+                tracing::warn!(%since, "changes were compacted before they were metered; usage is estimated");
+                self.metrics.gaps.inc();
+            }
+            history::relist(&mut writer, ctx).await?;
+        }
+        writer.ledger.cursor.until = writer.ledger.cursor.until.max(until);
+        let samples = sampler.sample(ctx, &writer.ledger, &self.metrics.sample_failures).await;
+        writer.apply(ctx, samples).await?;
+        let overdue = writer.ledger.overdue().take(MAX_OVERDUE).collect();
+        writer.apply(ctx, overdue).await?;
+        writer.commit(ctx, Vec::new()).await?;
+        self.metrics.metered_until.set(writer.ledger.cursor.until);
+        writer.roll_up(ctx).await?;
+        Ok(writer)
+    }
+}
+
+#[async_trait]
+impl Reconciler for UsageController {
+    type Cache = NoCache;
+    type Key = &'static str;
+    type Step = ();
+
+    const NAME: &'static str = "usage";
+    const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
+
+    fn affected_keys(&self, _cache: &NoCache, _change: &()) -> Vec<&'static str> {
+        Vec::new()
+    }
+
+    fn keys(&self, _cache: &NoCache) -> Vec<&'static str> {
+        vec!["meters"]
+    }
+
+    fn plan(&self, _cache: &NoCache, _key: &&'static str, _now: Timestamp) -> Plan<()> {
+        Plan::one("time has passed", ())
+    }
+
+    async fn step(&self, ctx: &StepCtx, _step: &()) -> Result<StepOutcome, StepError> {
+        let mut state = self.state.lock().await;
+        let (writer, sampler) = &mut *state;
+        let pass = Box::pin(self.pass(ctx, writer.take(), sampler));
+        let outcome = timeout(ctx.clock.as_ref(), PASS_TIMEOUT, pass).await;
+        *writer = Some(outcome.map_err(|_| StepError::Timeout("metering usage"))??);
+        Ok(StepOutcome::Converged)
+    }
+}

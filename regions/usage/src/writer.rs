@@ -1,0 +1,132 @@
+//! Commits the ledger's changes in bounded transactions. Each one is fenced, and replaces the cursor that the previous
+//! one wrote, so no change can be committed twice.
+
+use crate::calendar::Resolution;
+use crate::ledger::{Change, Ledger};
+use crate::record::Records;
+use crate::storage::{View, cursor_key, decode, put, record_key};
+use hanse_api::kinds::{USAGE_METERS, USAGE_RECORDS};
+use hanse_controller::{ObjectRef, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
+use std::collections::BTreeSet;
+
+/// Number of pending writes at which a transaction is committed. Two changes add at most 30, so a transaction stays
+/// below the store's limit of 128 operations.
+const BATCH_WRITES: usize = 80;
+/// Number of records that one transaction rolls up. Each takes two operations.
+const ROLLUP_PAGE: i64 = 40;
+/// Maximum number of rollup transactions per partition and pass.
+const MAX_ROLLUP_PAGES: usize = 25;
+
+/// The ledger and its uncommitted changes. After any error, it must be dropped and loaded again.
+#[derive(Debug, Default)]
+pub(crate) struct Writer {
+    pub(crate) ledger: Ledger,
+    /// Revision of the stored cursor.
+    stored: Option<i64>,
+    changed_meters: BTreeSet<ObjectRef>,
+    /// Usage to add to the stored records.
+    additions: Records,
+    /// Time before which there is nothing to roll up.
+    next_rollup: i64,
+}
+
+impl Writer {
+    /// Reads the cursor and the meters.
+    pub(crate) async fn load(objects: &Objects) -> Result<Self, ObjectError> {
+        let (view, mut writer) = (View::latest(objects).await?, Self::default());
+        if let Some(stored) = view.get(&cursor_key()).await? {
+            (writer.ledger.cursor, writer.stored) = (decode(&stored)?, Some(stored.revision));
+        }
+        let mut scan = view.scan(USAGE_METERS, "");
+        while let Some(page) = scan.next().await? {
+            for stored in page {
+                let meter = decode(&stored)?;
+                writer
+                    .ledger
+                    .meters
+                    .insert(ObjectRef::new(stored.namespace, stored.name), meter);
+            }
+        }
+        Ok(writer)
+    }
+
+    /// Applies changes, and commits whenever a transaction is full. It never commits between the first two.
+    pub(crate) async fn apply(&mut self, ctx: &StepCtx, changes: Vec<Change>) -> Result<(), StepError> {
+        for (index, change) in changes.into_iter().enumerate() {
+            if index != 1 && self.changed_meters.len() + self.additions.0.len() >= BATCH_WRITES {
+                self.commit(ctx, Vec::new()).await?;
+            }
+            self.changed_meters.insert(change.key.clone());
+            self.ledger.apply(change, &mut self.additions);
+        }
+        Ok(())
+    }
+
+    /// Commits the cursor, all pending changes and `ops`.
+    pub(crate) async fn commit(&mut self, ctx: &StepCtx, mut ops: Vec<Op>) -> Result<(), StepError> {
+        ops.extend(self.take_ops(&ctx.objects).await.map_err(StepError::Management)?);
+        if let StepOutcome::Committed(commit) = ctx.commit(ops).await? {
+            self.stored = Some(commit.revision);
+        }
+        Ok(())
+    }
+
+    async fn take_ops(&mut self, objects: &Objects) -> Result<Vec<Op>, ObjectError> {
+        let view = View::latest(objects).await?;
+        let mut ops = vec![put(cursor_key(), &self.ledger.cursor, self.stored)?];
+        for name in std::mem::take(&mut self.changed_meters) {
+            let key = name.key(USAGE_METERS);
+            let revision = view.get(&key).await?.map(|stored| stored.revision);
+            match self.ledger.meters.get(&name) {
+                Some(meter) => ops.push(put(key, meter, revision)?),
+                None => ops.extend(revision.map(|expected| Op::Delete { key, expected })),
+            }
+        }
+        for ((partition, labels), mut record) in std::mem::take(&mut self.additions).0 {
+            let key = record_key(partition, &labels);
+            let stored = view.get(&key).await?;
+            if let Some(stored) = &stored {
+                record.merge(&decode(stored)?, partition.resolution);
+            }
+            ops.push(put(key, &record, stored.map(|stored| stored.revision))?);
+        }
+        Ok(ops)
+    }
+
+    /// Moves old records to a coarser resolution, and deletes expired ones. No changes may be pending.
+    pub(crate) async fn roll_up(&mut self, ctx: &StepCtx) -> Result<(), StepError> {
+        let now = self.ledger.cursor.now;
+        if now < self.next_rollup {
+            return Ok(());
+        }
+        let view = View::latest(&ctx.objects).await.map_err(StepError::Management)?;
+        let mut partitions = view.partitions().await.map_err(StepError::Management)?;
+        partitions.retain(|partition| partition.start < partition.resolution.oldest(now));
+        if partitions.is_empty() {
+            self.next_rollup = Resolution::Day.end(now);
+        }
+        for partition in partitions {
+            let mut scan = view
+                .scan(USAGE_RECORDS, &format!("{}/", partition.namespace()))
+                .page_size(ROLLUP_PAGE);
+            for _ in 0..MAX_ROLLUP_PAGES {
+                let Some(page) = scan.next().await.map_err(StepError::Management)? else {
+                    break;
+                };
+                let mut deletions = Vec::new();
+                for stored in page {
+                    let record = decode(&stored).map_err(StepError::Management)?;
+                    self.additions.roll_up(partition, &record, now);
+                    let key = ObjectKey::new(&USAGE_RECORDS, stored.namespace, stored.name);
+                    deletions.push(Op::Delete {
+                        key,
+                        expected: stored.revision,
+                    });
+                }
+                self.commit(ctx, deletions).await?;
+            }
+        }
+        Ok(())
+    }
+}

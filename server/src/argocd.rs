@@ -1,0 +1,25 @@
+//! Connects the Argo CD controller to the gateway's access decisions and to the tunnel.
+
+use crate::config::ServerConfig;
+use crate::secrets::Secrets;
+use hanse_argocd::ArgoCd;
+use hanse_gateway::Gateway;
+use hanse_nodes::TunnelClusterApi;
+use std::sync::Arc;
+
+pub(crate) fn controller(
+    config: &ServerConfig,
+    secrets: &Secrets,
+    gateway: &Gateway,
+    clusters: Arc<TunnelClusterApi>,
+) -> ArgoCd {
+    let (authenticator, authorizer) = gateway.access_control();
+    ArgoCd {
+        authenticator,
+        authorizer,
+        clusters,
+        external_url: config.gateway.external_url.clone(),
+        ca_pem: secrets.ca_pem.clone(),
+        public_names: secrets.public_names(),
+    }
+}

@@ -1,0 +1,133 @@
+//! Metrics of Raft and of the tunnel, and the endpoint that serves all metrics of a server.
+
+use crate::config::ServerConfig;
+use crate::error::ServerError;
+use hanse_consensus::Node;
+use hanse_runtime::clock::SharedClock;
+use hanse_runtime::metrics::{self, MetricFamily, Registry, gauge_value, with_label};
+use hanse_runtime::metrics_endpoint;
+use hanse_runtime::supervisor::Supervisor;
+use hanse_state::Store;
+use hanse_state::store::Role;
+use hanse_tunnel::{Hub, Transport};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Exports the metrics of the process and of Raft, and opens the endpoint if it is configured.
+pub(crate) async fn start(
+    config: &ServerConfig,
+    node: &Node,
+    registry: &Registry,
+    clock: &SharedClock,
+    supervisor: &Supervisor,
+) -> Result<(), ServerError> {
+    metrics::export_process(registry, &config.name, clock.wall());
+    let node = node.clone();
+    metrics::register_callback(registry, "raft", move || {
+        let mut families = peer_families(&node);
+        families.extend(group_families("management", &*node.management()));
+        families.extend(group_families("tenants", &*node.tenants()));
+        let help = "Size of the engine's files and memtables in bytes, including the Raft log.";
+        families.push(gauge_value(
+            "etcd_mvcc_db_total_size_in_bytes",
+            help,
+            node.tenants().status().db_size,
+        ));
+        families
+    });
+    let Some(endpoint) = &config.metrics else { return Ok(()) };
+    let started = metrics_endpoint::start(endpoint, registry, clock, supervisor).await;
+    started.map_err(|error| ServerError::component("the metrics endpoint", error))
+}
+
+/// Exports which transport agents and nodes use.
+pub(crate) fn export_tunnel(registry: &Registry, hub: Hub) {
+    metrics::register_callback(registry, "tunnel_transports", move || {
+        let sessions = metrics::gauge_vec(
+            "hanse_tunnel_sessions",
+            "Agents and nodes that are connected to this server, by their current transport",
+            &["peer", "transport"],
+        );
+        let over_tcp = metrics::gauge_vec(
+            "hanse_tunnel_agent_over_tcp",
+            "1 for each agent that is connected to this server over TCP",
+            &["cluster"],
+        );
+        let agents = hub.agent_transports();
+        for (cluster, _) in agents.iter().filter(|(_, used)| **used == Transport::Tcp) {
+            over_tcp.with_label_values(&[cluster]).set(1);
+        }
+        for (peer, used) in [
+            ("agent", Vec::from_iter(agents.into_values())),
+            ("node", hub.node_transports()),
+        ] {
+            for transport in [Transport::Quic, Transport::Tcp] {
+                let count = used.iter().map(|used| i64::from(*used == transport)).sum();
+                sessions.with_label_values(&[peer, transport.name()]).set(count);
+            }
+        }
+        metrics::collect(&[&sessions, &over_tcp])
+    });
+}
+
+/// Returns this server's view of a Raft group.
+fn group_families(group: &str, store: &dyn Store) -> [MetricFamily; 4] {
+    let status = store.status();
+    [
+        gauge_value(
+            "etcd_server_has_leader",
+            "1 if this member is in contact with a leader.",
+            store.has_leader(),
+        ),
+        gauge_value(
+            "etcd_server_is_leader",
+            "1 if this member is the leader.",
+            status.role == Role::Leader,
+        ),
+        gauge_value(
+            "etcd_server_proposals_applied_total",
+            "Last Raft index that this member has applied.",
+            status.applied_index,
+        ),
+        gauge_value("hanse_store_raft_term", "Raft term.", status.term),
+    ]
+    .map(|family| with_label(family, "group", group))
+}
+
+/// Returns this server's view of the other members, from the status requests that it sends anyway.
+fn peer_families(node: &Node) -> Vec<MetricFamily> {
+    let (round_trips, voters) = (node.round_trips().current(), node.membership().voters);
+    let reachable = voters
+        .iter()
+        .filter(|id| **id == node.id() || round_trips.contains_key(id));
+    let mut families = vec![
+        gauge_value("hanse_raft_voters", "Number of voters.", voters.len() as u64),
+        gauge_value(
+            "hanse_raft_reachable_voters",
+            "Number of voters that respond to this server, including itself.",
+            reachable.count() as u64,
+        ),
+    ];
+    // A server that rejoins may briefly have two IDs.
+    let mut peers = BTreeMap::<String, Option<Duration>>::new();
+    for (id, member) in node.members().into_iter().filter(|(id, _)| *id != node.id()) {
+        let time = peers.entry(member.name).or_default();
+        *time = time.or(round_trips.get(&id).copied());
+    }
+    for (name, time) in peers {
+        let up = gauge_value(
+            "hanse_raft_peer_up",
+            "1 if a peer responds to this server.",
+            time.is_some(),
+        );
+        let help = "Shortest recent round-trip time to a peer.";
+        let round_trip = time.map(|time| metrics::seconds_value("hanse_raft_peer_round_trip_seconds", help, time));
+        families.extend(
+            round_trip
+                .into_iter()
+                .chain([up])
+                .map(|family| with_label(family, "peer", &name)),
+        );
+    }
+    families
+}

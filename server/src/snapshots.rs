@@ -1,0 +1,59 @@
+//! Connects the controllers of snapshots to this server's store, storage and secrets.
+
+use crate::backup::LiveBackups;
+use crate::storage::ServerStorage;
+use async_trait::async_trait;
+use hanse_api::kinds::PROJECT_SECRETS;
+use hanse_gateway::{BackupScope, Gateway};
+use hanse_runtime::metrics::Registry;
+use hanse_snapshots::{Files, MAX_CONCURRENT_SNAPSHOTS, Restores, SnapshotMetrics, Snapshots, Sources};
+use hanse_state::StoreError;
+use hanse_storage::ByteStream;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Returns the dependencies of the controllers, and exports their metrics.
+pub(crate) fn deps(
+    backups: &Arc<LiveBackups>,
+    storage: &ServerStorage,
+    gateway: &Gateway,
+    registry: &Registry,
+) -> Snapshots {
+    let sources = LocalSources {
+        backups: Arc::clone(backups),
+        // The thread of a cancelled snapshot may still be running when the next one starts.
+        permits: Arc::new(Semaphore::new(2 * MAX_CONCURRENT_SNAPSHOTS)),
+        gateway: gateway.clone(),
+    };
+    let files = Files {
+        storages: storage.storages.clone(),
+        sources: Arc::new(sources),
+    };
+    Snapshots {
+        restores: Restores::new(files.clone(), registry),
+        files,
+        metrics: SnapshotMetrics::register(registry),
+    }
+}
+
+struct LocalSources {
+    backups: Arc<LiveBackups>,
+    /// Separate from the permits of backups, so that projects cannot keep administrators from taking one.
+    permits: Arc<Semaphore>,
+    gateway: Gateway,
+}
+
+#[async_trait]
+impl Sources for LocalSources {
+    async fn backup(&self, tenant: &str) -> Result<ByteStream, StoreError> {
+        self.backups
+            .stream(BackupScope::Tenant(tenant.to_owned()), &self.permits)
+            .await
+    }
+
+    async fn project_secret(&self, namespace: &str, name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
+        let secret = self.gateway.read_secret(&PROJECT_SECRETS, namespace, name).await;
+        secret.map_err(|status| status.message)
+    }
+}

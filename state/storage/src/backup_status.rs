@@ -1,0 +1,162 @@
+//! The status of scheduled installation backups, and the rules that change it. No I/O.
+
+use crate::backups::Backup;
+use crate::error::StorageError;
+use hanse_api::meta::set_condition;
+use hanse_api::retention::Schedule;
+use hanse_api::{Condition, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Type of the condition that is true if the latest attempt succeeded.
+const BACKED_UP: &str = "BackedUp";
+/// Maximum number of backups in the status.
+const MAX_LISTED_BACKUPS: usize = 1000;
+/// Time by which a backup may lie in the future before its timestamp is considered wrong.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
+
+/// Where and when backups are taken.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupSettings {
+    /// The directory or bucket.
+    pub url: String,
+    /// The cron expression.
+    pub schedule: String,
+    /// Its time zone.
+    pub timezone: String,
+}
+
+/// The outcome of scheduled backups.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupStatus {
+    /// The settings of the latest attempt.
+    pub settings: BackupSettings,
+    /// Time at which the next backup is due. It stays in the past until that backup succeeds.
+    pub next_time: Timestamp,
+    /// The backup that succeeded last.
+    pub latest: Option<Backup>,
+    /// The backups that the storage had at that time, oldest first.
+    pub backups: Vec<Backup>,
+    /// The condition `BackedUp`.
+    pub conditions: Vec<Condition>,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    /// No backup was stored.
+    Failed(StorageError),
+    /// The backup was stored. The second field is the result of deleting the expired ones.
+    Stored(Backup, Result<Vec<Backup>, StorageError>),
+}
+
+impl BackupStatus {
+    /// Returns the condition, if the latest attempt failed.
+    pub fn failure(&self) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| !condition.is_true())
+    }
+
+    /// Returns true if a backup is due. New settings are tried at once, so that a mistake shows early.
+    pub fn is_due(&self, settings: &BackupSettings, now: Timestamp) -> bool {
+        let clock_was_wrong = self
+            .latest
+            .as_ref()
+            .is_some_and(|latest| latest.time.since(now) > MAX_CLOCK_SKEW);
+        self.settings != *settings || self.next_time <= now || clock_was_wrong
+    }
+
+    /// Records the outcome of an attempt that ended at `now`.
+    pub fn record(&mut self, settings: &BackupSettings, schedule: &Schedule, outcome: Outcome, now: Timestamp) {
+        if self.settings.url != settings.url {
+            *self = Self {
+                next_time: now,
+                ..Self::default()
+            };
+        }
+        self.settings = settings.clone();
+        let (status, reason, message) = match outcome {
+            Outcome::Failed(error) => {
+                self.next_time = self.next_time.min(now);
+                ("False", error.reason(), format!("the latest backup failed: {error}"))
+            }
+            Outcome::Stored(backup, remaining) => {
+                // Times that passed during the backup are skipped. A valid schedule always has a next time.
+                self.next_time = schedule.next_after(now).unwrap_or(now);
+                self.latest = Some(backup.clone());
+                match remaining {
+                    Ok(remaining) => {
+                        self.backups = remaining;
+                        ("True", "Completed", String::new())
+                    }
+                    Err(error) => {
+                        self.backups.push(backup);
+                        let message = format!("the latest backup succeeded, but old ones cannot be deleted: {error}");
+                        ("False", "RetentionFailed", message)
+                    }
+                }
+            }
+        };
+        self.backups
+            .drain(..self.backups.len().saturating_sub(MAX_LISTED_BACKUPS));
+        let condition = Condition {
+            kind: BACKED_UP.into(),
+            status: status.into(),
+            observed_generation: 0,
+            last_transition_time: now,
+            reason: reason.into(),
+            message,
+        };
+        set_condition(&mut self.conditions, condition);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_stays_due_until_it_is_stored() {
+        let minute = |number: i64| Timestamp::from_millis((30_000_000 + number) * 60_000);
+        let hourly = Schedule::parse("0 * * * *", None).unwrap();
+        let settings = BackupSettings {
+            url: "/a".into(),
+            ..BackupSettings::default()
+        };
+        let backup = |time| Backup {
+            name: "b".into(),
+            time,
+            size_bytes: 1,
+            problem: None,
+        };
+        let full = StorageError::Full(String::new());
+        let mut status = BackupStatus::default();
+        assert!(status.is_due(&settings, minute(1)));
+
+        status.record(
+            &settings,
+            &hourly,
+            Outcome::Stored(backup(minute(1)), Ok(vec![backup(minute(1))])),
+            minute(2),
+        );
+        assert_eq!(
+            [-60, 0, 59, 60].map(|now| status.is_due(&settings, minute(now))),
+            [true, false, false, true]
+        );
+        assert!(status.is_due(&BackupSettings::default(), minute(3)) && status.failure().is_none());
+
+        status.record(&settings, &hourly, Outcome::Failed(full.clone()), minute(61));
+        assert_eq!(status.failure().unwrap().reason, "StorageFull");
+        assert_eq!((status.next_time, status.backups.len()), (minute(60), 1));
+
+        status.record(
+            &settings,
+            &hourly,
+            Outcome::Stored(backup(minute(500)), Err(full)),
+            minute(501),
+        );
+        assert_eq!(status.failure().unwrap().reason, "RetentionFailed");
+        assert_eq!((status.next_time, status.backups.len()), (minute(540), 2));
+    }
+}

@@ -1,0 +1,105 @@
+//! The error type. Project members see its messages, so they contain no credentials or response bodies.
+
+use hanse_runtime::clock::Elapsed;
+use std::io;
+
+/// Error from a storage operation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StorageError {
+    /// The installation has no default storage.
+    #[error("this installation has no default storage: ask an administrator to set storage.url in server.toml")]
+    NotConfigured,
+    /// The URL, the credentials or a path is malformed, or the bucket does not exist.
+    #[error("invalid storage settings: {0}")]
+    Invalid(String),
+    /// The credentials are wrong or lack a permission.
+    #[error("the storage denied access ({0}): check the credentials, and that they may read, write, list and delete")]
+    Denied(String),
+    /// The storage has no space left.
+    #[error("the storage is full ({0}): free some space or raise its quota")]
+    Full(String),
+    /// The storage did not respond.
+    #[error("cannot reach the storage: {0}")]
+    Unreachable(String),
+    /// The storage reported another error.
+    #[error("the storage failed ({0}): check its health, free space and quota")]
+    Failed(String),
+    /// The file does not exist.
+    #[error("the file is missing from the storage: it was deleted, or the storage settings have changed")]
+    NotFound,
+    /// The file was written to another directory than this server has.
+    #[error(
+        "the file was written to another storage directory than this server has: mount the same file system at \
+         storage.url on every server, or use a bucket"
+    )]
+    OtherDirectory,
+    /// The file differs from the one that was written.
+    #[error("the stored file is damaged: {0}; use another snapshot or backup")]
+    Damaged(String),
+    /// None of the installation's keys opens the file's key.
+    #[error(
+        "cannot decrypt the file's key: it needs a newer keyring, belongs to another installation, or was modified"
+    )]
+    WrongKey,
+    /// The data could not be produced or processed on this server.
+    #[error("the transfer was interrupted: {0}")]
+    Interrupted(String),
+}
+
+impl StorageError {
+    /// Returns true if a retry may succeed without a user's intervention.
+    pub const fn retryable(&self) -> bool {
+        match self {
+            Self::Unreachable(_) | Self::Failed(_) | Self::Interrupted(_) => true,
+            Self::NotConfigured
+            | Self::Invalid(_)
+            | Self::Denied(_)
+            | Self::Full(_)
+            | Self::NotFound
+            | Self::OtherDirectory
+            | Self::Damaged(_)
+            | Self::WrongKey => false,
+        }
+    }
+
+    /// Returns the reason for a condition.
+    pub const fn reason(&self) -> &'static str {
+        match self {
+            Self::NotConfigured => "StorageNotConfigured",
+            Self::Invalid(_) => "InvalidStorage",
+            Self::Denied(_) => "AccessDenied",
+            Self::Full(_) => "StorageFull",
+            Self::Unreachable(_) => "StorageUnreachable",
+            Self::Failed(_) => "StorageFailed",
+            Self::NotFound => "FileNotFound",
+            Self::OtherDirectory => "DirectoryNotShared",
+            Self::Damaged(_) => "FileDamaged",
+            Self::WrongKey => "WrongKey",
+            Self::Interrupted(_) => "Interrupted",
+        }
+    }
+
+    pub(crate) fn interrupted(reason: impl ToString) -> Self {
+        Self::Interrupted(reason.to_string())
+    }
+}
+
+impl From<Elapsed> for StorageError {
+    fn from(elapsed: Elapsed) -> Self {
+        Self::Unreachable(elapsed.to_string())
+    }
+}
+
+impl From<io::Error> for StorageError {
+    fn from(error: io::Error) -> Self {
+        use io::ErrorKind as Kind;
+        error.downcast().unwrap_or_else(|error| match error.kind() {
+            Kind::NotFound => Self::NotFound,
+            Kind::StorageFull | Kind::QuotaExceeded | Kind::FileTooLarge => Self::Full(error.to_string()),
+            Kind::PermissionDenied | Kind::ReadOnlyFilesystem | Kind::NotADirectory | Kind::AlreadyExists => {
+                Self::Invalid(format!("the server cannot use the directory at storage.url: {error}"))
+            }
+            _ => Self::Failed(error.to_string()),
+        })
+    }
+}

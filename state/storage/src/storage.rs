@@ -1,0 +1,330 @@
+//! Encryption, checksums and timeouts on top of a directory or a bucket.
+
+use crate::backend::{Backend, Chunks};
+use crate::bucket::{Bucket, Credentials, Owner};
+use crate::directory::Directory;
+use crate::encryption::{decrypt, encrypt};
+use crate::error::StorageError;
+use age::pq::Identity;
+use age::secrecy::ExposeSecret;
+use aws_lc_rs::digest::{Context, SHA256};
+use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use hanse_api::storage::{StoredFile, is_valid_path};
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::rng::SharedRng;
+use hanse_runtime::seal::Sealer;
+use hanse_runtime::supervisor::{Supervisor, error_chain};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for writing or reading a whole file.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Timeout for every other operation, and for reading one chunk. It leaves time to retry a request.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(150);
+/// Maximum size of a file that is read into memory.
+const MAX_MANIFEST_BYTES: u64 = 16 << 10;
+
+/// The plain content of a file.
+pub type ByteStream = BoxStream<'static, Result<Bytes, BoxError>>;
+
+/// What a [`Storage`] needs from its process.
+#[derive(Clone)]
+pub struct StorageDeps {
+    /// Seals the key of each file.
+    pub sealer: Sealer,
+    /// Source of time.
+    pub clock: SharedClock,
+    /// Source of randomness.
+    pub rng: SharedRng,
+    /// Runs transfers, and the cleanup after cancelled ones.
+    pub supervisor: Supervisor,
+}
+
+/// A directory or a bucket with encrypted files. Cheap to clone.
+#[derive(Clone)]
+pub struct Storage {
+    url: String,
+    backend: Arc<dyn Backend>,
+    pub(crate) deps: StorageDeps,
+}
+
+impl fmt::Debug for Storage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Storage").field(&self.url).finish()
+    }
+}
+
+impl Storage {
+    /// Opens the absolute path or bucket URL that an administrator has configured, without accessing it. If
+    /// `credentials` has no keys, the host's cloud identity is used.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL or the credentials are malformed.
+    pub fn for_installation(url: &str, credentials: &Credentials, deps: StorageDeps) -> Result<Self, StorageError> {
+        if !url.starts_with('/') {
+            return Self::in_bucket(url, credentials, Owner::Installation, deps);
+        }
+        let backend = Arc::new(Directory {
+            root: url.into(),
+            rng: Arc::clone(&deps.rng),
+        });
+        let url = url.to_owned();
+        Ok(Self { url, backend, deps })
+    }
+
+    pub(crate) fn in_bucket(
+        url: &str,
+        credentials: &Credentials,
+        owner: Owner<'_>,
+        deps: StorageDeps,
+    ) -> Result<Self, StorageError> {
+        let backend = Arc::new(Bucket::new(url, credentials, owner, &deps.clock, &deps.supervisor)?);
+        let url = url.to_owned();
+        Ok(Self { url, backend, deps })
+    }
+
+    /// Returns the directory's path or the bucket's URL. It contains no credentials.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns an ID that is equal on the servers that share a directory, and empty for a bucket.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the directory cannot be read or created.
+    pub async fn directory_id(&self) -> Result<String, StorageError> {
+        self.limited(self.backend.directory_id()).await
+    }
+
+    /// Encrypts `content` with a new key, and stores it durably. The file can be read only with the result.
+    ///
+    /// Use a new `path` for each attempt, because a late attempt would replace the file of a successful one. Dropping
+    /// the future aborts the upload.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `content` or the storage fails, or after an hour.
+    pub async fn put(&self, path: &str, content: ByteStream) -> Result<StoredFile, StorageError> {
+        let mut file = StoredFile {
+            path: checked(path)?.to_owned(),
+            directory_id: self.directory_id().await?,
+            ..StoredFile::default()
+        };
+        let identity = Identity::generate();
+        let mut digest = Context::new(&SHA256);
+        let plain = content.map_err(source_error).boxed();
+        let encrypted = encrypt(plain, identity.to_public(), &self.deps.supervisor).inspect_ok(|chunk| {
+            digest.update(chunk);
+            file.size_bytes += chunk.len() as u64;
+        });
+        let write = self.backend.write(path, encrypted.boxed());
+        timeout(&*self.deps.clock, TRANSFER_TIMEOUT, write)
+            .await
+            .map_err(|_| too_slow())??;
+        file.sha256 = HEXLOWER.encode(digest.finish().as_ref());
+        let key = identity.to_string();
+        let sealed = self
+            .deps
+            .sealer
+            .seal(&*self.deps.rng, key.expose_secret().as_bytes(), &associated_data(&file));
+        file.sealed_key = BASE64.encode(&sealed.map_err(StorageError::interrupted)?);
+        Ok(file)
+    }
+
+    /// Returns the plain content of a file. Each chunk is authentic, but the content is complete only if the stream
+    /// ends without an error. Its errors are [`StorageError`]s.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key cannot be opened, or the file is inaccessible or has the wrong size.
+    pub async fn get(&self, file: &StoredFile) -> Result<ByteStream, StorageError> {
+        Ok(self.read(file).await?.map_err(stream_error).boxed())
+    }
+
+    /// Reads a file to its end, to check that it can be restored.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the file is inaccessible or damaged.
+    pub async fn verify(&self, file: &StoredFile) -> Result<(), StorageError> {
+        let mut content = self.read(file).await?;
+        while content.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    /// Deletes a file, if it still exists.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails, or if the file is in another server's directory.
+    pub async fn delete(&self, file: &StoredFile) -> Result<(), StorageError> {
+        self.check_directory(file).await?;
+        self.delete_path(&file.path).await
+    }
+
+    /// Deletes the file at `path`, or what an interrupted [`Storage::put`] has left of it.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn delete_path(&self, path: &str) -> Result<(), StorageError> {
+        self.limited(self.backend.delete(checked(path)?)).await
+    }
+
+    /// Deletes the files directly in `folder`, except the one with the path `keep`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails.
+    pub async fn delete_folder(&self, folder: &str, keep: Option<&str>) -> Result<(), StorageError> {
+        self.limited(async {
+            for name in self.list(folder).await? {
+                let path = format!("{folder}/{name}");
+                if keep != Some(path.as_str()) {
+                    self.delete_path(&path).await?;
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns the sorted names of the files directly in `folder`, without names that [`Storage::put`] would reject.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the storage fails, or if there are more than 10,000 files.
+    pub async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
+        let mut names = self.limited(self.backend.list(checked(folder)?)).await?;
+        names.retain(|name| is_valid_path(&format!("{folder}/{name}")));
+        names.sort();
+        Ok(names)
+    }
+
+    /// Stores the reference to a file at `path`, so that the installation's keys suffice to read the file.
+    pub(crate) async fn put_manifest(&self, path: &str, file: &StoredFile) -> Result<(), StorageError> {
+        let json = serde_json::to_vec_pretty(file)
+            .map(Bytes::from)
+            .map_err(StorageError::interrupted);
+        self.limited(self.backend.write(checked(path)?, stream::iter([json]).boxed()))
+            .await
+    }
+
+    /// Reads the reference at `path`, and checks that this installation wrote it.
+    pub(crate) async fn get_manifest(&self, path: &str) -> Result<StoredFile, StorageError> {
+        let invalid = || StorageError::Damaged("its manifest is invalid".into());
+        let (size, content) = self.limited(self.backend.read(checked(path)?)).await?;
+        if size > MAX_MANIFEST_BYTES {
+            return Err(invalid());
+        }
+        let json: Vec<Bytes> = self.limited(content.try_collect()).await?;
+        let file = serde_json::from_slice(&json.concat()).map_err(|_| invalid())?;
+        self.open_key(&file)?;
+        Ok(file)
+    }
+
+    async fn read(&self, file: &StoredFile) -> Result<Chunks<'static>, StorageError> {
+        let identity = self.open_key(file)?;
+        let opened = self.limited(self.backend.read(checked(&file.path)?)).await;
+        if matches!(opened, Err(StorageError::NotFound)) {
+            self.check_directory(file).await?;
+        }
+        let (size, chunks) = opened?;
+        if size != file.size_bytes {
+            let change = if size < file.size_bytes {
+                "truncated"
+            } else {
+                "modified"
+            };
+            let reason = format!(
+                "it was {change} or replaced, and has {size} bytes instead of {}",
+                file.size_bytes
+            );
+            return Err(StorageError::Damaged(reason));
+        }
+        let download = Download {
+            chunks,
+            digest: Context::new(&SHA256),
+            sha256: file.sha256.clone(),
+            deadline: self.deps.clock.mono() + TRANSFER_TIMEOUT,
+            clock: Arc::clone(&self.deps.clock),
+        };
+        let encrypted = stream::try_unfold(download, Download::next).boxed();
+        Ok(decrypt(encrypted, identity, &self.deps.supervisor))
+    }
+
+    fn open_key(&self, file: &StoredFile) -> Result<Identity, StorageError> {
+        let open = || {
+            let sealed = BASE64.decode(file.sealed_key.as_bytes()).ok()?;
+            let key = self.deps.sealer.open(&sealed, &associated_data(file)).ok()?;
+            str::from_utf8(&key).ok()?.parse().ok()
+        };
+        open().ok_or(StorageError::WrongKey)
+    }
+
+    async fn check_directory(&self, file: &StoredFile) -> Result<(), StorageError> {
+        let own = self.directory_id().await?;
+        // An administrator may have copied the files between a directory and a bucket.
+        let matches = own.is_empty() || file.directory_id.is_empty() || own == file.directory_id;
+        matches.then_some(()).ok_or(StorageError::OtherDirectory)
+    }
+
+    async fn limited<T>(&self, operation: impl Future<Output = Result<T, StorageError>>) -> Result<T, StorageError> {
+        timeout(&*self.deps.clock, OPERATION_TIMEOUT, operation).await?
+    }
+}
+
+/// An encrypted file that is being read.
+struct Download {
+    chunks: Chunks<'static>,
+    digest: Context,
+    sha256: String,
+    deadline: Duration,
+    clock: SharedClock,
+}
+
+impl Download {
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, StorageError> {
+        if self.clock.mono() > self.deadline {
+            return Err(too_slow());
+        }
+        let Some(chunk) = timeout(&*self.clock, OPERATION_TIMEOUT, self.chunks.try_next()).await?? else {
+            if HEXLOWER.encode(self.digest.finish().as_ref()) == self.sha256 {
+                return Ok(None);
+            }
+            return Err(StorageError::Damaged(
+                "it was modified or replaced, and its checksum does not match".into(),
+            ));
+        };
+        self.digest.update(&chunk);
+        Ok(Some((chunk, self)))
+    }
+}
+
+fn associated_data(file: &StoredFile) -> Vec<u8> {
+    format!("stored-file\0{}\0{}\0{}", file.path, file.size_bytes, file.sha256).into_bytes()
+}
+
+fn checked(path: &str) -> Result<&str, StorageError> {
+    let invalid = || StorageError::Invalid(format!("{path:?} is not a valid file path"));
+    is_valid_path(path).then_some(path).ok_or_else(invalid)
+}
+
+fn too_slow() -> StorageError {
+    StorageError::interrupted("it took more than an hour")
+}
+
+fn source_error(error: BoxError) -> StorageError {
+    StorageError::Interrupted(error_chain(&*error))
+}
+
+fn stream_error(error: StorageError) -> BoxError {
+    error.into()
+}

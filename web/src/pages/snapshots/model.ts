@@ -1,0 +1,54 @@
+import { resource, type ObjectOf, type Tenant } from '@/api/resources';
+import { command } from '@/lib/format';
+import { projectOf } from '@/lib/tenant';
+import { terminatingReason } from '../tenant/tenant';
+
+export type Snapshot = ObjectOf<'dev.hanse.v1.VirtualClusterSnapshot'>;
+export const SNAPSHOTS = resource<Snapshot>('hanse.dev/v1', 'VirtualClusterSnapshot', 'virtualclustersnapshots');
+
+export function phaseOf({ metadata, status }: Snapshot): string {
+  return metadata.deletionTimestamp ? 'Deleting' : (status?.phase ?? 'Pending');
+}
+
+export function isRestoring({ status }: Tenant): boolean {
+  const restore = status?.restore;
+  return Boolean(restore) && restore?.phase !== 'Completed' && restore?.phase !== 'Failed';
+}
+
+/** Returns why a tenant cluster can now neither have a snapshot taken nor be restored. */
+export function busyReason(tenant: Tenant): string | false {
+  return terminatingReason(tenant) || (isRestoring(tenant) && 'A restore is in progress.');
+}
+
+/** Returns why a snapshot can be neither restored nor cloned. */
+export function unusableReason(snapshot: Snapshot): string | false {
+  if (snapshot.metadata.deletionTimestamp) return 'This snapshot is being deleted.';
+  return snapshot.status?.phase !== 'Completed' && 'This snapshot has not completed.';
+}
+
+export function undeletableReason(tenant: Tenant, { metadata }: Snapshot): string | false {
+  if (metadata.deletionTimestamp) return 'This snapshot is being deleted.';
+  const { snapshot, safetySnapshot } = tenant.status?.restore ?? {};
+  return isRestoring(tenant) && [snapshot, safetySnapshot].includes(metadata.name) && 'A restore needs this snapshot.';
+}
+
+export function snapshotCommand(verb: string, tenant: Tenant, ...words: (string | false)[]): string {
+  return command('hanse', 'snapshot', verb, tenant.metadata.name, ...words, '--project', projectOf(tenant));
+}
+
+/** Returns the `generateName` of a snapshot: the tenant cluster's name and the UTC time, as for scheduled ones. */
+export function namePrefix(tenant: string, now: Date): string {
+  const minute = now.toISOString().slice(0, 16).replaceAll(/[-:]/g, '').replace('T', '-');
+  // The server appends five characters, and a name has at most 63.
+  return `${tenant.slice(0, 40)}-${minute}-`;
+}
+
+const BYTE_UNITS = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+
+export function formatBytes(bytes: number): string {
+  const power = Math.max(
+    0,
+    BYTE_UNITS.findLastIndex((_, index) => bytes >= 1024 ** index),
+  );
+  return `${(bytes / 1024 ** power).toFixed(power > 0 ? 1 : 0)} ${BYTE_UNITS[power]}`;
+}

@@ -1,0 +1,128 @@
+import { Button, Group, Modal, Progress, Stack, Text } from '@mantine/core';
+import { CircleDashed } from 'lucide-react';
+import type { Tenant } from '@/api/resources';
+import { ActionButton } from '@/components/actions';
+import { Age } from '@/components/Age';
+import { LinkButton } from '@/components/AppLink';
+import { CodeBlock } from '@/components/CodeBlock';
+import { openDialog } from '@/components/dialogHost';
+import { Card, Facts } from '@/components/Page';
+import { Notice } from '@/components/states';
+import { sentence } from '@/lib/format';
+import { findCondition } from '@/lib/tenant';
+import { tenantAction, tenantPath } from '../tenant/tenant';
+import { RestoreDialog } from './dialogs';
+import { isRestoring, unusableReason, type Snapshot } from './model';
+
+interface NoticeProps {
+  tenant: Tenant;
+  snapshots: readonly Snapshot[];
+}
+
+/** The progress or the result of the latest restore. */
+export function RestoreNotice({ tenant, snapshots }: NoticeProps) {
+  const restore = tenant.status?.restore;
+  if (!restore) return null;
+  const { phase, message = '', percent = 0, clonedFrom } = restore;
+  const source = `snapshot ${restore.snapshot}${clonedFrom ? ` of ${clonedFrom}` : ''}`;
+  const finished = <Age time={restore.finishedAt} relative />;
+  if (isRestoring(tenant)) {
+    return (
+      <Notice icon={CircleDashed} title={`Restoring ${source}`}>
+        <span role="status">{sentence(message) || phase}</span>
+        {percent > 0 && <Progress mt={6} size="sm" value={percent} aria-label={phase} />}
+      </Notice>
+    );
+  }
+  if (phase === 'Failed') {
+    return (
+      <Notice tone="danger" title={`Could not restore ${source}`}>
+        {sentence(message)} ({finished})
+      </Notice>
+    );
+  }
+  const safety = snapshots.find((each) => each.metadata.name === restore.safetySnapshot && !unusableReason(each));
+  const undo = safety && (
+    <ActionButton
+      variant="default"
+      requires={tenantAction('update', tenant)}
+      onClick={() => openDialog((close) => <RestoreDialog tenant={tenant} snapshot={safety} onClose={close} />)}
+    >
+      Undo
+    </ActionButton>
+  );
+  return (
+    <Notice tone="success" action={undo}>
+      {clonedFrom ? 'Cloned' : 'Restored'} {finished} from {source}.
+    </Notice>
+  );
+}
+
+/** Why the schedule or the newest snapshot has failed, if either has. */
+export function FailureNotice({ tenant, snapshots }: NoticeProps) {
+  const schedule = findCondition(tenant, 'ScheduledSnapshots');
+  if (schedule?.status === 'False') {
+    return (
+      <Notice tone="danger" title="Scheduled snapshots are failing">
+        {sentence(schedule.message ?? '')}
+      </Notice>
+    );
+  }
+  const created = ({ metadata }: Snapshot) => Date.parse(metadata.creationTimestamp ?? '');
+  const [newest] = snapshots.toSorted((a, b) => created(b) - created(a));
+  if (newest?.status?.phase !== 'Failed') return null;
+  return (
+    <Notice tone="danger" title={`Snapshot ${newest.metadata.name} has failed`}>
+      {sentence(newest.status.message ?? '')}
+    </Notice>
+  );
+}
+
+export function Schedule({ tenant }: { tenant: Tenant }) {
+  const { schedule, nextTime } = tenant.status?.snapshots ?? {};
+  return (
+    <Card>
+      <Group justify="space-between">
+        <Facts
+          inline
+          facts={[
+            ['Schedule', schedule ? <code key="schedule">{schedule}</code> : 'None'],
+            ['Next snapshot', <Age key="next" time={nextTime} relative />],
+          ]}
+        />
+        <Button
+          variant="default"
+          onClick={() => openDialog((close) => <ScheduleHelp tenant={tenant} onClose={close} />)}
+        >
+          {schedule ? 'Change schedule' : 'Add a schedule'}
+        </Button>
+      </Group>
+    </Card>
+  );
+}
+
+const EXAMPLE = `snapshots:
+  auto:
+    schedule: "0 3 * * *"
+    timezone: UTC
+    retention:
+      period: 30 # days
+      maxSnapshots: 7`;
+
+function ScheduleHelp({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
+  const template = tenant.spec?.templateRef?.name;
+  return (
+    <Modal opened onClose={onClose} title="Schedule snapshots" size={500}>
+      <Stack>
+        <Text>
+          The schedule is part of vcluster.yaml{template && `, which comes from the template ${template}`}. This example
+          takes a snapshot every night, and keeps the last seven.
+        </Text>
+        <CodeBlock label="example schedule" code={EXAMPLE} />
+        <LinkButton ml="auto" to={tenantPath(tenant, 'configuration')}>
+          Open the configuration
+        </LinkButton>
+      </Stack>
+    </Modal>
+  );
+}
