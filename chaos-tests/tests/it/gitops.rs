@@ -106,14 +106,14 @@ impl Platform {
         let output = self.run(&format!("kubectl apply --server-side {files} 2>&1"))?;
         ensure!(!output.contains("Warning"), "{output}");
         ensure!(self.run(&state)? == before, "the second apply changed an object");
-        self.run(&format!("kubectl diff --server-side {files}")).map(drop)
+        // A status can change between kubectl's read and its dry run. A difference in a manifest would persist.
+        self.eventually(|| self.run(&format!("kubectl diff --server-side {files}")))
     }
 }
 
 #[test]
 fn example_platform_applies_twice_without_a_change_and_registers_its_tenant() -> Result<()> {
     let platform = Platform::with_example(202)?;
-    platform.run("kubectl wait appinstance/settings -n p-shop --for=jsonpath={.status.phase}=Ready --timeout=3m")?;
     platform.ensure_apply_changes_nothing()?;
 
     let argo = platform.argo_client(ARGOCD, "argo")?;

@@ -414,6 +414,9 @@ mod tests {
             [PolicyRule::new(&["*"], &["*"], &["*"])]
         );
         let viewer = project_rules(ProjectRole::Viewer);
-        assert!(!viewer.is_empty() && viewer.iter().all(|rule| rule.verbs.contains(&"get".to_owned())));
+        let mut verbs: Vec<_> = viewer.iter().flat_map(|rule| &rule.verbs).collect();
+        verbs.sort();
+        verbs.dedup();
+        assert_eq!(verbs, ["get", "list", "watch"]);
     }
 }
