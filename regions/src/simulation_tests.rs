@@ -265,14 +265,17 @@ async fn graceful_shutdown_releases_leases() {
     assert_eq!(fleet, "ap-1");
     sim.stop("ap").await;
     assert_eq!(sim.lease(&Scope::Fleet).await.0, "");
+    assert_eq!(sim.lease(&region("ap")).await.0, "");
     let stopped = sim.clock_now();
+    for scope in [Scope::Fleet, region("ap")] {
+        sim.until("a takeover", |sim| !sim.coordinators(&scope).is_empty())
+            .await;
+    }
+    let waited = sim.clock_now() - stopped;
+    assert!(waited < TTL, "a released lease was acquired only after {waited:?}");
     sim.run_until_quiet().await;
     assert_eq!(sim.lease(&Scope::Fleet).await.0, "eu-1");
     assert_eq!(sim.lease(&region("ap")).await.0, "eu-1");
-    assert!(
-        sim.clock_now() - stopped < TTL + Duration::from_secs(1),
-        "no server waited for a lease to expire"
-    );
 }
 
 #[tokio::test]
