@@ -114,6 +114,9 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     ))?;
     fixture.hanse(&["connect", "survivor", "--kubeconfig", "tenant.yaml"])?;
     fs::write(fixture.dir().join("shop.yaml"), WORKLOAD.replace("IMAGE", BUSYBOX))?;
+    // The quota rejects a pod without requests until the agent has added the LimitRange to the new namespace.
+    fixture.run(&format!("{TENANT} create namespace shop --save-config"))?;
+    fixture.wait_for(&format!("{TENANT} get limitrange hanse-limit-range"))?;
     fixture.run(&format!("{TENANT} apply -f shop.yaml"))?;
     create_order(&fixture, "before-sleep")?;
     wait_for_workload(&fixture)?;
