@@ -3,6 +3,7 @@
 use crate::BoxError;
 use crate::shutdown::{Phase, Shutdown};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -114,7 +115,11 @@ impl Supervisor {
     where
         F: Future<Output = Result<(), BoxError>> + Send + 'static,
     {
-        let name = name.into();
+        // Boxed, so that tokio's task machinery is compiled once and not for every caller.
+        self.spawn_boxed(kind, name.into(), Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, kind: TaskKind, name: String, task: BoxFuture<'static, Result<(), BoxError>>) {
         let id = self.inner.next.fetch_add(1, Ordering::Relaxed);
         self.tasks().insert(
             id,

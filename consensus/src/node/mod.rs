@@ -21,6 +21,7 @@ use crate::transport::round_trips::RoundTrips;
 use crate::transport::status::{fetch_all_statuses, fetch_statuses};
 use crate::transport::tls::Tls;
 use crate::types::{ClusterMembership, GroupId, Leadership, Member, MemberInfo, MembershipChange, NodeId, group_name};
+use futures::future::BoxFuture;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{MetricFamily, with_label};
@@ -115,7 +116,12 @@ impl Node {
     ///
     /// Returns an error if the configuration is invalid, the port cannot be bound, local data is lost or belongs to
     /// another server, or this server was removed.
-    pub async fn start(config: NodeConfig, deps: NodeDeps) -> Result<Self, ConsensusError> {
+    pub fn start(config: NodeConfig, deps: NodeDeps) -> BoxFuture<'static, Result<Self, ConsensusError>> {
+        // An `async fn` is compiled in each crate that awaits it, and this one instantiates all of openraft.
+        Box::pin(Self::start_groups(config, deps))
+    }
+
+    async fn start_groups(config: NodeConfig, deps: NodeDeps) -> Result<Self, ConsensusError> {
         config.validate()?;
         identity::claim(&config.data_dir, config.id)?;
         // Open all logs first: a server that lost entries in one group must not vote in any other.
