@@ -1,7 +1,8 @@
 //! Test-only switches for the chaos tests: planted bugs, clock skew, a slow disk, other releases, and a journal.
 //!
-//! The switches exist only in builds with `debug_assertions`. In a release build, every function here returns a
-//! constant and reads neither the environment nor a file.
+//! Planted bugs need the Cargo feature `planted-bugs`, which only `cargo xtask e2e checkers` turns on. The other
+//! switches need `debug_assertions`. Without these, every function here returns a constant and reads neither the
+//! environment nor a file. A process logs its active switches when it starts.
 //!
 //! Clock skew and disk delay can change while the process runs. Their variables name a file that contains a number of
 //! milliseconds. A missing or malformed file means zero.
@@ -68,15 +69,43 @@ impl Bug {
         }
     }
 
+    #[cfg(any(test, feature = "planted-bugs"))]
     fn is_listed_in(self, list: &str) -> bool {
         list.split(',').any(|name| name.trim() == self.name())
     }
 }
 
 /// Returns true if [`PLANTED_BUG_VARIABLE`] lists `bug`. The variable is read once.
+#[cfg(feature = "planted-bugs")]
 pub fn planted(bug: Bug) -> bool {
     static LIST: LazyLock<String> = LazyLock::new(|| std::env::var(PLANTED_BUG_VARIABLE).unwrap_or_default());
     ENABLED && bug.is_listed_in(&LIST)
+}
+
+/// Returns false, because this build has no planted bugs.
+#[cfg(not(feature = "planted-bugs"))]
+pub const fn planted(_bug: Bug) -> bool {
+    false
+}
+
+/// Logs a warning for each switch that this build has and that the environment sets.
+pub(crate) fn log_active_switches() {
+    let variables = [
+        // `cargo xtask dist` rejects a binary that contains this name.
+        #[cfg(feature = "planted-bugs")]
+        PLANTED_BUG_VARIABLE,
+        CLOCK_SKEW_VARIABLE,
+        DISK_DELAY_VARIABLE,
+        JOURNAL_VARIABLE,
+        VERSION_VARIABLE,
+        FEATURE_LEVEL_VARIABLE,
+    ];
+    for variable in variables {
+        if ENABLED && let Some(value) = std::env::var_os(variable) {
+            let value = value.display();
+            tracing::warn!(variable, %value, "fault injection is active; unset this variable unless this is a test");
+        }
+    }
 }
 
 /// Returns the value of [`VERSION_VARIABLE`], which is read once.

@@ -33,7 +33,8 @@ pub fn init(format: Format) {
         Format::Text => builder.try_init(),
         Format::Json => builder.json().flatten_event(true).try_init(),
     };
-    if result.is_err() {
-        tracing::debug!("logging is already initialized");
+    match result {
+        Ok(()) => crate::fault_injection::log_active_switches(),
+        Err(_) => tracing::debug!("logging is already initialized"),
     }
 }
