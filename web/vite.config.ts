@@ -22,6 +22,8 @@ function precompress(): Plugin {
 const target = process.env.HANSE_SERVER ?? 'https://127.0.0.1:8443';
 const proxy: ProxyOptions = { target, secure: false, changeOrigin: true, ws: true, headers: { Origin: target } };
 
+const junitFile = process.env.HANSE_JUNIT_FILE;
+
 export default defineConfig({
   base: '/ui/',
   plugins: [react(), precompress()],
@@ -29,5 +31,14 @@ export default defineConfig({
   // The Content Security Policy does not allow fonts in data URLs.
   build: { assetsInlineLimit: 0, reportCompressedSize: false },
   server: { proxy: { '/kubernetes': proxy, '/auth': proxy, '/heartbeat': proxy, '/version': proxy } },
-  test: { include: ['src/**/*.test.ts'] },
+  test: {
+    include: ['src/**/*.test.ts'],
+    // Starting a process and importing the modules again for each file takes much longer than the tests.
+    isolate: false,
+    unstubGlobals: true,
+    // These limits only end a test that hangs.
+    testTimeout: 120_000,
+    expect: { poll: { timeout: 60_000 } },
+    ...(junitFile && { reporters: ['default', 'junit'], outputFile: junitFile }),
+  },
 });

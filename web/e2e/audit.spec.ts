@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { expect, LOFT, test, uniqueName } from './fixtures';
 
-test('a change appears live, and can be found, read and exported', async ({ page, api }) => {
+test('a change appears live, and can be found, read and exported @slow', async ({ page, api }) => {
   const name = uniqueName('audit');
   const rows = page.getByRole('row', { name });
   await api('POST', `${LOFT}/teams`, { metadata: { name }, spec: {} });
@@ -36,7 +36,7 @@ test('a change appears live, and can be found, read and exported', async ({ page
   await expect(rows).toHaveText([/Created team/]);
 });
 
-test('older events are loaded without gaps, back to the first', async ({ page, api }) => {
+test('older events are loaded without gaps, back to the first @slow', async ({ page, api }) => {
   // A list of keys is recorded, and leaves nothing else behind.
   const count = async () => (await api('GET', `${LOFT}/events?limit=1`)).metadata.remainingItemCount + 1;
   for (let missing = 110 - (await count()); missing > 0; missing--) {
@@ -59,7 +59,7 @@ test('older events are loaded without gaps, back to the first', async ({ page, a
   expect(lines.map((line) => line.split(',')[0])).toEqual(lines.map((_, index) => `"${index + 1}"`));
 });
 
-test('the overview shows a change as it happens', async ({ page, api }) => {
+test('the overview shows a change as it happens @slow', async ({ page, api }) => {
   const name = uniqueName('audit');
   await page.goto('/ui/');
   const activity = page.getByRole('region', { name: 'Recent activity' });

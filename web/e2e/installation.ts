@@ -4,9 +4,10 @@ import { cpSync, existsSync, mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { FullConfig } from '@playwright/test';
+import { leaseAddressBlock } from './lease';
 
-/** Loopback address block of the temporary installation. No Rust test uses it. */
-const BLOCK = process.env.HANSE_ADDRESS_BLOCK ?? '190';
+/** Loopback address block of the temporary installation. The main process leases it, and the workers inherit it. */
+const BLOCK = (process.env.HANSE_LEASED_BLOCK ??= String(await leaseAddressBlock()));
 export const REGIONS = ['eu', 'us', 'ap'];
 export const BASE_URL = process.env.HANSE_URL ?? `https://127.${BLOCK}.0.1:8443`;
 /** The only private destination that the installation's webhooks may reach. */

@@ -15,7 +15,7 @@ async function openForm(page: Page, name: string, kind: string) {
   return { dialog, create: dialog.getByRole('button', { name: 'Create', exact: true }) };
 }
 
-test('a module that is chosen and left blank is rejected at its field', async ({ page }) => {
+test('a module that is chosen and left blank is rejected at its field @slow', async ({ page }) => {
   const { dialog, create } = await openForm(page, uniqueName('tofu'), 'OpenTofu');
   await choose(dialog, 'Machine module', 'Inline');
   await dialog.getByRole('textbox', { name: 'Source' }).fill('# Nothing');
@@ -24,7 +24,7 @@ test('a module that is chosen and left blank is rejected at its field', async ({
   await expect(dialog.getByRole('textbox', { name: 'Repository' })).toHaveAttribute('aria-invalid', 'true');
 });
 
-test('a KubeVirt provider needs a disk image', async ({ page, api }) => {
+test('a KubeVirt provider needs a disk image @slow', async ({ page, api }) => {
   const name = uniqueName('kubevirt');
   const { dialog, create } = await openForm(page, name, 'KubeVirt');
   await dialog.getByRole('combobox', { name: 'Connected cluster' }).fill('eu');

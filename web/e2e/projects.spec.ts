@@ -63,7 +63,7 @@ test('an administrator creates a project, manages its members and deletes it', a
   await expect.poll(() => api('GET', path).catch(String)).toContain('404');
 });
 
-test('a quota is validated, and its usage follows the tenant clusters', async ({ page, api }) => {
+test('a quota is validated, and its usage follows the tenant clusters @slow', async ({ page, api }) => {
   await createProject(api);
   await page.goto(`/ui/projects/${name}/quotas`);
   await page.getByRole('button', { name: 'Set quotas' }).click();
@@ -86,7 +86,7 @@ test('a quota is validated, and its usage follows the tenant clusters', async ({
   await expect(meter).toHaveAttribute('aria-valuenow', '25');
 });
 
-test('the value of a secret is hidden until the user asks for it', async ({ page, api }) => {
+test('the value of a secret is hidden until the user asks for it @slow', async ({ page, api }) => {
   await createProject(api);
   const dialog = page.getByRole('dialog');
   const value = dialog.getByRole('textbox', { name: 'password' });

@@ -53,7 +53,7 @@ test.describe('in a form', () => {
     expect(await readableState(page)).not.toContain('hak1');
   });
 
-  test('a user sets a password with a reset code, and signs in with it', async ({ page, account }) => {
+  test('a user sets a password with a reset code, and signs in with it @slow', async ({ page, account }) => {
     const code = (await hanse('user', 'reset-password', account.name)).trim();
     const submit = async (password: string, confirmation = password) => {
       await field(page, 'New password').fill(password);
@@ -113,7 +113,7 @@ test.describe('with a link or a provider', () => {
     await expect(field(page, 'Password')).toBeVisible();
   });
 
-  test('an identity provider signs in, and returns to the page', async ({ page, api, baseURL }) => {
+  test('an identity provider signs in, and returns to the page @slow', async ({ page, api, baseURL }) => {
     const name = uniqueName('session');
     const providers = '/apis/hanse.dev/v1/identityproviders';
     const provider = await startProvider(`${baseURL}/auth/${name}/callback`, { [name]: { preferred_username: name } });
@@ -165,7 +165,7 @@ test.describe('with the session of a user', () => {
     await expect.poll(statuses).toEqual([401, 401, 401]);
   });
 
-  test('revocation ends an open page, and signing in resumes it', async ({ page, account }) => {
+  test('revocation ends an open page, and signing in resumes it @slow', async ({ page, account }) => {
     await hanse('user', 'sign-out', account.name);
     await expect(page.getByRole('alert')).toContainText('Your session has ended');
     await button(page, 'Use an access key').click();
@@ -178,7 +178,11 @@ test.describe('with the session of a user', () => {
     await expect(page.getByRole('alert')).toContainText('Your session has ended');
   });
 
-  test('a link asks before it replaces the session, and other tabs follow', async ({ page, context, account }) => {
+  test('a link asks before it replaces the session, and other tabs follow @slow', async ({
+    page,
+    context,
+    account,
+  }) => {
     const [link, tab] = [(await hanse('ui', '--no-browser')).trim(), await context.newPage()];
     await tab.goto(link);
     await button(tab, `Stay signed in as ${account.name}`).click();

@@ -57,7 +57,11 @@ async function save(page: Page, label = 'Save') {
 
 const showView = (page: Page, view: string) => page.getByLabel('View as').getByText(view).click();
 
-test('a form shows server errors at their field, and keeps an edit that conflicts', async ({ context, page, api }) => {
+test('a form shows server errors at their field, and keeps an edit that conflicts @slow', async ({
+  context,
+  page,
+  api,
+}) => {
   const read = await createTenant(api, 'edited', { description: 'first', template: {} });
   await openAs(context, page, owner, 'edited/configuration');
   const [description, nodes] = [page.getByLabel('Description'), page.getByLabel('Simulated nodes')];
@@ -113,7 +117,7 @@ test('a form shows server errors at their field, and keeps an edit that conflict
   });
 });
 
-test('an upgrade shows what will change, and then changes that', async ({ context, page, api }) => {
+test('an upgrade shows what will change, and then changes that @slow', async ({ context, page, api }) => {
   const read = await createTenant(api, 'old', TEMPLATE);
   await openAs(context, page, owner, 'old');
   await page.getByRole('link', { name: 'Review upgrade' }).click();
@@ -132,7 +136,7 @@ test('an upgrade shows what will change, and then changes that', async ({ contex
   expect(result.virtualCluster.helmRelease.values).toContain(change);
 });
 
-test('a viewer sees why actions are disabled', async ({ context, page, api }) => {
+test('a viewer sees why actions are disabled @slow', async ({ context, page, api }) => {
   // The role viewer does not include other members' tenant clusters.
   await createTenant(api, 'seen', { ...TEMPLATE, access: [{ verbs: ['get'], users: [viewer] }] });
   await openAs(context, page, viewer, 'seen');
@@ -146,7 +150,7 @@ test('a viewer sees why actions are disabled', async ({ context, page, api }) =>
   await expect(page.getByRole('menuitem', { name: 'Delete' })).toBeDisabled();
 });
 
-test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and deletes it', async ({
+test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and deletes it @slow', async ({
   context,
   page,
   api,
@@ -175,7 +179,7 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   const { clusters, users } = parse(readFileSync(await download.path(), 'utf8'));
   const headers = { Authorization: `Bearer ${users[0].user.token}` };
   const get = async (path: string) => (await request.get(clusters[0].cluster.server + path, { headers })).status();
-  await expect.poll(() => get('/api/v1/namespaces/default/secrets'), { timeout: 60_000 }).toBe(200);
+  await expect.poll(() => get('/api/v1/namespaces/default/secrets')).toBe(200);
   await page.goto('about:blank');
   await context.request.delete('/auth/session', { headers: { 'X-Hanse-UI': '1' } });
   await expect.poll(() => get('/api')).toBe(401);

@@ -49,7 +49,7 @@ test('the table follows changes, and a bulk action applies to the selected rows 
   await expect.poll(async () => (await api('GET', tenants)).items).toMatchObject([{ metadata: { name: 'b' } }]);
 });
 
-test('the form and its command create the same tenant cluster', async ({ page, api }) => {
+test('the form and its command create the same tenant cluster @slow', async ({ page, api }) => {
   await page.goto(`/ui/tenants/new?project=${project}`);
   await page.getByRole('combobox', { name: 'Version of Standard' }).click();
   await page.getByRole('option', { name: 'Follow 1.x.x' }).click();
@@ -80,7 +80,7 @@ test('the form and its command create the same tenant cluster', async ({ page, a
   expect(original.status.virtualCluster).toEqual(twin.status.virtualCluster);
 });
 
-test('a tenant cluster without a template is created from its own vcluster.yaml', async ({ page, api }) => {
+test('a tenant cluster without a template is created from its own vcluster.yaml @slow', async ({ page, api }) => {
   const values = 'sleep:\n  auto:\n    afterInactivity: 3h\nunknown: 1\n';
   await page.goto(`/ui/tenants/new?project=${project}`);
   await page.getByRole('radio', { name: 'No template' }).click();

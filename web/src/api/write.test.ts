@@ -1,4 +1,4 @@
-import { afterEach, expect, test, vi } from 'vitest';
+import { expect, test, vi } from 'vitest';
 import { TENANTS, toManifest, type Tenant } from './resources';
 import { saveEdit } from './write';
 
@@ -16,8 +16,6 @@ function serve(latest: Tenant, reply = Response.json(latest)): unknown[] {
   });
   return patches;
 }
-
-afterEach(() => vi.unstubAllGlobals());
 
 test('removing the last annotation does not conflict with one that someone else added', async () => {
   const patches = serve(tenant({ mine: '1', theirs: '2' }));
