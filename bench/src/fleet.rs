@@ -8,11 +8,11 @@
 use crate::measure::table::machine;
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_chaos_tests::api_server::ApiServer;
-use hanse_chaos_tests::installation::Installation;
-use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
-use hanse_chaos_tests::usage::{cpu_time, memory_mib};
-use hanse_testkit::{hanse_binary, tool};
+use hanse_e2e::api_server::ApiServer;
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_e2e::usage::{cpu_time, memory_mib};
+use hanse_e2e::{Installation, MANAGEMENT, REGIONS};
+use hanse_testkit::{eventually_within, hanse_binary, tool};
 use http::Request;
 use kube::Client;
 use serde_json::{Value, json};
@@ -20,13 +20,11 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const API: &str = "/apis/management.loft.sh/v1";
-const ADDRESS_BLOCK: u8 = 170;
-const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 const CREATE_CONCURRENCY: usize = 16;
 /// Number of tenant clusters per list, and number of lists that are timed.
 const PAGE_SIZE: usize = 1000;
 const LISTS: usize = 21;
-/// Maximum time until a batch of new tenant clusters is asleep.
+/// Maximum time until a new tenant cluster is asleep.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Request that is timed after a start.
 const FIRST_REQUEST: &str = "/api/v1/namespaces/default/pods";
@@ -59,9 +57,8 @@ pub fn run(options: &Options) -> Result<()> {
 
 async fn measure(options: &Options) -> Result<()> {
     println!("{}", machine());
-    let installation = Installation::up(ADDRESS_BLOCK)?;
-    installation.hanse(&["connect", "--management"])?;
-    let client = installation.client("hanse_management").await?;
+    let installation = Installation::up()?;
+    let client = installation.client(MANAGEMENT).await?;
     let mut servers = Vec::new();
     for region in REGIONS {
         servers.push(u32::try_from(installation.process("server", region)?.pid)?);
@@ -126,9 +123,9 @@ async fn create_fleet(client: &Client, options: &Options) -> Result<()> {
             .buffer_unordered(CREATE_CONCURRENCY)
             .try_collect::<()>()
             .await?;
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
         for n in batch.clone() {
-            wait_until_asleep(client, &format!("{}/t-{n}", collection(n)), deadline).await?;
+            let path = format!("{}/t-{n}", collection(n));
+            eventually_within("a tenant to sleep", SETTLE_TIMEOUT, || check_asleep(client, &path)).await?;
         }
         println!(
             "{} tenant clusters are asleep after {:.0?}",
@@ -139,16 +136,14 @@ async fn create_fleet(client: &Client, options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn wait_until_asleep(client: &Client, path: &str, deadline: Instant) -> Result<()> {
-    loop {
-        let tenant: Value = serde_json::from_str(&get(client, path).await?)?;
-        let status = &tenant["status"];
-        if status["phase"] == "Sleeping" && status["appliedTemplate"].is_object() {
-            return Ok(());
-        }
-        ensure!(Instant::now() < deadline, "{path} is not asleep: {status}");
-        sleep(Duration::from_millis(200)).await;
-    }
+async fn check_asleep(client: &Client, path: &str) -> Result<()> {
+    let tenant: Value = serde_json::from_str(&get(client, path).await?)?;
+    let status = &tenant["status"];
+    ensure!(
+        status["phase"] == "Sleeping" && status["appliedTemplate"].is_object(),
+        "{path}: {status}"
+    );
+    Ok(())
 }
 
 async fn time_lists(client: &Client) -> Result<Duration> {
@@ -167,12 +162,12 @@ async fn time_wakes(installation: &Installation, wakes: usize) -> Result<Duratio
     let client = installation.client(&context).await?;
     let mut times = Vec::new();
     for _ in 0..wakes {
-        installation.hanse(&["sleep", "sleeper"])?;
+        installation.hanse("sleep sleeper")?;
         let started = Instant::now();
         get(&client, FIRST_REQUEST).await?;
         times.push(started.elapsed());
     }
-    installation.hanse(&["sleep", "sleeper"])?;
+    installation.hanse("sleep sleeper")?;
     median(times)
 }
 

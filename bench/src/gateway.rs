@@ -22,9 +22,10 @@ use crate::measure::cpu_affinity::CpuPartition;
 use crate::measure::pauses::PauseDetector;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
-use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::processes::find_by_cmdline;
-use hanse_chaos_tests::usage::cpu_time;
+use hanse_e2e::processes::find_by_cmdline;
+use hanse_e2e::usage::cpu_time;
+use hanse_e2e::{Background, Installation};
+use hanse_testkit::lease_port;
 use http::{HeaderName, HeaderValue};
 use k8s_openapi::api::authentication::v1::{SelfSubjectReview, UserInfo};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -36,12 +37,10 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Loopback address block. No test uses it.
-const BLOCK: u8 = 99;
 /// Region of the tenant. Requests go directly to the gateway of this region, not through the load balancer.
 const REGION: &str = "ap";
 const NAMESPACE: &str = "gateway-bench";
@@ -219,16 +218,8 @@ async fn direct_kubeconfig(home: &Path, cluster: &str) -> Result<Kubeconfig> {
 
 /// An nginx in front of the API server. It is killed on drop.
 struct Nginx {
-    child: Child,
+    child: Background,
     _dir: TempDir,
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // It may already have exited.
-        self.child.kill().ok();
-        self.child.wait().ok();
-    }
 }
 
 impl Nginx {
@@ -244,7 +235,7 @@ impl Nginx {
         };
         let server = cluster.server.clone().context("the kubeconfig names no server")?;
         let upstream = server.trim_start_matches("https://");
-        let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let port = lease_port();
         let dir = tempfile::tempdir()?;
         let config = format!(
             "daemon off;\nmaster_process off;\npid {dir}/pid;\nerror_log {dir}/error.log;\nevents {{}}\nhttp {{\n\
@@ -260,6 +251,7 @@ impl Nginx {
             .arg("-c")
             .arg(&file)
             .spawn()
+            .map(Background)
             .context("start nginx")?;
         cluster.server = Some(format!("https://127.0.0.1:{port}"));
         cluster.insecure_skip_tls_verify = Some(true);
@@ -420,7 +412,7 @@ async fn table(routes: &[Route], processes: &[u32], pauses: &PauseDetector, work
 /// Returns an error if the setup or a measurement fails.
 #[tokio::main(flavor = "current_thread")]
 pub async fn run(options: Options) -> Result<()> {
-    let installation = Installation::up(BLOCK)?;
+    let installation = Installation::up()?;
     let context = installation.create_tenant("demo", REGION)?;
     measure(&installation, &format!("{context}_{REGION}"), options.requests).await?;
     installation.finish()
@@ -449,7 +441,7 @@ async fn measure(installation: &Installation, context: &str, requests: usize) ->
     if let Some(program) = hanse_testkit::optional_tool("nginx") {
         let (nginx, proxied) = Nginx::start(&program, &direct_config)?;
         routes.push(route("nginx", client(proxied, None, as_caller).await?));
-        processes.proxies.push(nginx.child.id());
+        processes.proxies.push(nginx.child.0.id());
         nginx_guard = Some(nginx);
     } else {
         eprintln!("nginx is not on PATH, so its route is not measured");

@@ -13,7 +13,7 @@ use hanse_api::nodes::scheduling::{Operator, Requirement};
 use hanse_api::resources::node_claim::LAUNCHED;
 use hanse_api::resources::{NodeClaim, NodeType};
 use hanse_autoscaler::scenario::{Scenario, cost_of, node_type, shape};
-use hanse_chaos_tests::installation::Installation;
+use hanse_e2e::{Installation, MANAGEMENT};
 use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
@@ -22,7 +22,6 @@ use serde::Deserialize;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-const ADDRESS_BLOCK: u8 = 171;
 const CLAIMS: &str = "/apis/management.loft.sh/v1/nodeclaims";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -163,12 +162,11 @@ fn compare_costs(rng: &mut StdRng, cases: u32, pods: usize) -> Result<()> {
 /// Times pods from their creation until one more claim shows a call of its provider. That is an upper bound, because it
 /// includes the scheduler's verdict and the commit of the claim's status.
 async fn time_launches(launches: usize) -> Result<()> {
-    let installation = Installation::up(ADDRESS_BLOCK)?;
-    installation.hanse(&["create", "train", "--template", "gpu"])?;
-    installation.hanse(&["connect", "train"])?;
-    installation.hanse(&["connect", "--management"])?;
+    let installation = Installation::up()?;
+    installation.hanse("create train --template gpu")?;
+    installation.hanse("connect train")?;
     let tenant = installation.client("hanse_train_default").await?;
-    let management = installation.client("hanse_management").await?;
+    let management = installation.client(MANAGEMENT).await?;
     let mut times = Vec::new();
     for index in 0..launches {
         let before = count_launches(&management).await?;

@@ -10,7 +10,7 @@ use crate::measure::priority::SchedPriority;
 use crate::measure::{ClientOperation, RunStats, Window, closed_loop};
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
-use hanse_chaos_tests::hanse_servers::{HanseServers, TOKEN};
+use hanse_e2e::hanse_servers::{HanseServers, TOKEN};
 use http::Method;
 use serde_json::{Value, json};
 use std::path::PathBuf;

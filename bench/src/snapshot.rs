@@ -4,22 +4,19 @@
 //! starts no API server either. Each time is that of a whole command. etcd is restored once per member.
 
 use crate::measure::table;
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use hanse_chaos_tests::Installation;
-use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_e2e::{Installation, REGIONS};
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::{PutRequest, RangeRequest};
-use hanse_testkit::{hanse_binary, tool};
+use hanse_testkit::{Run as _, hanse_binary, tool};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, PostParams};
 use rand::distr::{Alphanumeric, SampleString as _};
 use std::process::Command;
 use std::time::Instant;
 
-/// Loopback address block. No test uses it.
-const BLOCK: u8 = 116;
-const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 /// Size of the random text in each ConfigMap, in bytes.
 const OBJECT_BYTES: usize = 10_000;
 /// Number of concurrent writes while the data is loaded.
@@ -45,11 +42,11 @@ pub struct Options {
 ///
 /// Returns an error if a program fails.
 pub fn run(options: &Options) -> Result<()> {
-    let installation = Installation::up_with_regions(BLOCK, &REGIONS[..options.servers.into()])?;
+    let installation = Installation::up_with_regions(&REGIONS[..options.servers.into()])?;
     let context = installation.create_tenant("bench", REGIONS[0])?;
     let runtime = tokio::runtime::Runtime::new()?;
     let etcd = runtime.block_on(load(&installation, &context, options.megabytes))?;
-    installation.hanse(&["sleep", "bench"])?;
+    installation.hanse("sleep bench")?;
     let mut runs = Vec::new();
     for run in 1..=options.runs {
         let times = measure(&installation, &etcd, options.servers)?;
@@ -140,11 +137,6 @@ fn measure(installation: &Installation, etcd: &StoreCluster, members: u8) -> Res
 
 fn seconds(command: &mut Command) -> Result<f64> {
     let started = Instant::now();
-    let output = command.output()?;
-    ensure!(
-        output.status.success(),
-        "{command:?}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    command.run()?;
     Ok(started.elapsed().as_secs_f64())
 }

@@ -3,18 +3,14 @@
 //!
 //! This is the informer that Go controllers use. It connects to one region and fails over to the next.
 
-use crate::Installation;
 use anyhow::{Context as _, Result, ensure};
-use hanse_testkit::tool;
+use hanse_e2e::Installation;
+use hanse_testkit::{eventually, tool};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
-
-/// Interval between checks of the informer's output.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running informer of projects.
 #[derive(Debug)]
@@ -30,7 +26,7 @@ impl Informer {
     ///
     /// Returns an error if the informer cannot be started or does not sync in time.
     pub async fn start(installation: &Installation, context: &str) -> Result<Self> {
-        let mut command = installation.program_command(&tool("informer"));
+        let mut command = installation.command(tool("informer"));
         command.args(["--context", context, "--resource", "projects.v1.management.loft.sh"]);
         command.args(["--dial", &installation.gateways().join(",")]);
         let mut child = command.stdout(Stdio::piped()).spawn().context("start the informer")?;
@@ -45,40 +41,31 @@ impl Informer {
             }
         });
         let informer = Self { child, output };
-        let limit = Duration::from_secs(60);
         informer
-            .wait_until("cache sync", limit, |output| {
+            .wait_until("cache sync", |output| {
                 output.iter().any(|line| line["event"] == "synced")
             })
             .await?;
         Ok(informer)
     }
 
-    async fn wait_until(&self, what: &str, limit: Duration, condition: impl Fn(&[Value]) -> bool) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            {
-                let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
-                if condition(&output) {
-                    return Ok(());
-                }
-                let last = output.iter().rev().take(5).collect::<Vec<_>>();
-                ensure!(
-                    started.elapsed() < limit,
-                    "informer: timed out after {limit:?} waiting for {what}; last output: {last:?}"
-                );
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+    async fn wait_until(&self, what: &str, condition: impl Fn(&[Value]) -> bool) -> Result<()> {
+        eventually(what, async || {
+            let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
+            let last = Vec::from_iter(output.iter().rev().take(5));
+            ensure!(condition(&output), "the informer's last output: {last:?}");
+            Ok(())
+        })
+        .await
     }
 
     /// Waits until the informer has seen each of `names` exactly once. Checks that it listed only once and resumed its
-    /// watch at least `breaks` times.
+    /// watch at least `min_resumes` times.
     ///
     /// # Errors
     ///
-    /// Returns an error if an object is missing after `limit` or any of these checks fails.
-    pub async fn check_resumed(&self, names: &[String], min_resumes: usize, limit: Duration) -> Result<()> {
+    /// Returns an error if an object does not arrive or any of these checks fails.
+    pub async fn check_resumed(&self, names: &[String], min_resumes: usize) -> Result<()> {
         let added = |output: &[Value]| {
             let mut counts: BTreeMap<String, usize> = BTreeMap::new();
             let added = output.iter().filter(|line| line["event"] == "add");
@@ -91,7 +78,7 @@ impl Informer {
             let counts = added(output);
             names.iter().all(|name| counts.contains_key(name))
         };
-        self.wait_until("all objects", limit, all).await?;
+        self.wait_until("all objects", all).await?;
         let output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
         let duplicates: Vec<_> = added(&output).into_iter().filter(|(_, counts)| *counts > 1).collect();
         ensure!(

@@ -1,17 +1,15 @@
 //! Adds servers to a running installation with the same CLI commands that an administrator uses.
 
-use crate::{Installation, WriteLoad};
+use crate::WriteLoad;
 use anyhow::{Context as _, Result, bail, ensure};
+use hanse_e2e::{Background, Installation};
+use hanse_testkit::blocking::eventually;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Child;
-use std::time::Duration;
 
-/// Timeout for a membership change or a server's start or stop, on a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of acknowledgements to wait for before and after a join.
 const ACKS_PER_PHASE: usize = 20;
 
@@ -25,31 +23,19 @@ pub fn path_arg(path: &Path) -> &str {
 pub struct JoiningServer {
     /// Server name.
     pub name: &'static str,
-    /// Address block of the installation.
-    pub block: u8,
     /// IP address.
     pub host: String,
     /// Directory of its configuration, data and log.
     pub dir: PathBuf,
-    child: Option<Child>,
-}
-
-impl Drop for JoiningServer {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            // It may already have exited.
-            let _ended = child.kill().is_ok() && child.wait().is_ok();
-        }
-    }
+    child: Option<Background>,
 }
 
 impl JoiningServer {
-    /// Describes a server at `127.<block>.<host>.1` that has not joined yet.
-    pub fn new(installation: &Installation, name: &'static str, (block, host): (u8, u8), dir_name: &str) -> Self {
+    /// Describes a server at `127.<block>.<subnet>.1` that has not joined yet.
+    pub fn new(installation: &Installation, name: &'static str, subnet: u8, dir_name: &str) -> Self {
         Self {
             name,
-            block,
-            host: format!("127.{block}.{host}.1"),
+            host: installation.ip(subnet, 1).to_string(),
             dir: installation.scratch_path(dir_name),
             child: None,
         }
@@ -74,7 +60,7 @@ impl JoiningServer {
     ///
     /// Returns an error if the command fails.
     pub fn join(&self, installation: &Installation, token: &Path) -> Result<String> {
-        let url = format!("https://127.{}.1.1:8443", self.block);
+        let url = format!("https://{}", installation.gateways()[0]);
         let args = ["server", "join", &url, "--name", self.name, "--address", &self.host];
         let files = ["--token-file", path_arg(token), "--dir", path_arg(&self.dir)];
         installation.hanse(&[&args[..], &files].concat())
@@ -92,7 +78,7 @@ impl JoiningServer {
         command
             .args(["server", "--config", path_arg(&config)])
             .stdout(log.try_clone()?);
-        self.child = Some(command.stderr(log).spawn().context("start a server")?);
+        self.child = Some(Background(command.stderr(log).spawn().context("start a server")?));
         Ok(())
     }
 
@@ -101,13 +87,10 @@ impl JoiningServer {
     /// # Errors
     ///
     /// Returns an error if it was never started or does not exit in time.
-    pub fn stop(&mut self, installation: &Installation) -> Result<()> {
-        let child = self.child.as_ref().context("the server was never started")?;
-        let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        kill_process(pid.context("invalid PID")?, Signal::TERM)?;
-        installation.wait_until(&format!("stop of {}", self.name), TIMEOUT, || {
-            self.exit_log().map(|_| ())
-        })?;
+    pub fn stop(&mut self) -> Result<()> {
+        let Background(child) = self.child.as_ref().context("the server was never started")?;
+        kill_process(Pid::from_child(child), Signal::TERM)?;
+        eventually(&format!("the exit of {}", self.name), || self.exit_log())?;
         Ok(())
     }
 
@@ -117,7 +100,7 @@ impl JoiningServer {
     ///
     /// Returns an error if it was never started or is still running.
     pub fn exit_log(&mut self) -> Result<String> {
-        let child = self.child.as_mut().context("the server was never started")?;
+        let Background(child) = self.child.as_mut().context("the server was never started")?;
         match child.try_wait()? {
             None => bail!("{} is still running", self.name),
             Some(_) => fs::read_to_string(self.dir.join("log")).context("read the server's log"),
@@ -131,8 +114,7 @@ impl JoiningServer {
 ///
 /// Returns an error if the command fails or its output is not JSON.
 pub fn servers(installation: &Installation) -> Result<Vec<Value>> {
-    let output = installation.hanse(&["server", "list", "-o", "json"])?;
-    serde_json::from_str(&output).with_context(|| format!("read {output:?}"))
+    Ok(serde_json::from_value(installation.json("server list")?)?)
 }
 
 /// Returns the names of the voters that are online.
@@ -153,13 +135,11 @@ pub fn voters(installation: &Installation) -> Result<Vec<String>> {
 ///
 /// Returns an error on timeout.
 pub fn wait_for_voters(installation: &Installation, expected: &[&str]) -> Result<()> {
-    let elapsed = installation.wait_until(&format!("voters {expected:?}"), TIMEOUT, || {
+    eventually(&format!("voters {expected:?}"), || {
         let current = voters(installation)?;
         ensure!(current == expected, "unexpected voters: {current:?}");
         Ok(())
-    })?;
-    println!("voters {expected:?} after {elapsed:.1?}");
-    Ok(())
+    })
 }
 
 /// Joins `server` while `load` runs, and waits until the voters are `expected`.
@@ -176,7 +156,7 @@ pub async fn join_under_load(
     load.wait_for_acks(ACKS_PER_PHASE).await?;
     let token = server.token(installation, region)?;
     // Joining is idempotent for the same key and token, so it can be retried.
-    installation.wait_until("join", TIMEOUT, || server.join(installation, &token).map(|_| ()))?;
+    eventually("join", || server.join(installation, &token))?;
     server.start(installation)?;
     wait_for_voters(installation, expected)?;
     load.wait_for_acks(ACKS_PER_PHASE).await

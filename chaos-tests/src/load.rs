@@ -5,6 +5,7 @@
 
 use anyhow::{Result, bail};
 use futures::future::BoxFuture;
+use hanse_testkit::TIMEOUT;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -14,8 +15,6 @@ use tokio::task::JoinHandle;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay between writes, which leaves CPU time for the servers.
 const WRITE_INTERVAL: Duration = Duration::from_millis(25);
-/// Time to wait for recovery before the test gives up.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Outcome of one write attempt.
 #[derive(Debug)]
@@ -91,7 +90,7 @@ impl WriteLoad {
     /// Returns an error with the last failure if they do not arrive in time.
     pub async fn wait_for_acks(&mut self, count: usize) -> Result<()> {
         let target = *self.count.borrow() + count;
-        let reached = tokio::time::timeout(RECOVERY_TIMEOUT, self.count.wait_for(|n| *n >= target))
+        let reached = tokio::time::timeout(TIMEOUT, self.count.wait_for(|n| *n >= target))
             .await
             .is_ok_and(|seen| seen.is_ok());
         if reached {
@@ -104,7 +103,7 @@ impl WriteLoad {
             .map(|(_, reason)| reason.as_str())
             .unwrap_or("none");
         bail!(
-            "{}: did not get {count} more acknowledgements within {RECOVERY_TIMEOUT:?}; last failure: {last}",
+            "{}: did not get {count} more acknowledgements within {TIMEOUT:?}; last failure: {last}",
             self.title
         )
     }

@@ -70,9 +70,7 @@ mod tests {
     #[tokio::test]
     async fn cut_proxy_drops_traffic_but_keeps_connections_open() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = free.local_addr().unwrap();
-        drop(free);
+        let address = SocketAddr::from(([127, 0, 0, 1], hanse_testkit::lease_port()));
         let proxy = PartitionProxy::open(address, server.local_addr().unwrap())
             .await
             .unwrap();

@@ -1,5 +1,5 @@
 //! Runs a command with a small tmpfs in a private mount namespace. The file system is invisible to other processes and
-//! disappears with the command. Users other than root need unprivileged user namespaces.
+//! disappears with the command. It needs root.
 
 use anyhow::{Context as _, Result, ensure};
 use std::path::Path;
@@ -41,9 +41,6 @@ pub struct SmallDiskRun {
 pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Result<SmallDiskRun> {
     let list = tempfile::NamedTempFile::new().context("create a temporary file")?;
     let mut shell = Command::new(hanse_testkit::tool("unshare"));
-    if !rustix::process::geteuid().is_root() {
-        shell.args(["--user", "--map-root-user"]);
-    }
     shell
         .args(["--mount", "sh", "-c", SCRIPT, COMMAND_TIMEOUT_SECONDS])
         .arg(mount_point);
@@ -59,7 +56,7 @@ pub fn run_on(mount_point: &Path, size: u64, used: u64, command: &Command) -> Re
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.code() != Some(MOUNT_FAILED) && !stderr.starts_with("unshare:"),
-        "cannot mount a file system; run as root or allow unprivileged user namespaces: {stderr}"
+        "cannot mount a file system: {stderr}"
     );
     let leftovers = std::fs::read_to_string(list.path()).context("read the list of leftover files")?;
     let leftovers = leftovers.lines().map(str::to_owned).collect();

@@ -1,8 +1,9 @@
 //! A client that lists a collection once and then watches it, as controllers do. After a disconnect it resumes from the
 //! last resource version. It must see every object exactly once and must never have to relist.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use futures::TryStreamExt as _;
+use hanse_testkit::eventually;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Api, ListParams, WatchEvent, WatchParams};
 use std::collections::BTreeMap;
@@ -59,50 +60,35 @@ impl Watcher {
     ///
     /// # Errors
     ///
-    /// Returns an error if an object is missing after `limit`, was seen twice, or the watch could not be resumed.
-    pub async fn check_seen_once(&self, names: &[String], limit: Duration) -> Result<()> {
-        let check = async {
-            loop {
-                let missing: Vec<String> = {
-                    let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-                    if let Some(error) = &history.error {
-                        bail!("the watch could not be resumed: {error}");
-                    }
-                    names
-                        .iter()
-                        .filter(|n| !history.added.contains_key(*n))
-                        .cloned()
-                        .collect()
-                };
-                if missing.is_empty() {
-                    return Ok(missing);
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        };
-        if tokio::time::timeout(limit, check)
-            .await
-            .map_or(Ok(vec![String::new()]), |r: Result<_>| r)?
-            .is_empty()
-        {
-            let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-            let duplicates: Vec<_> = history.added.iter().filter(|(_, n)| **n > 1).collect();
-            if !duplicates.is_empty() {
-                bail!("the watch delivered duplicate objects: {duplicates:?}");
-            }
-            println!(
-                "the watch reconnected {} times and delivered all {} objects once",
-                history.reconnects,
-                names.len()
+    /// Returns an error if an object does not arrive, was seen twice, or the watch could not be resumed.
+    pub async fn check_seen_once(&self, names: &[String]) -> Result<()> {
+        let history = || self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        eventually("the watch events", async || {
+            let history = history();
+            let missing = Vec::from_iter(names.iter().filter(|name| !history.added.contains_key(*name)));
+            ensure!(
+                missing.is_empty() || history.error.is_some(),
+                "missing after {} reconnects: {missing:?}",
+                history.reconnects
             );
-            return Ok(());
+            Ok(())
+        })
+        .await?;
+        let history = history();
+        if let Some(error) = &history.error {
+            bail!("the watch could not be resumed: {error}");
         }
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let missing: Vec<_> = names.iter().filter(|n| !history.added.contains_key(*n)).collect();
-        bail!(
-            "objects not delivered within {limit:?}: {missing:?} (after {} reconnects)",
-            history.reconnects
-        )
+        let duplicates = Vec::from_iter(history.added.iter().filter(|(_, n)| **n > 1));
+        ensure!(
+            duplicates.is_empty(),
+            "the watch delivered duplicate objects: {duplicates:?}"
+        );
+        println!(
+            "the watch reconnected {} times and delivered all {} objects once",
+            history.reconnects,
+            names.len()
+        );
+        Ok(())
     }
 }
 

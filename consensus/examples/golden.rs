@@ -18,7 +18,7 @@
 mod describe;
 
 use bytes::Bytes;
-use describe::{Server, describe, wait_until};
+use describe::{Server, describe};
 use hanse_consensus::{GROUPS, Node};
 use hanse_meta::StoreLimits;
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
@@ -126,7 +126,9 @@ async fn first_run(dir: &Path) {
     let node = &server.node;
     for group in GROUPS {
         let machine = node.store(group).unwrap();
-        wait_until("the feature level", || machine.machine().level() == MAX_LEVEL).await;
+        hanse_testkit::eventually("the feature level", async || machine.machine().level() == MAX_LEVEL)
+            .await
+            .unwrap();
     }
     let tenants = node.tenants();
     tenants.set_fence("gold", 3).await.unwrap();

@@ -3,7 +3,7 @@
 # Every server exports the gauges that describe the whole installation. Rules take their maximum over the servers whose
 # replica is current, so that nothing is counted twice and a server that is cut off is ignored.
 #
-# Each expression ends with a comparison to a number. `cargo xtask e2e services` requires data for the part before it.
+# Each expression ends with a comparison to a number. `cargo xtask e2e monitoring` needs data for the part before it.
 groups:
   - name: hanse-processes
     rules:

@@ -10,6 +10,7 @@ use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::{TIMEOUT, eventually, lease_port};
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
     AgentAuthority, Body, DialError, DialHead, EnrolledAgent, EnrolledNode, EnrolmentToken, Hub, HubConfig, Identity,
@@ -162,7 +163,7 @@ impl Fixture {
             kubelet,
             kubelet_args: vec!["--v=2".into()],
             systemd: false,
-            timeout: Duration::from_secs(30),
+            timeout: TIMEOUT,
         };
         Self {
             dir: DataDir::new(&options.data_dir).unwrap(),
@@ -178,16 +179,6 @@ impl Fixture {
         let token = EnrolmentToken::compose(claim, "the-join-secret", &self.ca_sha256).unwrap();
         join(&self.options, token.text(), &self.server.deps).await
     }
-}
-
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let mut ticks = tokio::time::interval(Duration::from_millis(10));
-    let poll = async {
-        while !condition() {
-            ticks.tick().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), poll).await.expect(what);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -240,45 +231,49 @@ async fn node_relays_renews_and_restarts_its_kubelet_until_it_is_revoked() {
     fixture.join("uid-1").await.unwrap();
     let (dir, hub, deps) = (&fixture.dir, &fixture.hub, &fixture.server.deps);
     let first_cert = dir.read(CERT).unwrap();
-    // No other test binds this address, so the port stays free.
-    let listen = std::net::TcpListener::bind("127.0.38.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let listen = ([127, 0, 0, 1], lease_port()).into();
     let options = RunOptions {
         listen,
         ..RunOptions::new(dir.root().to_owned(), "test")
     };
     let check = async {
-        eventually("session", || hub.node_count() == 1).await;
+        eventually("session", async || hub.node_count() == 1).await.unwrap();
         assert!(matches!(Box::pin(run(&options, deps)).await, Err(NodeError::Locked(_))));
         let mut text = String::new();
         let mut client = TcpStream::connect(listen).await.unwrap();
         client.read_to_string(&mut text).await.unwrap();
         assert_eq!(text, "API server");
 
-        let pod = TcpListener::bind("127.0.38.1:0").await.unwrap();
+        let pod = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = pod.local_addr().unwrap().to_string();
         let mut io = hub.dial_from_node(&grant(), &address).await.unwrap();
         io.write_u8(7).await.unwrap();
         assert_eq!(pod.accept().await.unwrap().0.read_u8().await.unwrap(), 7);
-        let refused = hub.dial_from_node(&grant(), "127.0.38.1:1").await.unwrap_err();
+        let refused = hub.dial_from_node(&grant(), "127.0.0.1:1").await.unwrap_err();
         assert!(matches!(refused, DialError::Failed(_)), "{refused:?}");
 
         let servers = json!([{ "name": "s1", "region": "moved", "tunnel": fixture.server.address.get() }]);
         hub.set_members(json!({ "revision": 2, "servers": servers }).to_string().into());
-        eventually("server list", || dir.read(SERVERS).unwrap().contains("moved")).await;
-        eventually("renewal", || dir.read(CERT).unwrap() != first_cert).await;
-        eventually("confirmation", || hub.nodes_with_ca_generation(1) == ["uid-1"]).await;
+        eventually("server list", async || dir.read(SERVERS).unwrap().contains("moved"))
+            .await
+            .unwrap();
+        eventually("renewal", async || dir.read(CERT).unwrap() != first_cert)
+            .await
+            .unwrap();
+        eventually("confirmation", async || hub.nodes_with_ca_generation(1) == ["uid-1"])
+            .await
+            .unwrap();
         assert!(dir.read(CERT).unwrap().ends_with(fixture.server.ca.cert_pem()));
         let runs = || std::fs::read_to_string(fixture.temp.path().join("kubelet.runs")).unwrap_or_default();
-        eventually("restart", || runs().lines().count() >= 2).await;
+        eventually("restart", async || runs().lines().count() >= 2)
+            .await
+            .unwrap();
         assert!(runs().contains("--hostname-override=gpu-1 --node-labels=team=ml ") && runs().contains("--v=2\n"));
 
         fixture.server.revoked.store(true, Ordering::SeqCst);
         hub.recheck_nodes(Some("uid-1"));
     };
     let both = async { tokio::join!(Box::pin(run(&options, deps)), Box::pin(check)) };
-    let (outcome, ()) = tokio::time::timeout(Duration::from_secs(120), both).await.unwrap();
+    let (outcome, ()) = tokio::time::timeout(TIMEOUT * 2, both).await.unwrap();
     assert!(matches!(outcome, Err(NodeError::Revoked(_))), "{outcome:?}");
 }

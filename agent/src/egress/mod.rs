@@ -294,6 +294,7 @@ fn locate(ip: IpAddr) -> Resolved {
 mod tests {
     use super::*;
     use hanse_runtime::clock::SystemClock;
+    use hanse_testkit::eventually;
     use rustix::process::{Resource, getrlimit, setrlimit};
     use tokio::net::TcpListener;
 
@@ -339,8 +340,8 @@ mod tests {
         assert!(connect(&a, &target).await.1.contains(TOO_MANY));
         assert!(connect(&b, &target).await.1.starts_with("HTTP/1.1 200"));
         open.pop();
-        let recovered = async { while connect(&a, &target).await.1.contains(TOO_MANY) {} };
-        tokio::time::timeout(Duration::from_secs(60), recovered).await.unwrap();
+        let recovered = async || !connect(&a, &target).await.1.contains(TOO_MANY);
+        eventually("a free connection", recovered).await.unwrap();
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 
 use super::*;
 use hanse_runtime::clock::SystemClock;
+use hanse_testkit::eventually;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use std::os::unix::fs::PermissionsExt as _;
@@ -243,26 +244,22 @@ async fn hostile_names_and_templates_fail_with_a_reason() {
 
 #[tokio::test]
 async fn running_helm_shows_no_secrets_and_ends_with_its_future() {
-    let ((helm, dir), clock) = (client(), SystemClock::shared());
+    let (helm, dir) = client();
     let endless = "{{ range until 99999 }}{{ range until 99999 }}{{ end }}{{ end }}";
     let chart = helm
         .fetch(&ChartSource::Manifests(endless.into()), &Reach::Any)
         .await
         .unwrap();
     let read = |process: &Path, file: &str| std::fs::read_to_string(process.join(file)).unwrap_or_default();
-    let wait_for = async |running: bool| loop {
+    let find = || {
         let mut all = std::fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
-        let found = all.find(|process| read(process, "cmdline").contains(chart.path().to_str().unwrap()));
-        if found.is_some() == running {
-            return found;
-        }
-        clock.sleep(Duration::from_millis(20)).await;
+        all.find(|process| read(process, "cmdline").contains(chart.path().to_str().unwrap()))
     };
     let release = release("a");
     let mut run = Box::pin(helm.template(&release, &chart, &["password: secret-value"]));
     let process = tokio::select! {
         result = &mut run => panic!("{result:?}"),
-        process = wait_for(true) => process.unwrap(),
+        process = eventually("helm to start", async || find()) => process.unwrap(),
     };
     let visible = read(&process, "cmdline") + &read(&process, "environ");
     assert!(!visible.contains("secret-") && !visible.contains("PATH="), "{visible}");
@@ -271,7 +268,5 @@ async fn running_helm_shows_no_secrets_and_ends_with_its_future() {
         0
     );
     drop(run);
-    timeout(&*clock, Duration::from_secs(60), wait_for(false))
-        .await
-        .unwrap();
+    eventually("helm to end", async || find().is_none()).await.unwrap();
 }

@@ -9,6 +9,7 @@ use hanse_api::intent::TenantPki;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::{eventually, lease_port};
 use hanse_tunnel::assertion::{Claims, Signer, Verifier};
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{Body, RequestHead, Target, TunnelError, UpgradeOutcome, empty_body, full_body, take_refusal};
@@ -384,19 +385,15 @@ async fn connections_are_reused_and_watches_do_not_block_requests() {
     // A watch's connection is closed when its caller disconnects.
     let target = setup.targets.get(TENANT).unwrap();
     drop(watches);
-    while target.connections() > 1 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    eventually("the watches to close", async || target.connections() <= 1)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn unsent_requests_are_retryable_and_lost_requests_are_not() {
     let setup = setup().await;
-    let unused_address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let unused_address = (Ipv4Addr::LOCALHOST, lease_port()).into();
     let now = setup.now;
     let (ca, pki) = tenant_keys(now);
     let clock = SystemClock::shared();

@@ -4,10 +4,11 @@ use hanse_agent::process::{self, Process, ProcessExit, ProcessRecord, ProcessSpe
 use hanse_agent::{files, stop_all};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::{Rng, SystemRng};
+use hanse_testkit::{TIMEOUT, eventually};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const GRACE: Duration = Duration::from_secs(5);
+const GRACE: Duration = TIMEOUT;
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -63,18 +64,10 @@ impl Fixture {
     }
 
     async fn wait_for(&self, file: &str) {
-        wait_until(|| self.dir.path().join(file).exists()).await;
+        eventually(file, async || self.dir.path().join(file).exists())
+            .await
+            .unwrap();
     }
-}
-
-async fn wait_until(mut condition: impl FnMut() -> bool) {
-    for _ in 0..1000 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("timed out waiting for the condition");
 }
 
 /// Counts the live processes that have `mark` in their environment.
@@ -128,7 +121,9 @@ async fn record_without_pid_is_resolved_by_its_marker() {
     let fixture = Fixture::new();
     let process = fixture.spawn("a", "sleep 600 & wait");
     let complete = process.record().clone();
-    wait_until(|| count_marked(&complete.mark) == 2).await;
+    eventually("both processes", async || count_marked(&complete.mark) == 2)
+        .await
+        .unwrap();
     // Simulate an agent that died between the spawn and the second write of the record.
     let partial = ProcessRecord {
         pid: None,
@@ -187,7 +182,11 @@ async fn stop_escalates_from_sigterm_to_sigkill_and_kills_children() {
     stop(ignores_term.record(), Duration::from_millis(200), &clock)
         .await
         .unwrap();
-    wait_until(|| count_marked(&graceful.record().mark) + count_marked(&ignores_term.record().mark) == 0).await;
+    eventually("the processes to end", async || {
+        count_marked(&graceful.record().mark) + count_marked(&ignores_term.record().mark) == 0
+    })
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -231,14 +230,22 @@ async fn stop_all_leaves_no_orphan() {
         .iter()
         .map(|name| fixture.spawn(name, "sleep 600 & sleep 600").record().mark.clone())
         .collect();
-    wait_until(|| marks.iter().all(|mark| count_marked(mark) == 3)).await;
+    eventually("all processes", async || {
+        marks.iter().all(|mark| count_marked(mark) == 3)
+    })
+    .await
+    .unwrap();
     assert_eq!(
         stop_all(fixture.dir.path(), Duration::ZERO, &SystemClock::new())
             .await
             .unwrap(),
         3
     );
-    wait_until(|| marks.iter().all(|mark| count_marked(mark) == 0)).await;
+    eventually("the processes to end", async || {
+        marks.iter().all(|mark| count_marked(mark) == 0)
+    })
+    .await
+    .unwrap();
     assert_eq!(
         stop_all(fixture.dir.path(), GRACE, &SystemClock::new()).await.unwrap(),
         0

@@ -8,6 +8,7 @@ use hanse_agent::tenant::simulated_nodes::DesiredNodes;
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::eventually;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
@@ -17,7 +18,6 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -164,18 +164,12 @@ impl Fixture {
     }
 
     async fn wait_until(&self, what: &str, condition: impl Fn(&Self, &FakeApiState) -> bool) {
-        let start = Instant::now();
-        while !condition(self, &self.state.lock().unwrap()) {
-            assert!(
-                start.elapsed() < Duration::from_secs(60),
-                "timed out waiting for: {what}"
-            );
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
+        let holds = async || condition(self, &self.state.lock().unwrap());
+        eventually(what, holds).await.unwrap();
     }
 
     async fn wait_open(&self) {
-        self.wait_until("it opens", |setup, _| setup.target.is_open()).await;
+        self.wait_until("it to open", |setup, _| setup.target.is_open()).await;
     }
 
     /// Asserts that the gate stays closed for two more probes.

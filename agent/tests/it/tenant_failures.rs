@@ -10,13 +10,14 @@ use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_runtime::telemetry::Format;
+use hanse_testkit::{AddressBlock, eventually};
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{AgentEvents, Body, StoreHead, TunnelError, Uplink};
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Start of a script that stands in for kube-apiserver.
 pub(crate) const SCRIPT_START: &str = "#!/bin/sh\n[ \"$1\" = --version ] && exec echo Kubernetes v1.34.3\n";
@@ -42,7 +43,7 @@ pub(crate) struct Fixture {
     pub(crate) dir: tempfile::TempDir,
     system: TestPki,
     pki: TenantPki,
-    first_port: u16,
+    block: AddressBlock,
     pub(crate) isolation: IsolationConfig,
 }
 
@@ -71,13 +72,11 @@ impl Fixture {
             kubelet_client: any.clone(),
             service_account: any,
         };
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let first_port = listener.local_addr().unwrap().port();
         Self {
             dir: tempfile::tempdir().unwrap(),
             system: TestPki::new(now).unwrap(),
             pki,
-            first_port,
+            block: AddressBlock::lease().unwrap(),
             isolation: IsolationConfig::default(),
         }
     }
@@ -95,11 +94,8 @@ impl Fixture {
             enrolment_token_file: None,
             kube_tools: None,
             additional_kube_tools: Vec::new(),
-            listen_address: "127.0.0.1".parse().unwrap(),
-            ports: PortRange {
-                first: self.first_port,
-                last: self.first_port.saturating_add(300),
-            },
+            listen_address: self.block.ip(1, 1).into(),
+            ports: PortRange::default(),
             egress: hanse_agent::egress::EgressConfig::default(),
             kubernetes: None,
             helm: None,
@@ -179,13 +175,8 @@ impl Fixture {
     /// Waits for a PID other than `before`. The PID is read only once, because a record changes while its process
     /// starts.
     pub(crate) async fn wait_for_pid(&self, tenant: &str, before: Option<i32>) -> i32 {
-        let mut found = None;
-        wait_until("it runs", || {
-            found = self.pid(tenant).filter(|pid| Some(*pid) != before);
-            found.is_some()
-        })
-        .await;
-        found.unwrap()
+        let started = async || self.pid(tenant).filter(|pid| Some(*pid) != before);
+        eventually("a new process", started).await.unwrap()
     }
 
     fn allocated_ports(&self) -> BTreeMap<String, u16> {
@@ -214,17 +205,6 @@ impl RunningAgent {
     }
 }
 
-pub(crate) async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            start.elapsed() < Duration::from_secs(60),
-            "timed out waiting until {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 #[tokio::test]
 async fn killed_process_is_restarted_after_a_backoff() {
     let fixture = Fixture::new();
@@ -235,7 +215,9 @@ async fn killed_process_is_restarted_after_a_backoff() {
     for n in 1..=3 {
         let pid = rustix::process::Pid::from_raw(last).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-        wait_until("it is counted", || running.report_for("a").restarts == n).await;
+        eventually("it to be counted", async || running.report_for("a").restarts == n)
+            .await
+            .unwrap();
         last = fixture.wait_for_pid("a", Some(last)).await;
     }
     assert!(
@@ -252,10 +234,11 @@ async fn crash_looping_api_server_fails_with_its_last_log_line() {
     let fixture = Fixture::new();
     let running = fixture.agent("echo 'Error: bad flag'; exit 3").await;
     running.agent.intent("eu-1", fixture.intent(1, &["a"]));
-    wait_until("it counts as failed", || {
+    eventually("it to count as failed", async || {
         running.report_for("a").state == TenantState::Failed
     })
-    .await;
+    .await
+    .unwrap();
     let message = running.report_for("a").message;
     assert!(
         message.contains("kube-apiserver exited with code 3") && message.contains("Error: bad flag"),
@@ -263,7 +246,9 @@ async fn crash_looping_api_server_fails_with_its_last_log_line() {
     );
     // A failed tenant can still be removed.
     running.agent.intent("eu-1", fixture.intent(2, &[]));
-    wait_until("it is gone", || running.agent.status_cache().all().is_empty()).await;
+    eventually("it to be gone", async || running.agent.status_cache().all().is_empty())
+        .await
+        .unwrap();
     assert!(!fixture.data_dir().join("tenants/a").exists());
     running.shut_down().await;
     fixture.shut_down().await;
@@ -274,15 +259,19 @@ async fn port_taken_by_another_process_is_replaced() {
     let fixture = Fixture::new();
     let running = fixture.agent(SLEEP_SCRIPT).await;
     running.agent.intent("eu-1", fixture.intent(1, &["a"]));
-    wait_until("it runs", || fixture.pid("a").is_some()).await;
+    eventually("it to run", async || fixture.pid("a").is_some())
+        .await
+        .unwrap();
     running.shut_down().await;
     stop_all(&fixture.data_dir(), Duration::ZERO, &SystemClock::new())
         .await
         .unwrap();
     let before = fixture.allocated_ports()["a/kube-apiserver"];
-    let taken = std::net::TcpListener::bind(("127.0.0.1", before)).unwrap();
+    let taken = std::net::TcpListener::bind((fixture.block.ip(1, 1), before)).unwrap();
     let running = fixture.agent(SLEEP_SCRIPT).await;
-    wait_until("it runs", || fixture.pid("a").is_some()).await;
+    eventually("it to run", async || fixture.pid("a").is_some())
+        .await
+        .unwrap();
     let after = fixture.allocated_ports()["a/kube-apiserver"];
     assert_ne!(before, after);
     assert_eq!(fixture.records("a")[0].ports, [after]);
@@ -296,7 +285,11 @@ async fn restarted_agent_adopts_processes_and_resumes_from_the_stored_intent() {
     let fixture = Fixture::new();
     let running = fixture.agent(SLEEP_SCRIPT).await;
     running.agent.intent("eu-1", fixture.intent(5, &["a", "b"]));
-    wait_until("both run", || fixture.pid("a").is_some() && fixture.pid("b").is_some()).await;
+    eventually("both to run", async || {
+        fixture.pid("a").is_some() && fixture.pid("b").is_some()
+    })
+    .await
+    .unwrap();
     // A second agent on the same directory would start everything twice.
     let second = fixture.try_agent(SLEEP_SCRIPT).await.err().unwrap();
     assert!(
@@ -306,19 +299,26 @@ async fn restarted_agent_adopts_processes_and_resumes_from_the_stored_intent() {
     let pids = (fixture.pid("a"), fixture.pid("b"));
     running.shut_down().await;
     let running = fixture.agent(SLEEP_SCRIPT).await;
-    wait_until("both are reported", || running.agent.status_cache().all().len() == 2).await;
+    eventually("both to be reported", async || {
+        running.agent.status_cache().all().len() == 2
+    })
+    .await
+    .unwrap();
     assert_eq!((fixture.pid("a"), fixture.pid("b")), pids);
     // A stale intent is ignored, regardless of its sender, and the newest one is applied.
     running.agent.intent("eu-1", fixture.intent(4, &[]));
     running.agent.intent("us-1", fixture.intent(6, &["a"]));
-    wait_until("b is gone", || !fixture.data_dir().join("tenants/b").exists()).await;
+    eventually("b to be gone", async || !fixture.data_dir().join("tenants/b").exists())
+        .await
+        .unwrap();
     assert_eq!(fixture.pid("a"), pids.0);
-    wait_until("the report says which intent", || {
+    eventually("the report to say which intent", async || {
         let reports = running.reports.0.lock().unwrap();
         let last = reports.last();
         last.is_some_and(|report| report.intent_revision == 6 && report.tenants.len() == 1 && report.version == "v9")
     })
-    .await;
+    .await
+    .unwrap();
     running.shut_down().await;
     fixture.shut_down().await;
 }
@@ -335,14 +335,20 @@ async fn invalid_tenants_are_reported_and_do_not_affect_others() {
     running
         .agent
         .intent("eu-1", serde_json::to_vec(&intent).unwrap().into());
-    wait_until("a runs", || fixture.pid("a").is_some()).await;
+    eventually("a to run", async || fixture.pid("a").is_some())
+        .await
+        .unwrap();
     for (tenant, expected) in [
         ("../b", "not a valid tenant ID"),
         ("nokeys", "contains no keys"),
         ("sim", "kwok"),
         ("old", "available versions: 1.34.3"),
     ] {
-        wait_until(expected, || running.report_for(tenant).state == TenantState::Failed).await;
+        eventually(expected, async || {
+            running.report_for(tenant).state == TenantState::Failed
+        })
+        .await
+        .unwrap();
         assert!(
             running.report_for(tenant).message.contains(expected),
             "{:?}",
@@ -350,7 +356,11 @@ async fn invalid_tenants_are_reported_and_do_not_affect_others() {
         );
     }
     running.agent.intent("eu-1", fixture.intent(2, &["a"]));
-    wait_until("only a is reported", || running.agent.status_cache().all().len() == 1).await;
+    eventually("only a to be reported", async || {
+        running.agent.status_cache().all().len() == 1
+    })
+    .await
+    .unwrap();
     running.shut_down().await;
     fixture.shut_down().await;
 }
@@ -361,7 +371,9 @@ async fn keys_are_private_on_disk() {
     fixture.isolation.separate_users = false;
     let running = fixture.agent(SLEEP_SCRIPT).await;
     running.agent.intent("eu-1", fixture.intent(1, &["a"]));
-    wait_until("it runs", || fixture.pid("a").is_some()).await;
+    eventually("it to run", async || fixture.pid("a").is_some())
+        .await
+        .unwrap();
     let mut pending = vec![fixture.data_dir()];
     let mut files = 0;
     while let Some(path) = pending.pop() {

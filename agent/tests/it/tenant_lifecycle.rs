@@ -14,6 +14,7 @@ use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_runtime::telemetry::Format;
+use hanse_testkit::{AddressBlock, TIMEOUT, eventually};
 use hanse_tunnel::AgentEvents;
 use hanse_tunnel::assertion::Signer;
 use hanse_tunnel::testing::TestPki;
@@ -24,8 +25,6 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 const TENANT: &str = "tenant-one";
-/// Timeout of one step. The whole test normally takes less.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Fixture {
     dir: tempfile::TempDir,
@@ -33,6 +32,7 @@ pub(crate) struct Fixture {
     pki: TenantPki,
     tools: Vec<KubeTools>,
     etcd: Etcd,
+    block: AddressBlock,
     started: Instant,
 }
 
@@ -50,6 +50,7 @@ impl Fixture {
             pki: tenant_pki(),
             tools,
             etcd,
+            block: AddressBlock::lease().unwrap(),
             started: Instant::now(),
         }
     }
@@ -78,11 +79,6 @@ impl Fixture {
     }
 
     async fn agent_without_uplink(&self, configure: impl FnOnce(&mut AgentConfig)) -> (Arc<Agent>, Supervisor) {
-        let first = std::net::TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
         let mut config = AgentConfig {
             cluster: "eu".into(),
             data_dir: self.data_dir(),
@@ -91,11 +87,8 @@ impl Fixture {
             enrolment_token_file: None,
             kube_tools: None,
             additional_kube_tools: Vec::new(),
-            listen_address: "127.0.0.1".parse().unwrap(),
-            ports: PortRange {
-                first,
-                last: first.saturating_add(500),
-            },
+            listen_address: self.block.ip(1, 1).into(),
+            ports: PortRange::default(),
             egress: EgressConfig::default(),
             kubernetes: None,
             helm: None,
@@ -207,7 +200,7 @@ impl Kubectl {
     async fn statuses_until_ok(&self) -> Vec<String> {
         let address = self.server.trim_start_matches("http://");
         let mut statuses = BTreeSet::new();
-        wait_until("a request succeeds", async || {
+        eventually("a request to succeed", async || {
             let path = "/api/v1/namespaces/default/configmaps";
             let response = fetch(address, path, |text| text.contains("\r\n\r\n")).await;
             let status = response.split(' ').nth(1).unwrap_or_default().to_owned();
@@ -217,7 +210,8 @@ impl Kubectl {
             }
             ok
         })
-        .await;
+        .await
+        .unwrap();
         statuses.into_iter().collect()
     }
 
@@ -225,14 +219,6 @@ impl Kubectl {
         self.run(args)
             .await
             .unwrap_or_else(|error| panic!("kubectl {args}: {error}"))
-    }
-}
-
-async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < STEP_TIMEOUT, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -247,7 +233,7 @@ fn report(agent: &Agent) -> TenantReport {
 
 async fn wait_ready(agent: &Agent, fixture: &Fixture) {
     let mut last = TenantReport::default();
-    wait_until("the tenant is ready", async || {
+    eventually("the tenant to be ready", async || {
         let now = report(agent);
         if now != last {
             fixture.log_step(&format!("{:?} {} {}", now.state, now.kubernetes_version, now.message));
@@ -255,7 +241,8 @@ async fn wait_ready(agent: &Agent, fixture: &Fixture) {
         }
         last.state == TenantState::Ready && last.message.is_empty()
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 fn ann() -> Principal {
@@ -297,7 +284,9 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     log_memory(&fixture);
 
     kill_and_await_restart(&fixture, "kube-scheduler").await;
-    wait_until("the restart is counted", async || report(&agent).restarts == 1).await;
+    eventually("the restart to be counted", async || report(&agent).restarts == 1)
+        .await
+        .unwrap();
 
     // Restart the agent. The tenant's processes keep running and are adopted.
     let before = fixture.pids();
@@ -312,10 +301,11 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     wait_ready(&agent, &fixture).await;
     assert_eq!(fixture.pids(), before, "the processes must be adopted, not restarted");
     let kubectl = fixture.kubectl(&agent).await;
-    wait_until("writes go on", async || {
+    eventually("writes to go on", async || {
         kubectl.run("create configmap after-restart").await.is_ok()
     })
-    .await;
+    .await
+    .unwrap();
     fixture.log_step("adopted by a new agent");
 
     // Kill an adopted process.
@@ -330,15 +320,18 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     // Reducing the node count restarts nothing.
     let before = fixture.pids();
     agent.intent("eu-1", fixture.intent(2, Some(1)));
-    wait_until("one node is left", async || {
+    eventually("one node to be left", async || {
         kubectl.ok("get nodes -o name").await == "node/sim-1\n"
     })
-    .await;
+    .await
+    .unwrap();
     assert_eq!(fixture.pids(), before);
 
     // Removing the tenant leaves nothing behind.
     agent.intent("eu-1", fixture.intent(3, None));
-    wait_until("the tenant is gone", async || agent.status_cache().all().is_empty()).await;
+    eventually("the tenant to be gone", async || agent.status_cache().all().is_empty())
+        .await
+        .unwrap();
     assert!(!fixture.run_dir().exists());
     assert!(before.values().all(|pid| !is_running(*pid)));
     fixture.log_step("stopped and removed");
@@ -351,7 +344,7 @@ async fn kill_and_await_restart(fixture: &Fixture, name: &str) {
     let before = fixture.pids();
     kill(before[name]);
     let restarted = async || fixture.pids().get(name).is_some_and(|pid| *pid != before[name]);
-    wait_until("a killed process is back", restarted).await;
+    eventually("a killed process to be back", restarted).await.unwrap();
     let others = |pids: BTreeMap<String, i32>| pids.into_iter().filter(|(n, _)| n != name).collect::<Vec<_>>();
     assert_eq!(others(fixture.pids()), others(before));
     fixture.log_step(&format!("{name} was killed and is back"));
@@ -408,7 +401,7 @@ async fn exercise_tenant(fixture: &Fixture, kubectl: &Kubectl) {
     };
     let seen = tokio::select! {
         () = create => None,
-        seen = tokio::time::timeout(STEP_TIMEOUT, lines.next_line()) => Some(seen),
+        seen = tokio::time::timeout(TIMEOUT, lines.next_line()) => Some(seen),
     };
     assert!(seen.unwrap().unwrap().unwrap().unwrap().starts_with("configmap/"));
     watch.kill().await.unwrap();

@@ -9,6 +9,7 @@ use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{LeafSpec, cert_key_sha256, load_certs, sha256_hex};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::{Supervisor, error_chain};
+use hanse_testkit::{AddressBlock, eventually};
 use hanse_tunnel::hub::TunnelDeps;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
@@ -18,7 +19,7 @@ use hanse_tunnel::{
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 #[derive(Default)]
 struct Recorded {
@@ -70,6 +71,7 @@ impl ServerEvents for FakeServer {
 
 struct Fixture {
     dir: tempfile::TempDir,
+    block: AddressBlock,
     server: Arc<FakeServer>,
     hub: Hub,
     supervisor: Supervisor,
@@ -98,6 +100,7 @@ impl Fixture {
         let hub = Hub::start(config, deps, server.clone()).unwrap();
         Self {
             dir: tempfile::tempdir().unwrap(),
+            block: AddressBlock::lease().unwrap(),
             server,
             hub,
             supervisor,
@@ -116,19 +119,14 @@ impl Fixture {
             std::fs::set_permissions(tools.join(name), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         }
         std::fs::write(self.path("ca.crt"), self.server.pki.authority().cert_pem()).unwrap();
-        let free = std::net::TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap()
-            .port();
         let dir = self.dir.path().display();
         let text = format!(
             "cluster = \"{cluster}\"\ndata_dir = \"{dir}/agent\"\nca_file = \"{dir}/ca.crt\"\n\
              enrolment_token_file = \"{dir}/token\"\nkube_tools = \"{dir}/tools\"\n\
              isolation.separate_users = false\n\
-             ports = {{ first = {free}, last = {} }}\n\n\
+             listen_address = \"{}\"\n\n\
              [[server]]\nname = \"eu-1\"\nregion = \"eu\"\naddress = \"{}\"\n",
-            free.saturating_add(300),
+            self.block.ip(1, 1),
             self.hub.local_addr().unwrap(),
         );
         std::fs::write(self.path("agent.toml"), text).unwrap();
@@ -157,17 +155,6 @@ impl Fixture {
     }
 }
 
-async fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            start.elapsed() < Duration::from_secs(60),
-            "timed out waiting until {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
-
 fn mode(path: &Path) -> u32 {
     std::fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
@@ -177,10 +164,11 @@ async fn agent_enrols_once_then_applies_intents_and_reports() {
     let fixture = Fixture::new();
     fixture.write_token("secret");
     let (supervisor, run) = fixture.start("eu");
-    wait_until("it connects", || {
+    eventually("it to connect", async || {
         fixture.hub.sessions().iter().any(|s| s.cluster == "eu")
     })
-    .await;
+    .await
+    .unwrap();
     for file in ["agent.crt", "agent.key"] {
         assert_eq!(mode(&fixture.path("agent").join(file)), 0o600);
     }
@@ -202,14 +190,20 @@ async fn agent_enrols_once_then_applies_intents_and_reports() {
             .iter()
             .any(|report| report.intent_revision == revision && report.version == "v9")
     };
-    wait_until("the report names the intent", || reported(7)).await;
+    eventually("the report to name the intent", async || reported(7))
+        .await
+        .unwrap();
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
 
     // The token is no longer needed and is not sent again.
     std::fs::remove_file(fixture.path("token")).unwrap();
     let (supervisor, run) = fixture.start("eu");
-    wait_until("it connects again", || fixture.hub.sessions().len() == 1 && reported(7)).await;
+    eventually("it to connect again", async || {
+        fixture.hub.sessions().len() == 1 && reported(7)
+    })
+    .await
+    .unwrap();
     assert_eq!(fixture.server.recorded.lock().unwrap().enrolments.len(), 1);
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
@@ -266,7 +260,9 @@ async fn revoked_agent_re_enrols_with_a_new_token_and_key() {
     let fixture = Fixture::new();
     fixture.write_token("secret");
     let (supervisor, run) = fixture.start("eu");
-    wait_until("it connects", || fixture.hub.sessions().len() == 1).await;
+    eventually("it to connect", async || fixture.hub.sessions().len() == 1)
+        .await
+        .unwrap();
     let first = agent_key_hash(&fixture);
     let members = ServerList {
         revision: 1,
@@ -279,12 +275,15 @@ async fn revoked_agent_re_enrols_with_a_new_token_and_key() {
         ..ServerList::default()
     };
     fixture.hub.set_members(serde_json::to_vec(&members).unwrap().into());
-    wait_until("it keeps the list of servers", || {
+    eventually("it to keep the list of servers", async || {
         fixture.path("agent/servers.json").exists()
     })
-    .await;
+    .await
+    .unwrap();
     fixture.hub.set_agent_keys([("eu".to_owned(), String::new())].into());
-    wait_until("it is sent away", || fixture.hub.sessions().is_empty()).await;
+    eventually("it to be sent away", async || fixture.hub.sessions().is_empty())
+        .await
+        .unwrap();
     // A rejected token is tried only once.
     fixture.write_token_with_id("id-2", "used");
     let attempts = |token_id: &str| {
@@ -295,20 +294,28 @@ async fn revoked_agent_re_enrols_with_a_new_token_and_key() {
             .filter(|token| token.contains(token_id))
             .count()
     };
-    wait_until("it shows the token", || attempts("id-2") == 1).await;
+    eventually("it to show the token", async || attempts("id-2") == 1)
+        .await
+        .unwrap();
     fixture.write_token_with_id("id-3", "secret");
-    wait_until("it enrols", || agent_key_hash(&fixture) != first).await;
+    eventually("it to enrol", async || agent_key_hash(&fixture) != first)
+        .await
+        .unwrap();
     fixture
         .hub
         .set_agent_keys([("eu".to_owned(), agent_key_hash(&fixture))].into());
-    wait_until("it is back", || fixture.hub.sessions().len() == 1).await;
+    eventually("it to be back", async || fixture.hub.sessions().len() == 1)
+        .await
+        .unwrap();
     assert_eq!((attempts("id-2"), attempts("id-3")), (1, 1));
     assert!(!fixture.path("agent/agent.key.new").exists());
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
     // The new identity is persisted.
     let (supervisor, run) = fixture.start("eu");
-    wait_until("it connects again", || fixture.hub.sessions().len() == 1).await;
+    eventually("it to connect again", async || fixture.hub.sessions().len() == 1)
+        .await
+        .unwrap();
     supervisor.shut_down(Duration::from_secs(5)).await;
     run.await.unwrap().unwrap();
     fixture.supervisor.shut_down(Duration::from_secs(5)).await;

@@ -24,7 +24,7 @@ pub use systems::System;
 use crate::measure::table::{machine, version};
 use crate::measure::{Comparison, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::usage::memory_mib;
+use hanse_e2e::usage::memory_mib;
 use report::IdleMemory;
 use serde_json::Value;
 use std::fmt::Display;

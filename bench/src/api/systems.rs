@@ -3,9 +3,9 @@
 use super::Programs;
 use super::client::{ApiRequest, Connection, Target};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::api_server::{self, ApiServer, crd_resource, create_if_absent};
-use hanse_chaos_tests::hanse_servers::{self, HanseServers};
-use hanse_chaos_tests::store_cluster::{self, StoreCluster};
+use hanse_e2e::api_server::{self, ApiServer, crd_resource, create_if_absent};
+use hanse_e2e::hanse_servers::{self, HanseServers};
+use hanse_e2e::store_cluster::{self, StoreCluster};
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use super::pauses::PauseDetector;
 use super::stats::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::usage::measure_usage;
+use hanse_e2e::usage::measure_usage;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

@@ -2,17 +2,16 @@
 //! watcher receives it.
 
 use super::stats::{RunStats, Window};
-use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::usage::measure_usage;
+use anyhow::{Context as _, Result, bail};
+use hanse_e2e::usage::measure_usage;
+use hanse_testkit::eventually;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
-/// Timeout for all watches to be established, and between two events of a watcher.
+/// Timeout between two events of a watcher.
 pub const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between checks that all watches are established.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// One write as seen by one watcher: its send time relative to the start of the run, and its latency.
 #[derive(Debug)]
@@ -98,17 +97,15 @@ impl FanOut {
             };
             tasks.spawn(follow(n, watcher));
         }
-        let started = Instant::now();
-        while established.load(Ordering::Relaxed) < watchers {
-            if let Some(ended) = tasks.try_join_next() {
-                ended.context("a watcher failed")??;
-                bail!("a watcher ended before the first write");
-            }
-            ensure!(
-                started.elapsed() < WATCH_TIMEOUT,
-                "not all watches were established within {WATCH_TIMEOUT:?}"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let mut ended = None;
+        eventually("all watches", async || {
+            ended = tasks.try_join_next();
+            ended.is_some() || established.load(Ordering::Relaxed) >= watchers
+        })
+        .await?;
+        if let Some(ended) = ended {
+            ended.context("a watcher failed")??;
+            bail!("a watcher ended before the first write");
         }
         let from = origin.elapsed() + window.warm_up;
         let (latencies, used) = measure_usage(servers, async {

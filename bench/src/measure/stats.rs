@@ -1,6 +1,6 @@
 //! Statistics of one benchmark run, and the comparison of all runs with the baseline system.
 
-use hanse_chaos_tests::usage::ResourceUsage;
+use hanse_e2e::usage::ResourceUsage;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 use super::Options;
 use super::tenant::{Tenant, Transport};
 use hanse_api::Timestamp;
-use hanse_chaos_tests::latency_proxy::{Links, relay};
 use hanse_consensus::{GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, Settings, TlsPem, flow_control};
+use hanse_e2e::latency_proxy::{Links, relay};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::pki::{Ca, LeafSpec};

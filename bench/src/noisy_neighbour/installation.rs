@@ -5,13 +5,9 @@ use super::Options;
 use super::tenant::{Tenant, Transport};
 use crate::measure::priority::SchedPriority;
 use anyhow::{Context as _, Result};
-use hanse_chaos_tests::Installation;
+use hanse_e2e::{Installation, REGIONS};
 use hanse_state::pb::kv_client::KvClient;
 use tokio::runtime::{Builder, Runtime};
-
-/// Loopback address block. No test uses it.
-const BLOCK: u8 = 131;
-const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
 /// Builds a one-thread runtime for clients with the given priority. The priorities approximate clients on separate
 /// machines.
@@ -45,8 +41,7 @@ async fn tenant(installation: &Installation, name: String, region: &str, runtime
 
 /// Starts the installation and runs `work` with the quiet tenant and the noisy ones.
 pub(crate) async fn run(options: &Options, work: impl AsyncFnOnce(Tenant, Vec<Tenant>)) -> Result<()> {
-    let installation = Installation::new(BLOCK)?;
-    installation.ensure_up()?;
+    let installation = Installation::up()?;
     installation.hanse(&["server", "leader-preference", REGIONS[0]])?;
     let (quiet_runtime, noisy_runtime) = (
         client_runtime(SchedPriority::RealTime)?,

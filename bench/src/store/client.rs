@@ -2,7 +2,7 @@
 
 use crate::measure::{ClientOperation, RunStats, Window};
 use anyhow::Result;
-use hanse_chaos_tests::store_cluster::StoreCluster;
+use hanse_e2e::store_cluster::StoreCluster;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tonic::transport::Channel;

@@ -2,9 +2,10 @@
 
 use super::workloads::VALUE_BYTES;
 use crate::measure::RunStats;
-use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::store_cluster::StoreCluster;
-use hanse_chaos_tests::usage::{ResourceUsage, measure_usage};
+use anyhow::{Context as _, Result};
+use hanse_e2e::store_cluster::StoreCluster;
+use hanse_e2e::usage::{ResourceUsage, measure_usage};
+use hanse_testkit::checked_stdout;
 use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
@@ -78,9 +79,7 @@ pub(super) async fn run_load_generator(
     let output = output
         .with_context(|| format!("{name} timed out"))?
         .with_context(|| format!("run {name}"))?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{name} failed: {}", stderr.trim());
-    Ok((String::from_utf8_lossy(&output.stdout).into_owned(), usage))
+    Ok((checked_stdout(&name, output)?, usage))
 }
 
 /// Parses the tool's summary.

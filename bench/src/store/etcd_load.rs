@@ -4,7 +4,7 @@
 use super::etcd_benchmark::run_load_generator;
 use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::store_cluster::StoreCluster;
+use hanse_e2e::store_cluster::StoreCluster;
 use serde::Deserialize;
 use std::path::Path;
 use tokio::process::Command;

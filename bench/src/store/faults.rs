@@ -3,9 +3,9 @@
 use super::client::closed_loop;
 use super::workloads::{Puts, preload, put};
 use crate::measure::{RunStats, Window};
-use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
-use hanse_chaos_tests::usage::{ResourceUsage, measure_usage, memory_mib};
+use anyhow::{Result, ensure};
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_e2e::usage::{ResourceUsage, measure_usage, memory_mib};
 use hanse_state::pb::kv_client::KvClient;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
@@ -121,10 +121,8 @@ pub(super) async fn measure_bulk(store: StoreKind, programs: &StorePrograms, key
     cluster.kill(0)?;
     let started = Instant::now();
     cluster.launch(0)?;
-    cluster
-        .wait_ready()
-        .await
-        .context("wait for the cluster to be ready after the restart")?;
+    // This wait is the measurement, so it polls at a fixed interval, unlike `StoreCluster::wait_ready`.
+    wait_for_write(&cluster, 0).await?;
     Ok(BulkStats {
         keys,
         memory_mib,

@@ -20,7 +20,7 @@ mod workloads;
 use crate::measure::table::{machine, version};
 use crate::measure::{Comparison, RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_testkit::{hanse_binary, tool};
 use report::Report;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use super::workloads::{VALUE_BYTES, key, put};
 use crate::measure::fan_out::{FanOut, WATCH_TIMEOUT, WatchRecorder};
 use crate::measure::{RunStats, Window};
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::store_cluster::StoreCluster;
+use hanse_e2e::store_cluster::StoreCluster;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::watch_client::WatchClient;

@@ -5,7 +5,7 @@ use super::etcd_benchmark::{self, Operation};
 use super::{etcd_load, watch};
 use crate::measure::{ClientOperation, RunStats, TargetRatios, Window};
 use anyhow::{Context as _, Result, bail, ensure};
-use hanse_chaos_tests::store_cluster::StoreCluster;
+use hanse_e2e::store_cluster::StoreCluster;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::request_op::Request;

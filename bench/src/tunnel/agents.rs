@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use hanse_api::Timestamp;
 use hanse_api::intent::{AgentReport, Intent};
-use hanse_chaos_tests::installation::Installation;
-use hanse_chaos_tests::usage::{cpu_time, memory_mib};
+use hanse_e2e::usage::{cpu_time, memory_mib};
+use hanse_e2e::{Installation, MANAGEMENT};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::generate_key_pair;
 use hanse_runtime::rng::SystemRng;
@@ -31,7 +31,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 const CLUSTERS: &str = "/apis/management.loft.sh/v1/clusters";
-const ADDRESS_BLOCK: u8 = 173;
 const REGION: &str = "eu";
 /// An agent has a control connection and a store connection.
 const CONNECTIONS_PER_AGENT: usize = 2;
@@ -88,16 +87,16 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     )
     .context("raise the limit of open files")?;
     let (count, window) = (options.agents.get(), Duration::from_secs(options.idle_seconds.get()));
-    let installation = Installation::up_with_regions(ADDRESS_BLOCK, &[REGION])?;
-    installation.hanse(&["connect", "--management"])?;
-    let client = installation.client("hanse_management").await?;
+    let installation = Installation::up_with_regions(&[REGION])?;
+    let client = installation.client(MANAGEMENT).await?;
     let server = installation.process("server", REGION)?;
+    let address = format!("{}:8445", installation.ip(1, 1));
     let pids = [u32::try_from(server.pid)?];
     let baseline = count_writes(&installation, window).await?;
 
     println!("enrolling {count} agents");
     let enrolments = iter(0..count)
-        .map(|n| enrol(&client, n))
+        .map(|n| enrol(&client, &address, n))
         .buffer_unordered(ENROL_CONCURRENCY);
     let credentials: Vec<Credentials> = enrolments.try_collect().await?;
     settle(&installation, (baseline, window)).await?;
@@ -112,7 +111,7 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     );
     let dialers = credentials
         .into_iter()
-        .map(|credentials| start_agent(credentials, &deps));
+        .map(|credentials| start_agent(&address, credentials, &deps));
     let dialers = dialers.collect::<Result<Vec<_>>>()?;
     let connections = count * CONNECTIONS_PER_AGENT;
     wait_for_connections(&dialers, Timestamp::default()).await?;
@@ -139,10 +138,6 @@ pub(super) async fn measure(options: &AgentOptions) -> Result<()> {
     installation.finish()
 }
 
-fn tunnel_address() -> String {
-    format!("127.{ADDRESS_BLOCK}.1.1:8445")
-}
-
 async fn post(client: &Client, path: &str, object: Value) -> Result<Value> {
     let request = Request::post(path).header("content-type", "application/json");
     let response = client.request(request.body(object.to_string().into_bytes())?).await;
@@ -150,20 +145,20 @@ async fn post(client: &Client, path: &str, object: Value) -> Result<Value> {
 }
 
 /// Creates the connected cluster with the number `n`, and enrols its agent.
-async fn enrol(client: &Client, n: usize) -> Result<Credentials> {
+async fn enrol(client: &Client, address: &str, n: usize) -> Result<Credentials> {
     let metadata = json!({ "name": format!("c-{n}"), "annotations": { hanse_api::kinds::ANNOTATION_REGION: REGION } });
     post(client, CLUSTERS, json!({ "metadata": metadata })).await?;
     let issued = post(client, &format!("{CLUSTERS}/c-{n}/enrolmenttoken"), json!({})).await?;
     let token = EnrolmentToken::parse(issued["status"]["token"].as_str().context("no token was issued")?)?;
     let (key, clock) = (generate_key_pair()?.key, SystemClock::shared());
-    let enrolled = hanse_tunnel::enrol(&tunnel_address(), &token, &key, &Settings::default(), &clock).await?;
+    let enrolled = hanse_tunnel::enrol(address, &token, &key, &Settings::default(), &clock).await?;
     Ok(Credentials::from_pem(&enrolled.cert_pem, &key, &enrolled.ca_pem)?)
 }
 
-fn start_agent(credentials: Credentials, deps: &TunnelDeps) -> Result<Dialer> {
+fn start_agent(address: &str, credentials: Credentials, deps: &TunnelDeps) -> Result<Dialer> {
     let server = ServerAddress {
         name: format!("{REGION}-1"),
-        address: tunnel_address(),
+        address: address.to_owned(),
     };
     let version = hanse_runtime::version().to_owned();
     let config = DialerConfig {
@@ -224,7 +219,7 @@ async fn wait_for_connections(dialers: &[Dialer], since: Timestamp) -> Result<()
 /// Returns the number of entries that all Raft groups apply during `window`. Lease renewals are among them.
 async fn count_writes(installation: &Installation, window: Duration) -> Result<u64> {
     let applied = || {
-        let server = installation.kubectl("hanse_management", &["get", "servers", "-o", "json"])?;
+        let server = installation.kubectl(MANAGEMENT, "get servers -o json")?;
         let server: Value = serde_json::from_str(&server)?;
         let groups = server["items"][0]["status"]["groups"]
             .as_array()

@@ -3,8 +3,8 @@
 use super::namespace::Namespace;
 use super::sandbox::Layout;
 use super::{REGIONS, network};
-use crate::command::checked_stdout;
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
+use hanse_testkit::{TIMEOUT, checked_stdout, eventually};
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Uri};
 use hyper_util::client::legacy;
@@ -20,7 +20,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// Time after which a CLI command is killed.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
-/// Time for one attempt of [`retry`]. A paused server accepts connections and never responds.
+/// Time for one attempt of [`through_any_region`]. A paused server accepts connections and never responds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -104,17 +104,19 @@ impl Access {
     }
 
     /// Waits until every server has a quorum and reaches the agents, and the load balancer works.
-    pub(super) async fn wait_until_ready(&self, limit: Duration) -> Result<()> {
+    pub(super) async fn wait_until_ready(&self) -> Result<()> {
         for region in REGIONS {
-            let ready = retry(limit, |_| async move {
-                let request = Request::get("/readyz").body(Vec::new())?;
-                Ok(self.gateway_client(region, "")?.request_text(request).await?)
-            });
-            ready
-                .await
-                .with_context(|| format!("the server of {region} is not ready"))?;
+            eventually(&format!("the server of {region}"), async || {
+                let (client, request) = (
+                    self.gateway_client(region, "")?,
+                    Request::get("/readyz").body(Vec::new())?,
+                );
+                anyhow::Ok(tokio::time::timeout(ATTEMPT_TIMEOUT, client.request_text(request)).await??)
+            })
+            .await?;
         }
-        retry(limit, |_| self.hanse(&["server", "list"])).await.map(drop)
+        through_any_region("the load balancer", TIMEOUT, |_| self.hanse(&["server", "list"])).await?;
+        Ok(())
     }
 }
 
@@ -125,23 +127,21 @@ async fn connect(namespace: Namespace, address: SocketAddr) -> io::Result<TokioI
     Ok(TokioIo::new(stream))
 }
 
-/// Calls `attempt` until it succeeds or `limit` has passed. Its argument takes the regions' positions in turn.
-pub(super) async fn retry<T, F>(limit: Duration, attempt: impl Fn(usize) -> F) -> Result<T>
+/// Waits until `attempt` succeeds. Its argument takes the regions' positions in turn.
+///
+/// It runs in spawned tasks, where the compiler cannot prove that the future of [`eventually`] is `Send`.
+pub(super) async fn through_any_region<T, F>(what: &str, limit: Duration, attempt: impl Fn(usize) -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
     let deadline = Instant::now() + limit;
     let mut region = 0;
     loop {
-        let error = match tokio::time::timeout(ATTEMPT_TIMEOUT, attempt(region)).await {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) => error,
-            Err(_) => anyhow!("no response within {ATTEMPT_TIMEOUT:?}"),
-        };
-        if Instant::now() > deadline {
-            return Err(error.context(format!("gave up after {limit:?}")));
+        let response = tokio::time::timeout(ATTEMPT_TIMEOUT, attempt(region)).await;
+        match response.context("no response").and_then(|outcome| outcome) {
+            Err(_) if Instant::now() < deadline => region = (region + 1) % REGIONS.len(),
+            outcome => return outcome.with_context(|| format!("timed out after {limit:?} waiting for {what}")),
         }
-        region = (region + 1) % REGIONS.len();
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use super::tools;
 use anyhow::{Context as _, Result, bail};
+use hanse_testkit::Run as _;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -18,11 +19,11 @@ const FILLER: &str = "filler";
 pub(super) fn mount(disk: &Path) -> Result<()> {
     fs::create_dir_all(disk).with_context(|| format!("create {}", disk.display()))?;
     let options = format!("size={SIZE},mode=0700");
-    tools::run(
-        tools::command("mount")
-            .args(["-t", "tmpfs", "-o", &options, "hanse-lab"])
-            .arg(disk),
-    )
+    tools::command("mount")
+        .args(["-t", "tmpfs", "-o", &options, "hanse-lab"])
+        .arg(disk)
+        .run()
+        .map(drop)
 }
 
 /// Unmounts `disk` if it is mounted.
@@ -31,15 +32,15 @@ pub(super) fn unmount(disk: &Path) -> Result<()> {
     if device(disk) == device(&disk.join("..")) {
         return Ok(());
     }
-    tools::run(tools::command("umount").arg("--lazy").arg(disk))
+    tools::command("umount").arg("--lazy").arg(disk).run().map(drop)
 }
 
 fn resize(disk: &Path, size: u64) -> Result<()> {
-    tools::run(
-        tools::command("mount")
-            .args(["-o", &format!("remount,size={size}")])
-            .arg(disk),
-    )
+    tools::command("mount")
+        .args(["-o", &format!("remount,size={size}")])
+        .arg(disk)
+        .run()
+        .map(drop)
 }
 
 /// Leaves no free space on `disk`. It is shrunk first, so that this takes little memory.

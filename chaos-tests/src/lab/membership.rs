@@ -1,7 +1,7 @@
 //! Adds and removes servers as `docs/guides/servers.md` describes. Each step is retried, because other faults may keep
 //! it from succeeding for a while.
 
-use super::access::retry;
+use super::access::through_any_region;
 use super::services::{Role, Services};
 use super::{Access, REGIONS, network};
 use anyhow::{Context as _, Result, ensure};
@@ -36,14 +36,14 @@ impl NewServer {
     pub(super) async fn join(&self) -> Result<()> {
         let name = &self.name;
         let create_token = ["server", "token", "create", "--region", REGIONS[self.region]];
-        let token = retry(STEP_TIMEOUT, |_| self.access.hanse(&create_token)).await?;
+        let token = through_any_region("a join token", STEP_TIMEOUT, |_| self.access.hanse(&create_token)).await?;
         let token_file = self.access.layout.dir().join(format!("{name}.token"));
         write_atomic(&token_file, token.as_bytes(), FileMode::Exact(0o600)).context("write the join token")?;
-        let joined = retry(STEP_TIMEOUT, |via| self.request_join(via, &token_file)).await;
+        let joined = through_any_region("the join", STEP_TIMEOUT, |via| self.request_join(via, &token_file)).await;
         joined.with_context(|| format!("{name} cannot join"))?;
         self.services
             .add(self.region, self.role, name, self.dir().join("server.toml"));
-        let votes = retry(STEP_TIMEOUT, |via| self.check_votes(via)).await;
+        let votes = through_any_region("the promotion", STEP_TIMEOUT, |via| self.check_votes(via)).await;
         votes.with_context(|| format!("{name} has not become a voter"))
     }
 
@@ -83,7 +83,7 @@ impl NewServer {
 /// Removes the server with `role` in `region` from the installation, and ends its process.
 pub(super) async fn remove(access: &Access, services: &Services, region: usize, role: Role) -> Result<()> {
     let name = services.expect_removal(region, role)?;
-    let removed = retry(STEP_TIMEOUT, |via| delete_until_gone(access, via, &name)).await;
+    let removed = through_any_region("the removal", STEP_TIMEOUT, |via| delete_until_gone(access, via, &name)).await;
     removed.with_context(|| format!("{name} cannot be removed"))?;
     services.retire(region, role)
 }

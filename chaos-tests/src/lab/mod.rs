@@ -43,8 +43,6 @@ use tokio::task::JoinSet;
 /// The regions of every lab. Each has one connected cluster of the same name.
 pub const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 
-/// Time for the servers and agents to become ready in their namespaces, on a slow machine.
-const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between checks for processes that have exited.
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -108,7 +106,7 @@ impl Lab {
             relay,
             sandbox,
         };
-        let ready = lab.access.wait_until_ready(READY_TIMEOUT).await;
+        let ready = lab.access.wait_until_ready().await;
         let logs = options.dir.join("logs");
         let exits = lab.unexpected_exits();
         ready.with_context(|| format!("start the lab; see {} (exits: {exits:?})", logs.display()))?;

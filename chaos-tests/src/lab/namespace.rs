@@ -1,9 +1,11 @@
 //! A named network namespace (ip-netns(8)).
 
 use super::tools;
-use crate::Process;
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, ensure};
+use hanse_e2e::Process;
 use hanse_runtime::procfs;
+use hanse_testkit::Run as _;
+use hanse_testkit::blocking::eventually;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -13,13 +15,9 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 /// Directory in which `ip` mounts the namespaces.
 const NETNS_DIR: &str = "/var/run/netns";
-/// Time for killed processes to exit.
-const KILL_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The name of a network namespace, which may not exist yet.
 #[derive(Clone, Debug)]
@@ -32,7 +30,7 @@ impl Namespace {
 
     /// Creates the namespace, with only a loopback device.
     pub(super) fn create(&self) -> Result<()> {
-        tools::run(tools::command("ip").args(["netns", "add", &self.0]))?;
+        tools::command("ip").args(["netns", "add", &self.0]).run()?;
         self.ip("link set lo up")
     }
 
@@ -41,12 +39,16 @@ impl Namespace {
         if !self.path().exists() {
             return Ok(());
         }
-        tools::run(tools::command("ip").args(["netns", "delete", &self.0]))
+        tools::command("ip").args(["netns", "delete", &self.0]).run().map(drop)
     }
 
     /// Runs `ip` in the namespace, with the arguments in `line`.
     pub(super) fn ip(&self, line: &str) -> Result<()> {
-        tools::run(tools::command("ip").args(["-n", &self.0]).args(line.split(' ')))
+        tools::command("ip")
+            .args(["-n", &self.0])
+            .args(line.split(' '))
+            .run()
+            .map(drop)
     }
 
     /// Builds a command that runs `program` in the namespace. `ip netns exec` would hide the cgroups from the agent,
@@ -104,25 +106,19 @@ pub(super) fn signal(process: Process, signal: Signal) -> Result<()> {
 
 /// Kills all processes in `namespaces` at once, including those that start meanwhile, and waits for them to exit.
 pub(super) fn kill_all(namespaces: &[Namespace]) -> Result<()> {
-    let deadline = Instant::now() + KILL_TIMEOUT;
     // An exiting process leaves its namespace before it releases its files, so it has to be remembered.
     let mut remaining: Vec<Process> = Vec::new();
-    loop {
+    eventually("the exit of the killed processes", || {
         remaining.retain(Process::is_alive);
         for namespace in namespaces {
             let mut found = namespace.processes()?;
             found.retain(|process| !remaining.contains(process));
             remaining.append(&mut found);
         }
-        if remaining.is_empty() {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            bail!("processes are still running after SIGKILL: {remaining:?}");
-        }
         for process in &remaining {
             signal(*process, Signal::KILL)?;
         }
-        std::thread::sleep(POLL_INTERVAL);
-    }
+        ensure!(remaining.is_empty(), "still running: {remaining:?}");
+        Ok(())
+    })
 }

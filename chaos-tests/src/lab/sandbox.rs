@@ -6,10 +6,10 @@
 
 use super::namespace::{self, Namespace};
 use super::{Options, REGIONS, disk, network, tools};
-use crate::command::checked_stdout;
 use anyhow::{Context as _, Result};
 use hanse_runtime::fault_injection::PLANTED_BUG_VARIABLE;
 use hanse_runtime::rng::{Rng as _, SystemRng};
+use hanse_testkit::{Run as _, checked_stdout};
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -108,7 +108,7 @@ impl Layout {
         // `hanse down` removes the cgroups, user IDs and shared directories of the tenants.
         let mut down = tools::command(&self.hanse.to_string_lossy());
         self.set_environment(&mut down);
-        let released = tools::run(down.arg("down"));
+        let released = down.arg("down").run().map(drop);
         for region in REGIONS {
             disk::unmount(&self.disk(region))?;
         }

@@ -1,7 +1,7 @@
 //! The system programs that a lab runs, and the check that this machine can run one.
 
-use crate::command::checked_stdout;
 use anyhow::{Context as _, Result, ensure};
+use hanse_testkit::Run as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -35,9 +35,10 @@ pub fn preflight() -> Result<()> {
     // The namespaces of this probe disappear with its process.
     let mut probe = command("unshare");
     probe.args(["--net", "--mount"]).arg(path("ip"));
-    run(probe.args(["link", "add", "probe", "type", "veth"])).context(
+    probe.args(["link", "add", "probe", "type", "veth"]).run().context(
         "chaos tests need network and mount namespaces and veth devices; in a container, run it with `--privileged`",
-    )
+    )?;
+    Ok(())
 }
 
 /// Searches `PATH` and the directories of system programs, which `PATH` may lack.
@@ -56,11 +57,4 @@ pub(super) fn command(program: &str) -> Command {
     let mut command = Command::new(path(program));
     command.stdin(Stdio::null()).process_group(0);
     command
-}
-
-/// Runs `command` and fails with its output unless it succeeds.
-pub(super) fn run(command: &mut Command) -> Result<()> {
-    let what = format!("{command:?}");
-    let output = command.output().with_context(|| format!("run {what}"))?;
-    checked_stdout(&what, output).map(drop)
 }

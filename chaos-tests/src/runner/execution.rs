@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use hanse_testkit::eventually_within;
 
-use super::tenants::{self, retry};
+use super::tenants;
 use crate::checkers::CheckResult;
 use crate::history::Recorder;
 use crate::lab::Lab;
@@ -50,8 +51,9 @@ impl<'a> Execution<'a> {
         let start = self.recorder.now();
         tokio::time::sleep(BASELINE).await;
         for (number, round) in (1..).zip(&schedule.rounds) {
-            let host = retry(LIVENESS_TIMEOUT, || self.workloads.host_region()).await;
-            self.host = host.context("find the tenant's region")?;
+            let host =
+                eventually_within("the tenant's region", LIVENESS_TIMEOUT, || self.workloads.host_region()).await;
+            self.host = host?;
             self.log(&format!(
                 "round {number} of {}: the tenant is in {}",
                 schedule.rounds.len(),
@@ -139,7 +141,8 @@ impl<'a> Execution<'a> {
         let access = self.lab.access();
         match action {
             Action::Move(cluster) => {
-                let tenant = retry(LIVENESS_TIMEOUT, || tenants::main_tenant(&access)).await?;
+                let tenant =
+                    eventually_within("the tenant", LIVENESS_TIMEOUT, || tenants::main_tenant(&access)).await?;
                 self.hanse(&["move", tenants::MAIN, "--project", tenant.project(), "--to", cluster])
                     .await
             }
@@ -156,7 +159,7 @@ impl<'a> Execution<'a> {
     async fn end(&mut self, step: &Step, event: &mut Event) -> Result<()> {
         if step.awaits_failover {
             let (access, marker) = (self.lab.access(), event.start.as_millis().to_string());
-            let moved = retry(LIVENESS_TIMEOUT, || {
+            let moved = eventually_within("the tenant in another region", LIVENESS_TIMEOUT, || {
                 tenants::serving_elsewhere(&access, &self.host, &marker)
             })
             .await;
@@ -174,7 +177,7 @@ impl<'a> Execution<'a> {
             Action::Drain(region) => {
                 self.log(&format!("undrain {region}"));
                 let args = ["region", "undrain", region.as_str()];
-                let undrained = retry(LIVENESS_TIMEOUT, || self.hanse(&args)).await;
+                let undrained = eventually_within("the end of the drain", LIVENESS_TIMEOUT, || self.hanse(&args)).await;
                 self.expect(&format!("undrain {region}"), undrained);
             }
             Action::Wait | Action::Move(_) => {}
@@ -190,7 +193,7 @@ impl<'a> Execution<'a> {
             return;
         }
         let access = self.lab.access();
-        let listed = retry(LIVENESS_TIMEOUT, || tenants::list(&access)).await;
+        let listed = eventually_within("the list of tenants", LIVENESS_TIMEOUT, || tenants::list(&access)).await;
         for tenant in self
             .expect(&format!("reading after round {number}"), listed)
             .unwrap_or_default()

@@ -15,7 +15,6 @@ use crate::lab::Access;
 pub(super) const MAIN: &str = "chaos";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The fields of a VirtualClusterInstance that the runner reads.
 #[derive(Deserialize)]
@@ -54,21 +53,6 @@ impl Tenant {
                 change.from, change.to, change.epoch
             )
         })
-    }
-}
-
-/// Repeats `attempt` until it succeeds.
-///
-/// # Errors
-///
-/// Returns the last error after `limit`.
-pub(super) async fn retry<T, F: Future<Output = Result<T>>>(limit: Duration, attempt: impl Fn() -> F) -> Result<T> {
-    let deadline = tokio::time::Instant::now() + limit;
-    loop {
-        match attempt().await {
-            Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(RETRY_INTERVAL).await,
-            result => return result,
-        }
     }
 }
 

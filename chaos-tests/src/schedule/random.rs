@@ -23,8 +23,11 @@ const MAX_ROUNDS: usize = 1000;
 pub(super) fn rounds(seed: u64, duration: Duration) -> Vec<Round> {
     let generator = Generator(SeededRng::new(seed));
     let mut rounds = vec![Round::new(vec![named::region_loss()])];
-    while rounds.len() < MAX_ROUNDS && rounds.iter().map(expected_length).sum::<Duration>() < duration {
-        rounds.push(Round::new(generator.steps()));
+    let mut expected = expected_length(&rounds[0]);
+    while rounds.len() < MAX_ROUNDS && expected < duration {
+        let round = Round::new(generator.steps());
+        expected += expected_length(&round);
+        rounds.push(round);
     }
     rounds
 }

@@ -1,7 +1,7 @@
 //! The resource kinds that the soak test writes through kube-apiserver.
 
-use crate::api_server::{ApiServer, crd_resource, create_if_absent};
 use anyhow::Result;
+use hanse_e2e::api_server::{ApiServer, crd_resource, create_if_absent};
 use kube::Client;
 use kube::api::{Api, ApiResource, DynamicObject, ListParams};
 use serde_json::{Value, json};

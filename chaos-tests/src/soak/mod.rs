@@ -21,11 +21,12 @@ mod writer;
 
 pub use request_stats::VerbLatency;
 
-use crate::api_server::ApiServer;
-use crate::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
+use hanse_e2e::api_server::ApiServer;
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_runtime::rng::{Rng as _, SeededRng};
+use hanse_testkit::eventually_within;
 use history::{WriteHistory, check_state, check_ttl, check_watch};
 use kinds::{COMPACTION_INTERVAL, EVENT_TTL, ResourceKind};
 use kube::api::ListParams;
@@ -242,16 +243,14 @@ fn check_errors(recorder: &RequestRecorder, outages: &[Outage]) -> Result<()> {
 }
 
 async fn list_objects(server: &ApiServer, kind: ResourceKind) -> Result<BTreeMap<String, (String, u64)>> {
-    let (api, started) = (kind.api(&server.client), Instant::now());
-    let list = loop {
+    let api = kind.api(&server.client);
+    let list = eventually_within("a list", SETTLE_TIMEOUT, async || {
         match api.list(&ListParams::default()).await {
-            Ok(list) => break list,
-            Err(error) if transient_cause(&error).is_none() || started.elapsed() > SETTLE_TIMEOUT => {
-                return Err(error).with_context(|| format!("list {}", kind.plural()));
-            }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(error) if transient_cause(&error).is_some() => Err(error),
+            outcome => Ok(outcome),
         }
-    };
+    });
+    let list = list.await?.with_context(|| format!("list {}", kind.plural()))?;
     let entry = |object: kube::api::DynamicObject| {
         let revision = revision(&object)?;
         let meta = object.metadata;
@@ -262,20 +261,15 @@ async fn list_objects(server: &ApiServer, kind: ResourceKind) -> Result<BTreeMap
 
 /// Waits until all Events have expired.
 async fn wait_for_expiry(server: &ApiServer, history: &mut WriteHistory) -> Result<usize> {
-    let started = Instant::now();
-    loop {
-        let remaining = list_objects(server, ResourceKind::Event).await?;
-        if remaining.is_empty() {
-            break;
-        }
-        ensure!(
-            started.elapsed() < EVENT_TTL + SETTLE_TIMEOUT,
-            "{} events outlived their TTL of {EVENT_TTL:?} by {SETTLE_TIMEOUT:?}, for example {:?}",
-            remaining.len(),
-            remaining.first_key_value()
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    eventually_within(
+        "the events to expire",
+        EVENT_TTL + SETTLE_TIMEOUT,
+        async || match list_objects(server, ResourceKind::Event).await {
+            Ok(left) if !left.is_empty() => bail!("{} remain, such as {:?}", left.len(), left.first_key_value()),
+            outcome => Ok(outcome),
+        },
+    )
+    .await??;
     for object_history in history.values_mut() {
         object_history.deleted = true;
     }
@@ -305,28 +299,25 @@ async fn check_watches(reflectors: &[Reflector], histories: &BTreeMap<ResourceKi
     for reflector in reflectors {
         let kind = reflector.kind;
         let history = histories.get(&kind).context("no write history for this kind")?;
-        let started = Instant::now();
-        loop {
+        let error = eventually_within("the watch events", SETTLE_TIMEOUT, async || {
             let log = reflector.log();
             let mut violations = check_watch(history, &log, kind == ResourceKind::Event).lines();
             if kind == ResourceKind::Event {
                 violations.extend(check_ttl(history, &log, EVENT_TTL).lines());
             }
-            if violations.is_empty() {
-                break;
-            }
-            if let Some(error) = reflector.error() {
-                bail!("a watch could not be resumed: {error}");
-            }
-            if started.elapsed() > SETTLE_TIMEOUT {
-                bail!(
+            match reflector.error() {
+                _ if violations.is_empty() => Ok(None),
+                Some(error) => Ok(Some(error)),
+                None => bail!(
                     "watch of {} after {} reconnects and {} relists: {violations:#?}",
                     kind.plural(),
                     log.disconnects.len(),
                     log.relists.len()
-                );
+                ),
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        });
+        if let Some(error) = error.await? {
+            bail!("a watch could not be resumed: {error}");
         }
     }
     Ok(())

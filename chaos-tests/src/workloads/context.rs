@@ -2,12 +2,10 @@
 
 use super::endpoint::Endpoint;
 use crate::history::{MAX_REQUESTS, Recorder};
-use anyhow::{Context as _, Result};
 use hanse_runtime::rng::{Rng as _, SeededRng};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 /// The project of the tenant clusters and of the management writes.
 pub(super) const PROJECT: &str = "default";
@@ -56,20 +54,5 @@ impl Context {
     /// Returns true if the history has reached its limit.
     pub(super) fn is_full(&self) -> bool {
         self.recorder.with(|history| history.requests.len() >= MAX_REQUESTS)
-    }
-}
-
-/// Repeats `attempt` until it succeeds. After `timeout`, returns its last error.
-pub(super) async fn retry<T, F>(timeout: Duration, mut attempt: impl FnMut() -> F) -> Result<T>
-where
-    F: Future<Output = Result<T>>,
-{
-    let deadline = Instant::now() + timeout;
-    loop {
-        let result = attempt().await;
-        if result.is_ok() || Instant::now() >= deadline {
-            return result.with_context(|| format!("still failing after {timeout:.0?}"));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

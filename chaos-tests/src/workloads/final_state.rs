@@ -1,6 +1,6 @@
 //! Reads the state after healing: the conditions of convergence, the stored objects, the audit log and the journal.
 
-use super::context::{Context, POLL_INTERVAL, PROJECT, retry};
+use super::context::{Context, POLL_INTERVAL, PROJECT};
 use super::endpoint::{Call, Endpoint, collection, items, name, revision};
 use super::nodes;
 use crate::checkers::has_converged;
@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::join_all;
 use hanse_api::audit::{ANCHOR, HEAD, Head, Link};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS, CLUSTERS, KindName, SERVERS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_testkit::eventually_within;
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::time::Duration;
@@ -149,7 +150,7 @@ pub(super) async fn read_audit_log(context: &Context) -> Result<AuditLog> {
 }
 
 async fn read(context: &Context, path: &str) -> Result<Value> {
-    retry(READ_TIMEOUT, || {
+    eventually_within(path, READ_TIMEOUT, || {
         context.pick(&context.management).fetch(Call::get(path))
     })
     .await

@@ -14,11 +14,12 @@ mod writes;
 use crate::history::{History, MANAGEMENT, MAX_REQUESTS, Recorder, TENANT};
 use crate::lab::Access;
 use anyhow::{Context as _, Result, ensure};
-use context::{Context, FIRST_REGION, MAIN_TENANT, PROJECT, SLEEPER, retry};
+use context::{Context, FIRST_REGION, MAIN_TENANT, PROJECT, SLEEPER};
 use endpoint::{Call, Endpoint, collection};
 use futures::future::{select_ok, try_join_all};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_runtime::rng::SeededRng;
+use hanse_testkit::{TIMEOUT, eventually, eventually_within};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -26,8 +27,6 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Time limit for each step of the preparation.
-const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// Time for which the search for the main tenant cluster's region is repeated.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of concurrent clients of each register.
@@ -143,7 +142,7 @@ impl Workloads {
 
     async fn prepare(&self, selection: &Selection) -> Result<()> {
         let context = &*self.context;
-        retry(START_TIMEOUT, || probe_all(&context.management)).await?;
+        eventually("the management API", || probe_all(&context.management)).await?;
         if selection.quota {
             quota::prepare(&self.access).await?;
         }
@@ -152,14 +151,14 @@ impl Workloads {
             let values = self.access.home().join("node-pool.yaml").display().to_string();
             std::fs::write(&values, nodes::VALUES).with_context(|| format!("write {values}"))?;
             self.create_tenant(MAIN_TENANT, "--values", &values).await?;
-            nodes::scale_up(context.pick(&context.tenant), START_TIMEOUT).await?;
+            nodes::scale_up(context.pick(&context.tenant), TIMEOUT).await?;
         } else if selection.tenant {
             self.create_tenant(MAIN_TENANT, "--simulated-nodes", "1").await?;
         }
         if selection.sleep {
             self.create_tenant(SLEEPER, "--simulated-nodes", "1").await?;
         }
-        self.wait_until_serving(START_TIMEOUT).await
+        self.wait_until_serving(TIMEOUT).await
     }
 
     async fn create_tenant(&self, name: &str, flag: &str, value: &str) -> Result<()> {
@@ -200,7 +199,7 @@ impl Workloads {
         if self.context.tenant.is_empty() {
             return Ok(FIRST_REGION.to_owned());
         }
-        retry(LOOKUP_TIMEOUT, || self.read_host_region()).await
+        eventually_within("a region with a quorum", LOOKUP_TIMEOUT, || self.read_host_region()).await
     }
 
     async fn read_host_region(&self) -> Result<String> {
@@ -223,7 +222,7 @@ impl Workloads {
     /// Returns the last failure if that takes longer than `timeout`.
     pub async fn wait_until_serving(&self, timeout: Duration) -> Result<()> {
         let endpoints = [self.context.management.clone(), self.context.tenant.clone()].concat();
-        retry(timeout, || probe_all(&endpoints)).await
+        eventually_within("writes through every region", timeout, || probe_all(&endpoints)).await
     }
 
     /// Stops the clients, waits for convergence, and reads the final state. Call it after every fault is healed. If the

@@ -1,10 +1,11 @@
 //! A pod that comes and goes, so that a node pool of the simulated provider scales between zero and one node.
 
-use super::context::{Context, PROJECT, retry};
+use super::context::{Context, PROJECT};
 use super::endpoint::{Call, Endpoint, collection, items, revision};
 use crate::history::{Action, Claims, Outcome};
 use anyhow::{Result, ensure};
 use hanse_api::kinds::{NODE_CLAIMS, NODE_PROVIDERS};
+use hanse_testkit::eventually_within;
 use http::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -93,7 +94,7 @@ fn is_releasing(claim: &Value) -> bool {
 
 /// Waits until the pod runs for the first time, so that even a short run has a machine.
 pub(super) async fn scale_up(tenant: &Endpoint, timeout: Duration) -> Result<()> {
-    retry(timeout, || async move {
+    eventually_within("a node", timeout, || async move {
         ensure!(
             reconcile_pod(tenant, true).await?,
             "the pod of the node pool does not run"

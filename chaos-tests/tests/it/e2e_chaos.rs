@@ -8,11 +8,14 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use hanse_chaos_tests::runner::REPORT_FILES;
+use hanse_testkit::Run as _;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 fn chaos(out: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hanse-chaos-tests"));
+    // A test runs from target/<profile>/deps.
+    let runner = std::env::current_exe().unwrap().with_file_name("../hanse-chaos-tests");
+    let mut command = Command::new(runner);
     command.args(args).arg("--out").arg(out);
     command
 }
@@ -75,11 +78,9 @@ impl Footprint {
 #[test]
 fn short_run_passes_and_writes_its_reports() -> Result<()> {
     let out = tempfile::tempdir()?.keep();
-    let output = chaos(&out, &["region-loss", "--seed=7"])
+    let printed = chaos(&out, &["region-loss", "--seed=7"])
         .stderr(Stdio::inherit())
-        .output()?;
-    let printed = String::from_utf8_lossy(&output.stdout);
-    ensure!(output.status.success(), "{}: {printed}", output.status);
+        .run()?;
     ensure!(printed.contains("cargo xtask chaos region-loss --seed=7"), "{printed}");
     for name in REPORT_FILES {
         let text = fs::read_to_string(out.join(name)).with_context(|| format!("read {name}"))?;

@@ -2,9 +2,10 @@
 //! `cargo xtask bench soak` runs a longer soak test.
 
 use anyhow::{Result, ensure};
+use hanse_chaos_tests::Informer;
 use hanse_chaos_tests::soak::{Plan, SoakPrograms, run};
 use hanse_chaos_tests::writers::management_writes;
-use hanse_chaos_tests::{Informer, Installation};
+use hanse_e2e::{Installation, MANAGEMENT};
 use hanse_testkit::{hanse_binary, tool};
 use std::time::Duration;
 
@@ -36,10 +37,8 @@ async fn kube_apiserver_survives_killed_members() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn informer_resumes_on_another_server_without_relisting() -> Result<()> {
-    const MANAGEMENT: &str = "hanse_management";
     const ACKS: usize = 30;
-    let installation = Installation::up(37)?;
-    installation.hanse(&["connect", "--management"])?;
+    let installation = Installation::up()?;
     let informer = Informer::start(&installation, MANAGEMENT).await?;
     let mut writes = management_writes(&installation.client(MANAGEMENT).await?, "m");
     // The informer connects to `eu` first. Killing each server in turn also kills the leader.
@@ -50,7 +49,7 @@ async fn informer_resumes_on_another_server_without_relisting() -> Result<()> {
         installation.hanse(&["start", region])?;
     }
     let names = writes.stop().await?;
-    informer.check_resumed(&names, 1, Duration::from_secs(60)).await?;
+    informer.check_resumed(&names, 1).await?;
     drop(informer);
     installation.finish()
 }

@@ -1,19 +1,18 @@
 //! Kills the region of a tenant cluster, which must then serve from another region, and moves it back under load.
 
 use anyhow::{Context as _, Result, ensure};
-use hanse_chaos_tests::Installation;
 use hanse_chaos_tests::load::check_no_lost_writes;
 use hanse_chaos_tests::writers::{config_map_names, tenant_writes};
+use hanse_e2e::Installation;
+use hanse_testkit::blocking::eventually;
 use serde_json::Value;
-use std::time::Duration;
+use std::time::Instant;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of acknowledged writes before and after the move.
 const ACKS: usize = 20;
 
 fn placement(installation: &Installation) -> Result<Value> {
-    let tenant: Value = serde_json::from_str(&installation.hanse(&["get", "work", "-o", "json"])?)?;
-    Ok(tenant["status"]["placement"].clone())
+    Ok(installation.json("get work")?["status"]["placement"].take())
 }
 
 /// Returns the name, UID, resourceVersion and data of each test object.
@@ -23,44 +22,42 @@ fn objects(installation: &Installation, context: &str) -> Result<String> {
 }
 
 fn wait_for_no_processes(installation: &Installation, region: &str) -> Result<()> {
-    let stopped = installation.wait_until("the end of the previous host's processes", TIMEOUT, || {
+    eventually("the end of the previous host's processes", || {
         let left = installation.tenant_processes(region)?;
         ensure!(
             left.values().all(|process| !process.is_alive()),
             "{region} runs {left:?}"
         );
         Ok(())
-    });
-    stopped.map(drop)
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()> {
-    let installation = Installation::up(75)?;
+    let installation = Installation::up()?;
     let context = installation.create_tenant("work", "us")?;
     for name in ["a", "b"] {
         installation.kubectl(&context, &["create", "configmap", name, "--from-literal=key=value"])?;
     }
     let before = objects(&installation, &context)?;
 
-    installation.hanse(&["kill", "us"])?;
-    let elapsed = installation.wait_until("the tenant in another region", TIMEOUT, || {
-        objects(&installation, &context).map(drop)
-    })?;
-    println!("region killed: its tenant serves from another region after {elapsed:.1?}");
-    let after = objects(&installation, &context)?;
+    installation.hanse("kill us")?;
+    let killed_at = Instant::now();
+    let after = eventually("the tenant in another region", || objects(&installation, &context))?;
+    println!(
+        "region killed: its tenant serves from another region after {:.1?}",
+        killed_at.elapsed()
+    );
     ensure!(after == before, "{before} became {after}");
     let moved = placement(&installation)?;
     let host = moved["cluster"].as_str().context("the tenant has no host")?;
     ensure!(host != "us" && moved["history"][0]["reason"] == "Failover", "{moved}");
 
     // The agent of us starts with its stored intent, which still has the tenant.
-    installation.hanse(&["start", "us"])?;
+    installation.hanse("start us")?;
     wait_for_no_processes(&installation, "us")?;
-    installation.wait_until("us to be a valid target", TIMEOUT, || {
-        installation
-            .hanse(&["move", "work", "--to", "us", "--dry-run"])
-            .map(drop)
+    eventually("us to be a valid target", || {
+        installation.hanse("move work --to us --dry-run")
     })?;
     let unmoved = placement(&installation)?;
     ensure!(
@@ -71,8 +68,8 @@ async fn tenant_fails_over_and_moves_back_without_losing_a_write() -> Result<()>
     let client = installation.client(&context).await?;
     let mut writes = tenant_writes(&client, "w");
     writes.wait_for_acks(ACKS).await?;
-    let started = std::time::Instant::now();
-    installation.hanse(&["move", "work", "--to", "us"])?;
+    let started = Instant::now();
+    installation.hanse("move work --to us")?;
     writes.wait_for_acks(ACKS).await?;
     writes.print_outage("tenant moved", started);
     let acknowledged = writes.stop().await?;

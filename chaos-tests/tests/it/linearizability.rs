@@ -6,49 +6,31 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hanse_chaos_tests::linearizability::{CheckResult, History, HistoryClients, OpInput, Operation, check};
-use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
-use hanse_testkit::hanse_binary;
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_testkit::{eventually, hanse_binary};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const MEMBERS: usize = 3;
 const CLIENTS: usize = 6;
 /// Number of completed operations between two faults. They take a few seconds.
 const OPERATIONS_BETWEEN_FAULTS: usize = 500;
-/// Timeout for those operations.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `count` more operations have completed.
 async fn wait_for_operations(clients: &HistoryClients, count: usize) -> Result<()> {
-    let (started, target) = (Instant::now(), clients.completed() + count);
-    while clients.completed() < target {
-        ensure!(
-            started.elapsed() < PROGRESS_TIMEOUT,
-            "{} operations are still outstanding after {PROGRESS_TIMEOUT:?}",
-            target - clients.completed()
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    Ok(())
+    let target = clients.completed() + count;
+    eventually("more operations", async || clients.completed() >= target).await
 }
 
 /// Performs a final read on each member.
 async fn final_reads(clients: &HistoryClients) -> Result<Vec<Operation>> {
     let mut all = Vec::new();
     for member in 0..MEMBERS {
-        let started = Instant::now();
-        loop {
+        let read = async || {
             let read = clients.invoke(CLIENTS, member, OpInput::List).await;
-            if let Some(read) = read.filter(|read| read.completion.is_some()) {
-                all.push(read);
-                break;
-            }
-            ensure!(
-                started.elapsed() < PROGRESS_TIMEOUT,
-                "member {member} is not responding"
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            read.filter(|read| read.completion.is_some())
+        };
+        all.push(eventually(&format!("a response of member {member}"), read).await?);
     }
     Ok(all)
 }

@@ -2,29 +2,25 @@
 //! same command line, while a client writes through another member without a failed put. A second loss stops it until
 //! an administrator has moved the old data away.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use futures::FutureExt as _;
 use hanse_chaos_tests::WriteLoad;
 use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
-use hanse_chaos_tests::store_cluster::{StoreCluster, StoreKind, StorePrograms};
+use hanse_e2e::store_cluster::{StoreCluster, StoreKind, StorePrograms};
 use hanse_state::engine::{Cf, Engine as _, Reader as _, RocksEngine, RocksOptions, WriteBatch};
 use hanse_state::keys::{GroupId, prefix_end};
 use hanse_state::pb;
 use hanse_state::pb::cluster_client::ClusterClient;
 use hanse_state::pb::kv_client::KvClient;
-use hanse_testkit::hanse_binary;
+use hanse_testkit::{eventually, hanse_binary};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
 /// Number of acknowledgements between two steps.
 const ACKS_PER_PHASE: usize = 20;
 /// Number of log entries that are removed.
 const LOST_ENTRIES: u64 = 10;
-/// Timeout for a membership change or a member's exit, on a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 fn puts(channel: Channel) -> WriteLoad {
     let write = move |name: String| {
@@ -73,39 +69,17 @@ async fn member(cluster: &StoreCluster, via: usize, name: &str) -> Result<pb::Me
 
 /// Waits until member `n` has an ID other than `old` and accepts writes.
 async fn wait_for_rejoin(cluster: &StoreCluster, (n, via): (usize, usize), old: u64) -> Result<u64> {
-    let started = Instant::now();
-    loop {
-        let listed = member(cluster, via, &format!("m{n}")).await?;
-        let reported_id = cluster.id(n).await;
-        if listed.id != old && reported_id.as_ref().is_ok_and(|reported_id| *reported_id == listed.id) {
-            cluster.wait_member_ready(n).await?;
-            println!(
-                "member {n} is back after {:.1?}, as {:x} instead of {old:x}",
-                started.elapsed(),
-                listed.id
-            );
-            return Ok(listed.id);
+    let id = eventually("the member's new ID", async || {
+        // The member list must be available and correct throughout, so an error ends the wait.
+        match (member(cluster, via, &format!("m{n}")).await, cluster.id(n).await) {
+            (Err(error), _) => Ok(Err(error)),
+            (Ok(listed), Ok(id)) if id == listed.id && id != old => Ok(Ok(id)),
+            (Ok(listed), id) => bail!("{listed:?} reports {id:?}; end of its log: {}", cluster.log_tail(n)),
         }
-        ensure!(
-            started.elapsed() < TIMEOUT,
-            "the member is listed as {listed:?} but reports ID {reported_id:?}; end of its log: {}",
-            cluster.log_tail(n)
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn wait_for_exit(cluster: &mut StoreCluster, n: usize) -> Result<String> {
-    let started = Instant::now();
-    while !cluster.has_exited(n)? {
-        ensure!(
-            started.elapsed() < TIMEOUT,
-            "timed out waiting for the member to exit; end of its log: {}",
-            cluster.log_tail(n)
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(cluster.log_tail(n))
+    })
+    .await??;
+    cluster.wait_member_ready(n).await?;
+    Ok(id)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -138,8 +112,9 @@ async fn member_that_lost_entries_rejoins_without_a_failed_put() -> Result<()> {
     cluster.kill(lost)?;
     lose_entries(&data)?;
     cluster.launch(lost)?;
-    let log = wait_for_exit(&mut cluster, lost).await?;
-    ensure!(log.contains("move that directory away"), "{log}");
+    let exited = eventually("the member's exit", async || cluster.has_exited(lost).unwrap()).await;
+    let log = cluster.log_tail(lost);
+    ensure!(exited.is_ok() && log.contains("move that directory away"), "{log}");
     fs::rename(data.join("lost-data"), cluster.dir().join("looked-at"))?;
     cluster.launch(lost)?;
     wait_for_rejoin(&cluster, (lost, via), second).await?;

@@ -323,9 +323,7 @@ mod tests {
 
     #[tokio::test]
     async fn refused_connection_suggests_hanse_up() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        drop(listener);
+        let port = hanse_testkit::lease_port();
         let http = client(port);
         let failure = http.send_once(&HttpRequest::get("/readyz")).await.unwrap_err();
         assert_eq!(failure.stage, FailureStage::Refused);

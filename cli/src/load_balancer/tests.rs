@@ -4,6 +4,7 @@ use super::*;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_testkit::{eventually, lease_port};
 use rustls::ServerConfig;
 use serde_json::json;
 use std::net::SocketAddr;
@@ -155,16 +156,9 @@ async fn start_balancer_with_key(ca: &Ca, gateways: &[SocketAddr], access_key_fi
 
 impl TestBalancer {
     async fn wait_for_health(&self, index: usize, health: Health) {
-        let clock = SystemClock::shared();
-        let deadline = clock.mono() + Duration::from_secs(10);
-        while self.backends.all()[index].health() != health {
-            assert!(
-                clock.mono() < deadline,
-                "backend {index} is {:?}, not {health:?}",
-                self.backends.all()[index].health()
-            );
-            clock.sleep(Duration::from_millis(5)).await;
-        }
+        let what = format!("backend {index} to be {health:?}");
+        let reached = async || self.backends.all()[index].health() == health;
+        eventually(&what, reached).await.unwrap();
     }
 
     async fn backend_name(&self) -> std::io::Result<String> {
@@ -180,7 +174,7 @@ impl TestBalancer {
 async fn fails_over_and_rebalances_when_gateway_returns() {
     let ca = ca();
     let (a, b) = (
-        FakeGateway::start(&ca, "a", "127.0.0.1:0").await,
+        FakeGateway::start(&ca, "a", &format!("127.0.0.1:{}", lease_port())).await,
         FakeGateway::start(&ca, "b", "127.0.0.1:0").await,
     );
     let balancer = start_balancer(&ca, &[a.address, b.address]).await;
@@ -277,24 +271,14 @@ async fn unresponsive_gateways_do_not_block_discovery() {
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(key.path(), "key").unwrap();
     let balancer = start_balancer_with_key(&ca, &addresses, Some(key.path().to_owned())).await;
-    let follows = async {
-        while balancer
-            .backends
-            .all()
-            .iter()
-            .all(|backend| backend.address != LISTED_GATEWAY)
-        {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let followed = tokio::time::timeout(Duration::from_secs(10), follows).await;
-    assert!(followed.is_ok(), "{:?}", balancer.backends);
+    let listed = async || balancer.backends.all().iter().any(|one| one.address == LISTED_GATEWAY);
+    eventually("the listed gateway", listed).await.unwrap();
 }
 
 #[tokio::test]
 async fn connection_is_closed_when_no_backend_is_available() {
     let ca = ca();
-    let closed_address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+    let closed_address = ([127, 0, 0, 1], lease_port()).into();
     let balancer = start_balancer(&ca, &[closed_address]).await;
     assert!(balancer.backend_name().await.is_err());
 }

@@ -57,7 +57,7 @@ mod tests {
             assert!(text.contains(&format!("pid {}", std::process::id())), "{text}");
             assert!(error.hint().unwrap().contains("--address-block"));
         }
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = ([127, 0, 0, 1], hanse_testkit::lease_port()).into();
         assert!(check(free, Protocol::Tcp, "x").is_ok());
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the binary's output and exit codes, against a fake server or none.
 
 use crate::support::{GOOD_KEY, Server, User, is_private, status_body};
+use hanse_testkit::{AddressBlock, hanse_binary, lease_port};
 
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
 const TENANTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
@@ -114,10 +115,7 @@ fn unreachable_server_error_has_its_address() {
     let server = server();
     user.log_in(&server);
     let logins = user.read(".config/hanse/config.toml");
-    let closed = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let closed = format!("127.0.0.1:{}", lease_port());
     user.write(
         ".config/hanse/config.toml",
         &logins.replace(&server.url, &format!("https://{closed}")),
@@ -338,7 +336,7 @@ fn colours_only_on_a_terminal_and_never_with_no_color() {
     let on_terminal = |no_color: bool| {
         // script(1) gives the command a terminal.
         let mut command = user.command(&[]);
-        let line = format!("{} list", env!("CARGO_BIN_EXE_hanse"));
+        let line = format!("{} list", hanse_binary().display());
         let mut script = std::process::Command::new(hanse_testkit::tool("script"));
         script
             .args(["-qec", &line, "/dev/null"])
@@ -472,17 +470,19 @@ fn failed_preflight_is_reported_and_leaves_no_files() {
     for name in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kwok"] {
         user.write(&format!("tools/bin/{name}"), "");
     }
-    // Occupy the load balancer's port in an address block that no other test uses.
-    let taken = std::net::TcpListener::bind("127.251.0.1:8443").unwrap();
+    // Occupy the load balancer's port.
+    let block = AddressBlock::lease().unwrap();
+    let address = format!("{}:8443", block.ip(0, 1));
+    let taken = std::net::TcpListener::bind(&address).unwrap();
     let output = user
-        .command(&["up", "--address-block", "251"])
+        .command(&["up", "--address-block", &block.number().to_string()])
         .env("HANSE_KUBE_TOOLS", user.path("tools"))
         .output();
     let run = crate::support::finish(output.unwrap());
     assert_eq!(run.code, 5, "{run:?}");
     let own_pid = format!("pid {}", std::process::id());
     assert!(
-        run.err.contains("127.251.0.1:8443") && run.err.contains("load balancer") && run.err.contains(&own_pid),
+        run.err.contains(&address) && run.err.contains("load balancer") && run.err.contains(&own_pid),
         "{run:?}"
     );
     assert!(!user.path("h").exists());

@@ -2,7 +2,7 @@
 
 use crate::command_line::server;
 use crate::support::{GOOD_KEY, User, finish};
-use hanse_testkit::tool;
+use hanse_testkit::{Run as _, tool};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -12,16 +12,7 @@ use std::thread;
 /// Runs `kubectl config` with the given `KUBECONFIG`, and returns its output.
 fn kubectl_config(files: &str, args: &[&str]) -> String {
     let mut kubectl = Command::new(tool("kubectl"));
-    let run = finish(
-        kubectl
-            .env("KUBECONFIG", files)
-            .arg("config")
-            .args(args)
-            .output()
-            .unwrap(),
-    );
-    assert_eq!(run.code, 0, "{run:?}");
-    run.out
+    kubectl.env("KUBECONFIG", files).arg("config").args(args).run().unwrap()
 }
 
 fn connect(user: &User, files: &str) {

@@ -1,21 +1,18 @@
 //! Tests of `hanse login` through an identity provider, with a real server, a real provider and a scripted browser.
 
 use crate::oidc_browser::{Browser, RealProvider, SECRET, authority};
-use crate::support::processes::free_ports;
+use crate::support::processes::lease_addresses;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{LeafSpec, sha256_hex};
+use hanse_testkit::{TIMEOUT, eventually, hanse_binary};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
-
-/// Timeout for every wait. It is generous because the machine may be busy.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 async fn with_timeout<F: Future>(what: &str, future: F) -> F::Output {
     let done = tokio::time::timeout(TIMEOUT, future).await;
@@ -33,7 +30,7 @@ struct Installation {
 
 impl Installation {
     async fn start() -> Self {
-        let ports = free_ports(3);
+        let ports = lease_addresses(3);
         let url = format!("https://{}", ports[0]);
         let redirects = [format!("{url}/auth/corp/callback")];
         let accounts = json!({ "ann-1": { "preferred_username": "ann", "groups": ["devs"] } });
@@ -93,7 +90,7 @@ impl Installation {
         ];
         let config = write("server.toml", &text.join("\n"));
         let log = fs::File::create(dir.path().join("log")).unwrap();
-        let server = Command::new(env!("CARGO_BIN_EXE_hanse"))
+        let server = Command::new(hanse_binary())
             .args(["server", "--config", &config])
             .env("HANSE_LOG", "debug")
             .stdin(Stdio::null())
@@ -109,23 +106,19 @@ impl Installation {
             provider,
             server,
         };
-        with_timeout("the server is ready", installation.ready()).await;
+        installation.ready().await;
         installation
     }
 
     async fn ready(&mut self) {
         let address = self.url.trim_start_matches("https://").to_owned();
-        loop {
+        let ready = async || {
             let exit_status = self.server.try_wait().unwrap();
             assert!(exit_status.is_none(), "the server exited: {}", self.log());
-            if TcpStream::connect(&address).await.is_ok() {
-                let (code, _, _) = self.browser().step("GET", &format!("{}/readyz", self.url), "").await;
-                if code == 200 {
-                    return;
-                }
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            TcpStream::connect(&address).await.is_ok()
+                && self.browser().step("GET", &format!("{}/readyz", self.url), "").await.0 == 200
+        };
+        eventually("the server to be ready", ready).await.unwrap();
     }
 
     fn log(&self) -> String {
@@ -142,7 +135,7 @@ impl Installation {
     fn hanse(&self, name: &str, args: &[&str]) -> Command {
         let home = self.home(name);
         fs::create_dir_all(&home).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_hanse"));
+        let mut command = Command::new(hanse_binary());
         command.args(args).env_clear().env("HOME", &home).kill_on_drop(true);
         command
             .stdin(Stdio::piped())

@@ -1,19 +1,17 @@
 //! Tests of `hanse store` as a replacement for etcd, with real processes driven by etcdctl.
 
-use crate::support::processes::{free_ports, wait_until_ready};
-use hanse_testkit::tool;
+use crate::support::processes::{Process, etcdctl, lease_addresses, wait_until_ready};
+use hanse_testkit::{Run as _, blocking, hanse_binary, tool};
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
+use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
 struct Cluster {
     members: Vec<Child>,
     endpoints: Vec<String>,
-    etcdctl: PathBuf,
     dir: TempDir,
     /// Extra flags for etcdctl.
     client: &'static [&'static str],
@@ -46,9 +44,8 @@ impl Cluster {
     }
 
     fn set_up(setup: Setup) -> Self {
-        let etcdctl = tool("etcdctl");
         let dir = tempfile::tempdir().unwrap();
-        let ports = free_ports(2 * setup.count);
+        let ports = lease_addresses(2 * setup.count);
         let url = |n: usize| format!("{}://{}", setup.scheme, ports[n]);
         let urls: Vec<(String, String)> = (0..setup.count).map(|n| (url(2 * n), url(2 * n + 1))).collect();
         let all: Vec<String> = urls
@@ -57,10 +54,12 @@ impl Cluster {
             .map(|(n, (_, peer))| format!("m{n}={peer}"))
             .collect();
         let start = |(n, (client, peer)): (usize, &(String, String))| {
-            Command::new(env!("CARGO_BIN_EXE_hanse"))
+            Command::new(hanse_binary())
                 .args(["store", "--name", &format!("m{n}"), "--initial-cluster", &all.join(",")])
                 .args(["--listen-client-urls", client, "--advertise-client-urls", client])
                 .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
+                // A busy machine must not cause an election.
+                .arg("--election-timeout=6000")
                 .args(setup.server)
                 .env("ETCD_DATA_DIR", dir.path().join(format!("m{n}")))
                 .env_remove("HANSE_LOG")
@@ -73,50 +72,27 @@ impl Cluster {
         Self {
             members,
             endpoints: urls.into_iter().map(|(client, _)| client).collect(),
-            etcdctl,
             dir,
             client: setup.client,
         }
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(&self.etcdctl);
-        command.args(["--endpoints", &self.endpoints.join(",")]);
-        command.args(self.client).args(args);
-        command
-    }
-
-    fn run(&self, args: &[&str]) -> Output {
-        self.command(args).output().unwrap()
+        etcdctl(&self.endpoints.join(","), &[self.client, args].concat())
     }
 
     /// Runs an etcdctl command that must succeed, and returns its standard output.
     fn ok(&self, args: &[&str]) -> String {
-        let output = self.run(args);
-        let (out, err) = (
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr),
-        );
-        assert!(output.status.success(), "{args:?}: {out}{err}");
-        out.into_owned()
+        self.command(args).run().unwrap()
     }
 
-    /// Runs an etcdctl command that must fail, and returns its standard error.
+    /// Runs an etcdctl command that must fail, and returns its output.
     fn fails(&self, args: &[&str]) -> String {
-        let output = self.run(args);
-        assert!(!output.status.success(), "{args:?} succeeded");
-        String::from_utf8_lossy(&output.stderr).into_owned()
+        self.command(args).run_failing().unwrap()
     }
 
     fn with_input(&self, args: &[&str], input: &str) -> String {
-        let mut child = self
-            .command(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-        String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
+        self.command(args).input(input).unwrap().run().unwrap()
     }
 }
 
@@ -222,9 +198,9 @@ fn etcdctl_reads_and_writes() {
 fn store_shuts_down_without_overrunning_a_phase() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
-    let ports = free_ports(2);
+    let ports = lease_addresses(2);
     let [client, peer] = [0, 1].map(|n| format!("http://{}", ports[n]));
-    let mut store = Command::new(env!("CARGO_BIN_EXE_hanse"))
+    let mut store = Command::new(hanse_binary())
         .args(["store", "--initial-cluster", &format!("default={peer}")])
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
@@ -234,10 +210,11 @@ fn store_shuts_down_without_overrunning_a_phase() {
         .spawn()
         .unwrap();
     let log_text = || std::fs::read_to_string(&log).unwrap();
-    while !log_text().contains("ready to serve client requests") {
+    blocking::eventually("the store to serve", || {
         assert!(store.try_wait().unwrap().is_none(), "{}", log_text());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        log_text().contains("ready to serve client requests")
+    })
+    .unwrap();
     kill_process(Pid::from_child(&store), Signal::TERM).unwrap();
     let status = store.wait().unwrap();
     assert!(status.success(), "{status}: {}", log_text());
@@ -307,17 +284,10 @@ fn etcdctl_maintenance_commands() {
         .filter_map(|line| line.split(", ").next())
         .find(|id| *id != old)
         .unwrap();
-    let moved = Command::new(&cluster.etcdctl)
-        .args(["--endpoints", &at, "move-leader", next])
-        .output()
-        .unwrap();
-    assert!(moved.status.success(), "{moved:?}");
+    etcdctl(&at, &["move-leader", next]).run().unwrap();
     assert_eq!(leader(&cluster.ok(&["endpoint", "status"])).1, next);
-    let rejected = Command::new(&cluster.etcdctl)
-        .args(["--endpoints", &at, "move-leader", &old])
-        .output()
-        .unwrap();
-    assert!(!rejected.status.success(), "a follower must reject move-leader");
+    let rejected = etcdctl(&at, &["move-leader", &old]).run_failing();
+    rejected.expect("a follower must reject move-leader");
 }
 
 #[test]
@@ -337,13 +307,13 @@ fn cluster_works_with_auto_tls() {
 
 /// An etcd process and its client endpoint.
 struct Etcd {
-    child: Child,
+    _process: Process,
     endpoint: String,
 }
 
 impl Etcd {
     fn start(program: &PathBuf, data: &std::path::Path) -> Self {
-        let ports = free_ports(2);
+        let ports = lease_addresses(2);
         let (client, peer) = (format!("http://{}", ports[0]), format!("http://{}", ports[1]));
         let mut child = Command::new(program)
             .arg("--data-dir")
@@ -356,28 +326,15 @@ impl Etcd {
             .unwrap();
         wait_until_ready(&mut child);
         Self {
-            child,
+            _process: Process(child),
             endpoint: client,
         }
     }
 }
 
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
 /// Runs an etcdctl command and returns its `key : value` lines, without the fields that identify the server.
-fn query_fields(etcdctl: &PathBuf, endpoint: &str, args: &[&str]) -> String {
-    let output = Command::new(etcdctl)
-        .args(["--endpoints", endpoint, "--write-out=fields"])
-        .args(args)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    let text = String::from_utf8(output.stdout).unwrap();
+fn query_fields(endpoint: &str, args: &[&str]) -> String {
+    let text = etcdctl(endpoint, args).arg("--write-out=fields").run().unwrap();
     let server_fields = ["\"ClusterID\"", "\"MemberID\"", "\"RaftTerm\""];
     let lines = text
         .lines()
@@ -389,8 +346,10 @@ fn query_fields(etcdctl: &PathBuf, endpoint: &str, args: &[&str]) -> String {
 fn etcd_restores_from_our_snapshot() {
     let (etcd, etcdutl) = (tool("etcd"), tool("etcdutl"));
     let cluster = Cluster::start(1);
-    for n in 0..300 {
-        cluster.ok(&["put", &format!("key-{:03}", n % 40), &format!("{n}").repeat(n % 50)]);
+    let put = |n: usize| format!("put key-{:03} {:?}\n", n % 40, n.to_string().repeat(n % 50));
+    for first in (0..300).step_by(10) {
+        let puts = String::from_iter((first..first + 10).map(put));
+        cluster.with_input(&["txn"], &format!("\n{puts}\n\n"));
     }
     for key in ["key-007", "key-011"] {
         cluster.ok(&["del", key]);
@@ -398,7 +357,7 @@ fn etcd_restores_from_our_snapshot() {
     let granted = cluster.ok(&["lease", "grant", "6000"]);
     let id = granted.split(' ').nth(1).unwrap();
     cluster.ok(&["put", "leased", "v", "--lease", id]);
-    cluster.ok(&["compaction", "150"]);
+    cluster.ok(&["compaction", "15"]);
     cluster.with_input(&["txn"], "\nput z 1\nput y 2\ndel key-020\n\n\n");
     cluster.ok(&["put", "key-007", "back"]);
     let (file, data) = (
@@ -406,38 +365,30 @@ fn etcd_restores_from_our_snapshot() {
         cluster.dir.path().join("restored"),
     );
     cluster.ok(&["snapshot", "save", file.to_str().unwrap()]);
-    let run = |args: &[&str]| {
-        let output = Command::new(&etcdutl).args(args).arg(&file).output().unwrap();
-        assert!(output.status.success(), "{args:?}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let run = |args: &[&str]| Command::new(&etcdutl).args(args).arg(&file).run().unwrap();
     let status = run(&["--write-out=fields", "snapshot", "status"]);
-    assert!(status.contains("\"Revision\" : 306"), "{status}");
+    assert!(status.contains("\"Revision\" : 36"), "{status}");
     run(&["snapshot", "restore", "--data-dir", data.to_str().unwrap()]);
     let theirs = Etcd::start(&etcd, &data);
     let ours = &cluster.endpoints[0];
     let queries: [&[&str]; 8] = [
         &["get", "", "--prefix"],
-        &["get", "", "--prefix", "--rev=150"],
-        &["get", "", "--prefix", "--rev=200"],
-        &["get", "", "--prefix", "--rev=303"],
-        &["get", "key-007", "--rev=301"],
-        &["get", "key-007", "--rev=302"],
+        &["get", "", "--prefix", "--rev=15"],
+        &["get", "", "--prefix", "--rev=20"],
+        &["get", "", "--prefix", "--rev=33"],
+        &["get", "key-007", "--rev=31"],
+        &["get", "key-007", "--rev=32"],
         &["lease", "list"],
         &["get", "leased"],
     ];
     for query in queries {
-        let [want, have] = [&theirs.endpoint, ours].map(|endpoint| query_fields(&cluster.etcdctl, endpoint, query));
+        let [want, have] = [&theirs.endpoint, ours].map(|endpoint| query_fields(endpoint, query));
         assert_eq!(have, want, "{query:?} (left: Hanse, right: etcd)");
     }
-    let compacted = Command::new(&cluster.etcdctl)
-        .args(["--endpoints", &theirs.endpoint, "get", "leased", "--rev=149"])
-        .output()
+    let compacted = etcdctl(&theirs.endpoint, &["get", "leased", "--rev=14"])
+        .run_failing()
         .unwrap();
-    assert!(
-        String::from_utf8_lossy(&compacted.stderr).contains("has been compacted"),
-        "{compacted:?}"
-    );
+    assert!(compacted.contains("has been compacted"), "{compacted}");
 }
 
 /// Returns the name and type of each metric served at a client address.
@@ -512,11 +463,11 @@ fn etcd_dashboard_metrics_match_etcd() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&etcd, dir.path());
     for endpoint in [&etcd.endpoint, &cluster.endpoints[0]] {
-        query_fields(&cluster.etcdctl, endpoint, &["put", "k", "v"]);
-        query_fields(&cluster.etcdctl, endpoint, &["put", "l", "v"]);
-        query_fields(&cluster.etcdctl, endpoint, &["del", "k"]);
-        query_fields(&cluster.etcdctl, endpoint, &["get", "l"]);
-        query_fields(&cluster.etcdctl, endpoint, &["lease", "grant", "600"]);
+        query_fields(endpoint, &["put", "k", "v"]);
+        query_fields(endpoint, &["put", "l", "v"]);
+        query_fields(endpoint, &["del", "k"]);
+        query_fields(endpoint, &["get", "l"]);
+        query_fields(endpoint, &["lease", "grant", "600"]);
     }
     let (theirs, ours) = (metric_types(&etcd.endpoint), metric_types(&cluster.endpoints[0]));
     for name in METRICS {

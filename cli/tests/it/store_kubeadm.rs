@@ -1,7 +1,7 @@
 //! Runs `hanse store` with the command and the probes of the static pod that kubeadm generates for etcd.
 
-use crate::store_listeners::{Process, certificate, hanse, now, ok, status};
-use crate::support::processes::free_ports;
+use crate::store_listeners::{certificate, hanse, now, ok, status};
+use crate::support::processes::{Process, lease_addresses};
 use hanse_runtime::pki::Ca;
 use serde_json::Value;
 use std::fs;
@@ -23,7 +23,7 @@ fn container(dir: &Path, addresses: &[String]) -> Value {
 
 #[test]
 fn store_runs_the_manifest_that_kubeadm_generates() {
-    let (dir, addresses) = (tempfile::tempdir().unwrap(), free_ports(4));
+    let (dir, addresses) = (tempfile::tempdir().unwrap(), lease_addresses(4));
     let ca = Ca::generate("etcd-ca", 1, now()).unwrap();
     fs::write(dir.path().join("ca.crt"), ca.cert_pem()).unwrap();
     for name in ["server", "peer", "client"] {

@@ -1,11 +1,11 @@
 //! Compares the additional listeners of `hanse store` with a real etcd: Unix sockets, metrics ports and certificate
 //! revocation lists.
 
-use crate::support::processes::free_ports;
+use crate::support::processes::{Process, etcdctl, lease_addresses};
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
-use hanse_testkit::tool;
+use hanse_testkit::{Run as _, blocking, hanse_binary, tool};
 use rustix::process::{Pid, Signal, kill_process};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use rustls_pki_types::pem::PemObject as _;
@@ -15,12 +15,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// Timeout for every wait. It is generous because test machines are slow and busy.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns commands for etcd and for `hanse store`, each with a label for assertions.
 fn programs() -> [(&'static str, Command); 2] {
@@ -29,7 +25,7 @@ fn programs() -> [(&'static str, Command); 2] {
 }
 
 pub(crate) fn hanse() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hanse"));
+    let mut command = Command::new(hanse_binary());
     command.arg("store").env_remove("HANSE_LOG");
     command
 }
@@ -39,9 +35,6 @@ fn read_log(log: &Path) -> String {
     fs::read_to_string(log).unwrap_or_default()
 }
 
-/// A child process that is killed on drop.
-pub(crate) struct Process(Child);
-
 impl Process {
     /// Starts a member that logs to `log`, and waits until it serves requests.
     pub(crate) fn ready(command: &mut Command, log: &Path) -> Self {
@@ -49,14 +42,15 @@ impl Process {
         let before = served();
         let file = File::options().create(true).append(true).open(log).unwrap();
         let mut process = Self(command.stdout(Stdio::null()).stderr(file).spawn().unwrap());
-        wait_for("member that serves", || {
+        blocking::eventually("member that serves", || {
             assert!(
                 process.0.try_wait().unwrap().is_none(),
                 "the process exited: {}",
                 read_log(log)
             );
-            (served() > before).then_some(())
-        });
+            served() > before
+        })
+        .unwrap();
         process
     }
 
@@ -71,36 +65,15 @@ impl Process {
     }
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have exited already.
-        self.0.kill().ok();
-        self.0.wait().unwrap();
-    }
-}
-
-fn etcdctl(endpoint: &str, more: &[&str], args: &[&str]) -> Output {
-    let mut command = Command::new(tool("etcdctl"));
-    command.args(["--endpoints", endpoint, "--command-timeout=3s"]);
-    command.args(more).args(args).output().unwrap()
+/// Runs an etcdctl command that may fail. etcdctl retries a rejected connection until its timeout, so that is short.
+fn attempt(endpoint: &str, args: &[&str]) -> Output {
+    let mut command = etcdctl(endpoint, &["--dial-timeout=2s", "--command-timeout=3s"]);
+    command.args(args).output().unwrap()
 }
 
 /// Runs an etcdctl command that must succeed, and returns its standard output.
 pub(crate) fn ok(endpoint: &str, more: &[&str], args: &[&str]) -> String {
-    let output = etcdctl(endpoint, &[more, &["--command-timeout=60s"]].concat(), args);
-    assert!(output.status.success(), "{args:?} at {endpoint}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
-}
-
-fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "no {what} within {TIMEOUT:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    etcdctl(endpoint, more).args(args).run().unwrap()
 }
 
 pub(crate) fn now() -> Timestamp {
@@ -142,7 +115,7 @@ fn observe_unix_sockets(command: &mut Command, dir: &Path) -> Vec<String> {
         format!("unix://{}", path_of("plain")),
         format!("unixs://{}", path_of("secure")),
     );
-    let peer = format!("http://{}", free_ports(1)[0]);
+    let peer = format!("http://{}", lease_addresses(1)[0]);
     command
         .args(["--listen-client-urls", &format!("{plain},{secure}")])
         .args(["--advertise-client-urls", &plain, "--data-dir", &path_of("data")])
@@ -217,7 +190,7 @@ fn metrics_and_client_ports_serve_the_same_paths_as_etcd() {
     ];
     let [theirs, ours] = programs.map(|(_, mut command)| {
         let dir = tempfile::tempdir().unwrap();
-        let ports = free_ports(3);
+        let ports = lease_addresses(3);
         let [client, peer, metrics] = [0, 1, 2].map(|n| format!("http://{}", ports[n]));
         command
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -228,7 +201,7 @@ fn metrics_and_client_ports_serve_the_same_paths_as_etcd() {
         let _member = Process::ready(&mut command, &dir.path().join("log"));
         let statuses = |at: usize| paths.map(|path| format!("{path} {}", status(&ports[at], path)));
         let pages = [statuses(0), statuses(2)];
-        let call = etcdctl(&metrics, &[], &["get", "k"]);
+        let call = attempt(&metrics, &["get", "k"]);
         (pages, call.status.success())
     });
     assert_eq!(
@@ -274,7 +247,7 @@ impl MtlsMember {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::generate("clients", 1, now()).unwrap();
         fs::write(dir.path().join("ca.crt"), ca.cert_pem()).unwrap();
-        let ports = free_ports(3);
+        let ports = lease_addresses(3);
         Self { dir, ca, ports }
     }
 
@@ -323,10 +296,10 @@ impl MtlsMember {
         flags.map(str::to_owned).into()
     }
 
-    fn put(&self, who: &str) -> bool {
-        let flags = self.flags(who);
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        etcdctl(&self.client(), &flags, &["put", "k", who]).status.success()
+    fn put(&self, who: &str) -> Command {
+        let mut command = etcdctl(&self.client(), &["put", "k", who]);
+        command.args(self.flags(who));
+        command
     }
 }
 
@@ -351,24 +324,26 @@ fn revoked_client_is_rejected_and_invalid_crl_admits_no_new_client() {
             .stdout(File::create(&watch_output).unwrap())
             .stderr(Stdio::null());
         let _watch = Process(watch.spawn().unwrap());
-        wait_for("event", || {
-            assert!(member.put("good"), "{name}");
-            read_log(&watch_output).contains("PUT").then_some(())
-        });
+        blocking::eventually("event", || {
+            member.put("good").run().unwrap();
+            read_log(&watch_output).contains("PUT")
+        })
+        .unwrap();
         revoke(&member.ca, &list, std::slice::from_ref(&bad));
         assert_eq!(admitted(), [false, true], "{name}");
-        assert!(!member.put("bad"), "{name}");
+        member.put("bad").arg("--command-timeout=3s").run_failing().expect(name);
         if name == "etcd" {
             // etcd never ends the watch, and rejects all clients while the list is unreadable.
             fs::write(&list, "nonsense").unwrap();
             assert_eq!(admitted(), [false, false], "{name}");
             continue;
         }
-        wait_for("end of the open watch", || {
-            assert!(member.put("good"));
+        blocking::eventually("end of the open watch", || {
+            member.put("good").run().unwrap();
             let cut = "closing client connection: its certificate was revoked";
-            read_log(&dir.join("log")).contains(cut).then_some(())
-        });
+            read_log(&dir.join("log")).contains(cut)
+        })
+        .unwrap();
         fs::write(&list, "nonsense").unwrap();
         assert_eq!(admitted(), [false, true], "the previous list must stay in effect");
         assert!(read_log(&dir.join("log")).contains("the previous one stays in effect"));
@@ -430,7 +405,7 @@ impl Members {
     }
 
     fn writes(&self, n: usize) -> bool {
-        etcdctl(&self.client(n), &[], &["put", "k", "v"]).status.success()
+        attempt(&self.client(n), &["put", "k", "v"]).status.success()
     }
 }
 
@@ -444,25 +419,26 @@ fn member_with_revoked_certificate_is_rejected_by_all_peers() {
     revoke(&ca, &list, &[]);
     let mut members = Members {
         dir,
-        ports: free_ports(6),
+        ports: lease_addresses(6),
         running: vec![None, None, None],
     };
     (0..3).for_each(|n| members.start(n));
     for n in 0..3 {
-        wait_for("write through each member", || members.writes(n).then_some(()));
+        blocking::eventually("write through each member", || members.writes(n)).unwrap();
     }
     members.running[2] = None;
     revoke(&ca, &list, &[third]);
     members.start(2);
-    wait_for("refusal by the others", || {
+    blocking::eventually("refusal by the others", || {
         let logs = [0, 1].map(|n| read_log(&members.log(n)));
         let refused = |log: &String| log.contains("rejected a member: its certificate was revoked");
-        logs.iter().any(refused).then_some(())
-    });
-    assert_eq!(
-        [members.writes(0), members.writes(1), members.writes(2)],
-        [true, true, false]
-    );
+        logs.iter().any(refused)
+    })
+    .unwrap();
+    for n in [0, 1] {
+        blocking::eventually("a write through the others", || members.writes(n)).unwrap();
+    }
+    assert!(!members.writes(2));
     revoke(&ca, &list, &[]);
-    wait_for("write through the third member", || members.writes(2).then_some(()));
+    blocking::eventually("write through the third member", || members.writes(2)).unwrap();
 }

@@ -1,29 +1,14 @@
 //! Tests of membership changes in `hanse store`, with real processes driven by etcdctl and compared with etcd.
 
-use crate::support::processes::{free_ports, wait_until_ready};
-use hanse_testkit::tool;
+use crate::support::processes::{Process, etcdctl, lease_addresses, wait_until_ready};
+use hanse_testkit::{Run as _, blocking, hanse_binary, tool};
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
-
-/// Timeout for every wait. It is generous because test machines are slow and busy.
-const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A child process that is killed on drop.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // It may have exited already.
-        self.0.kill().ok();
-        self.0.wait().unwrap();
-    }
-}
 
 /// Name, URLs and data directory of a member.
 struct MemberSpec {
@@ -34,7 +19,7 @@ struct MemberSpec {
 }
 
 fn member_specs(dir: &Path, count: usize) -> Vec<MemberSpec> {
-    let ports = free_ports(2 * count);
+    let ports = lease_addresses(2 * count);
     let member = |n: usize| MemberSpec {
         name: format!("m{n}"),
         client: format!("http://{}", ports[2 * n]),
@@ -70,43 +55,23 @@ fn flags(mut command: Command, member: &MemberSpec, cluster: &[&MemberSpec], sta
 }
 
 fn hanse(member: &MemberSpec, cluster: &[&MemberSpec], state: &str) -> Process {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_hanse"));
-    command.arg("store");
+    let mut command = Command::new(hanse_binary());
+    // A busy machine must not cause an election.
+    command.args(["store", "--election-timeout=4000"]);
     Process(flags(command, member, cluster, state).spawn().unwrap())
 }
 
-fn etcdctl(endpoint: &str, args: &[&str]) -> Output {
-    let program = tool("etcdctl");
-    Command::new(program)
-        .args(["--endpoints", endpoint])
-        .args(args)
-        .output()
-        .unwrap()
-}
-
 fn ok(endpoint: &str, args: &[&str]) -> String {
-    let output = etcdctl(endpoint, args);
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    etcdctl(endpoint, args).run().unwrap()
 }
 
 /// Returns etcdctl's last error line, or an empty string if the command succeeds.
 fn last_error(endpoint: &str, args: &[&str]) -> String {
-    let output = etcdctl(endpoint, args);
+    // etcdctl retries some errors until its timeout.
+    let output = etcdctl(endpoint, args).arg("--command-timeout=5s").output().unwrap();
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     let last = text.lines().rfind(|line| line.starts_with("Error: "));
     last.unwrap_or_default().to_owned()
-}
-
-fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "no {what} within {TIMEOUT:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// Returns the ID of the member with this peer URL.
@@ -133,9 +98,8 @@ impl Load {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    let output = etcdctl(&endpoint, &["put", &format!("load/{writer}/{n}"), "v"]);
-                    if !output.status.success() {
-                        return Some(format!("{output:?}"));
+                    if let Err(error) = etcdctl(&endpoint, &["put", &format!("load/{writer}/{n}"), "v"]).run() {
+                        return Some(error.to_string());
                     }
                     done.fetch_add(1, Ordering::Relaxed);
                 }
@@ -148,7 +112,7 @@ impl Load {
 
     fn more(&self, n: usize) {
         let until = self.done.load(Ordering::Relaxed) + n;
-        wait_for("puts", || (self.done.load(Ordering::Relaxed) >= until).then_some(()));
+        blocking::eventually("puts", || self.done.load(Ordering::Relaxed) >= until).unwrap();
     }
 
     fn finish(self) -> usize {
@@ -161,9 +125,8 @@ impl Load {
 }
 
 fn is_voter(member: &MemberSpec) -> bool {
-    let output = etcdctl(&member.client, &["endpoint", "status", "--write-out=json"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    output.status.success() && text.contains("\"Status\"") && !text.contains("\"isLearner\":true")
+    let output = etcdctl(&member.client, &["endpoint", "status", "--write-out=json"]).run();
+    output.is_ok_and(|text| text.contains("\"Status\"") && !text.contains("\"isLearner\":true"))
 }
 
 #[test]
@@ -187,51 +150,52 @@ fn scaling_from_one_to_three_members_and_back_fails_no_put() {
     load.more(10);
     let mut two = hanse(second, &[first, second], "existing");
     wait_until_ready(&mut two.0);
-    wait_for("the vote of the second", || is_voter(second).then_some(()));
+    blocking::eventually("the vote of the second", || is_voter(second)).unwrap();
     // Add a learner through the follower, once that has been up for the 5 s that etcd requires. Kill the learner while
     // it catches up, and restart it.
     let learner = ["member", "add", &third.name, "--learner", "--peer-urls", &third.peer];
-    wait_for("the end of the second's first seconds", || {
+    blocking::eventually("the end of the second's first seconds", || {
         let last_error = last_error(&second.client, &learner);
         assert!(
             last_error.is_empty() || last_error.contains("unhealthy cluster"),
             "{last_error}"
         );
-        last_error.is_empty().then_some(())
-    });
+        last_error.is_empty()
+    })
+    .unwrap();
     let id = id_of(&first.client, &third.peer);
     assert!(last_error(&second.client, &["member", "promote", &id]).contains("in sync with leader"));
     for _ in 0..2 {
         let three = hanse(third, &[first, second, third], "existing");
-        wait_for("the place of the third", || {
-            third.dir.join("raft/server-id").exists().then_some(())
-        });
+        blocking::eventually("the place of the third", || third.dir.join("raft/server-id").exists()).unwrap();
         drop(three);
         load.more(10);
     }
     let mut three = hanse(third, &[first, second, third], "existing");
     wait_until_ready(&mut three.0);
     assert!(!is_voter(third));
-    wait_for("the promotion", || {
+    blocking::eventually("the promotion", || {
         let last_error = last_error(&second.client, &["member", "promote", &id]);
         assert!(
             last_error.is_empty() || last_error.contains("in sync with leader"),
             "{last_error}"
         );
-        last_error.is_empty().then_some(())
-    });
-    wait_for("three members that run", || {
+        last_error.is_empty()
+    })
+    .unwrap();
+    blocking::eventually("three members that run", || {
         let list = ok(&third.client, &["member", "list"]);
         let fine = |line: &str| line.contains(", started, m") && line.ends_with(", false");
-        (list.lines().count() == 3 && list.lines().all(fine)).then_some(())
-    });
+        list.lines().count() == 3 && list.lines().all(fine)
+    })
+    .unwrap();
     load.more(20);
     for (member, process) in [(third, &mut three), (second, &mut two)] {
         ok(
             &first.client,
             &["member", "remove", &id_of(&first.client, &member.peer)],
         );
-        let ended = wait_for("the end of the removed member", || process.0.try_wait().unwrap());
+        let ended = blocking::eventually("the end of the removed member", || process.0.try_wait().unwrap()).unwrap();
         assert!(!ended.success());
         load.more(20);
     }
@@ -304,8 +268,7 @@ fn member_errors_match_etcd_exactly() {
 /// Starts an etcdctl watch, which requires a leader, and writes its output to `file`.
 fn watch_into(endpoint: &str, file: &Path) -> Process {
     let output = File::create(file).unwrap();
-    let mut command = Command::new(tool("etcdctl"));
-    command.args(["--endpoints", endpoint, "watch", "k"]);
+    let mut command = etcdctl(endpoint, &["watch", "k"]);
     Process(
         command
             .stdout(output.try_clone().unwrap())
@@ -332,13 +295,14 @@ fn watch_that_requires_a_leader_ends_without_one() {
         let endpoint = &all[0].client;
         let (open, late_file) = (dir.path().join("open"), dir.path().join("late"));
         let mut watch = watch_into(endpoint, &open);
-        wait_for("first event", || {
+        blocking::eventually("first event", || {
             ok(endpoint, &["put", "k", "v"]);
-            fs::read_to_string(&open).unwrap().contains("PUT").then_some(())
-        });
+            fs::read_to_string(&open).unwrap().contains("PUT")
+        })
+        .unwrap();
         running.truncate(1);
         for (watch, file) in [(&mut watch, &open), (&mut watch_into(endpoint, &late_file), &late_file)] {
-            let ended = wait_for("end of the watch", || watch.0.try_wait().unwrap());
+            let ended = blocking::eventually("end of the watch", || watch.0.try_wait().unwrap()).unwrap();
             let output = fs::read_to_string(file).unwrap();
             assert!(
                 !ended.success() && output.contains("etcdserver: no leader"),

@@ -1,8 +1,9 @@
 //! Tests of authentication, authorization and impersonation.
 
-use crate::fixture::{API, Client, DEMO, Fixture, NoServers, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, NoServers, soon};
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
 use hanse_gateway::access_key;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -307,10 +308,11 @@ async fn impersonate_role_allows_only_the_named_user() {
         .await
         .ok();
     // Access comes from Eve's team, which the request does not have to name.
-    until("bob can impersonate eve", async || {
+    eventually("bob to be able to impersonate eve", async || {
         get(&bob, &project, &as_eve).await.code == 200
     })
-    .await;
+    .await
+    .unwrap();
     get(&admin, &project, &as_eve).await.ok();
     bob.get(&project).await.fails(403);
     for other in [

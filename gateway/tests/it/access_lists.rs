@@ -1,8 +1,9 @@
 //! Tests of access lists on users, teams and projects, and of the subresources that report a user's permissions.
 
-use crate::fixture::{API, Client, Fixture, until};
+use crate::fixture::{API, Client, Fixture};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 async fn create_user(fixture: &Fixture, name: &str) -> Client {
@@ -37,10 +38,11 @@ async fn project_access_list_grants_verbs_but_not_membership() {
     let more = json!({ "spec": { "access": access(&["*"], &["allowedClusters"], &["bob"]) } });
     bob.merge(&shop, &more).await.fails(403);
     admin.merge(&shop, &more).await.ok();
-    until("bob may change the field", async || {
+    eventually("bob to be allowed to change the field", async || {
         bob.merge(&shop, &everywhere).await.code == 200
     })
-    .await;
+    .await
+    .unwrap();
     bob.merge(&shop, &json!({ "spec": { "access": [] } })).await.fails(403);
     // Bob is still not a member.
     bob.get(&format!("{API}/namespaces/p-shop/virtualclusterinstances"))
@@ -61,7 +63,7 @@ async fn granting_access_to_a_user_or_team_requires_impersonate() {
         bob.get(path).await.fails(403);
         let list = json!({ "spec": { "access": access(&["get", "patch"], &[], &["bob"]) } });
         admin.merge(path, &list).await.ok();
-        until("bob can read it", async || bob.get(path).await.code == 200).await;
+        bob.wait_for_code(path, 200).await;
         bob.merge(path, &named).await.ok();
         bob.delete(path).await.fails(403);
         // This access cannot be used to grant more access.
@@ -83,10 +85,7 @@ async fn granting_access_to_a_user_or_team_requires_impersonate() {
             json!({ "username": "bob", "clusterRoles": [{ "name": "people" }] }),
         )
         .await;
-    until("bob can read the user", async || {
-        bob.get(&format!("{API}/users/admin")).await.code == 200
-    })
-    .await;
+    bob.wait_for_code(&format!("{API}/users/admin"), 200).await;
     let grant = json!({ "spec": { "access": access(&["impersonate"], &[], &["bob"]) } });
     let rejected = bob.merge(&user, &grant).await.fails(403);
     assert!(
@@ -101,10 +100,11 @@ async fn granting_access_to_a_user_or_team_requires_impersonate() {
         .await
         .ok();
     let profile = json!({ "displayName": "Eve" });
-    until("bob may change the profile", async || {
+    eventually("bob to be allowed to change the profile", async || {
         bob.post(&format!("{user}/profile"), &profile).await.code == 201
     })
-    .await;
+    .await
+    .unwrap();
     eve.get(&user).await.ok();
 }
 
@@ -139,10 +139,11 @@ async fn making_another_user_the_owner_requires_makeowner() {
     // `makeowner` is granted by the target user's access list, or by a management role.
     let grant = json!({ "spec": { "access": access(&["makeowner"], &[], &["bob"]) } });
     admin.merge(&format!("{API}/users/eve"), &grant).await.ok();
-    until("bob may make eve the owner", async || {
+    eventually("bob to be allowed to make eve the owner", async || {
         bob.merge(&tenant, &to("eve")).await.code == 200
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -180,10 +181,11 @@ async fn permissions_subresource_lists_grants_and_their_source() {
         )
         .await;
     let path = format!("{API}/users/bob/permissions");
-    until("bob has the role", async || {
+    eventually("bob to have the role", async || {
         bob.get(&path).await.json()["managementRoles"][0]["name"] == "watcher"
     })
-    .await;
+    .await
+    .unwrap();
     let permissions = bob.get(&path).await.ok();
     let by_team = json!({ "kind": "Team", "name": "ops", "owner": false });
     assert_eq!(permissions["kind"], "UserPermissions");
@@ -266,10 +268,11 @@ async fn accessible_clusters_and_objects_are_listed_for_users_and_teams() {
         fixture.put(kind, namespace, name, spec).await;
     }
     let clusters = format!("{API}/users/bob/clusters");
-    until("bob has access to a cluster", async || {
+    eventually("bob to have access to a cluster", async || {
         bob.get(&clusters).await.json()["clusters"][0].is_object()
     })
-    .await;
+    .await
+    .unwrap();
     let permissions = bob.get(&clusters).await.ok();
     assert_eq!(permissions["kind"], "UserClusters");
     assert_eq!(permissions["clusters"].as_array().unwrap().len(), 1, "{permissions}");
@@ -323,7 +326,7 @@ async fn access_keys_of_users_and_teams_are_listed_without_secrets() {
         ("teams/ops", "TeamAccessKeys", "ops-ci"),
     ] {
         let path = format!("{API}/{path}/accesskeys");
-        until("bob may list the keys", async || bob.get(&path).await.code == 200).await;
+        bob.wait_for_code(&path, 200).await;
         let permissions = bob.get(&path).await.ok();
         assert_eq!(permissions["kind"], kind);
         let shown = permissions["accessKeys"].as_array().unwrap();

@@ -8,6 +8,7 @@ use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::Page;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -526,12 +527,7 @@ async fn cluster_access_grants_access_to_the_named_users() {
         .await
         .fails(403);
     admin.post(&format!("{API}/clusteraccesses"), &spec("bob")).await.ok();
-    soon(async {
-        while bob.get("/kubernetes/cluster/eu/version").await.code != 200 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    bob.wait_for_code("/kubernetes/cluster/eu/version", 200).await;
     bob.get(&format!("{API}/clusters/eu")).await.ok();
     bob.get(&format!("{API}/clusters/eu/accesskey")).await.fails(403);
     // The owner of a cluster has full access and can grant access to others.
@@ -586,11 +582,10 @@ async fn who_can_review_lists_subjects_with_reasons() {
         { "kind": "User", "name": "bob", "reason": "management role placer of team ops" },
     ]);
     let admin = fixture.admin();
-    soon(async {
-        while admin.post(path, &review).await.ok()["status"]["allowed"] != expected {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+    eventually("the role to apply", async || {
+        admin.post(path, &review).await.ok()["status"]["allowed"] == expected
     })
-    .await;
+    .await
+    .unwrap();
     admin.post(path, &json!({ "spec": {} })).await.fails(400);
 }

@@ -3,8 +3,8 @@
 
 use crate::fixture::Fixture;
 use hanse_gateway::api_reference;
+use hanse_testkit::repo_path;
 use serde_json::Value;
-use std::path::Path;
 
 /// Extracts the path and body from an example command.
 fn parse_command(command: &str) -> (&str, Option<Value>) {
@@ -67,7 +67,7 @@ fn field_tables_show_required_default_and_allowed_values() {
 #[test]
 fn committed_reference_is_up_to_date() {
     let remedy = "run `cargo xtask api-docs`";
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/api");
+    let directory = repo_path("docs/api");
     let mut wanted = api_reference();
     for entry in std::fs::read_dir(&directory).unwrap() {
         let path = entry.unwrap().path();
@@ -88,7 +88,7 @@ fn committed_reference_is_up_to_date() {
 async fn committed_types_of_the_web_ui_are_up_to_date() {
     let fixture = Fixture::start().await;
     let served = fixture.admin().get("/kubernetes/management/openapi/v3").await.ok();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../web/src/api/generated/openapi-index.json");
+    let path = repo_path("web/src/api/generated/openapi-index.json");
     let committed: Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
     assert_eq!(
         committed, served,

@@ -1,15 +1,15 @@
 //! Differential tests against a real kube-apiserver that serves the same kind as a custom resource. Responses must be
 //! equal except for UIDs, times and revisions.
 
-use crate::fixture::{Client, Fixture, TIMEOUT, TestResponse};
+use crate::fixture::{Client, Fixture, TestResponse};
+use anyhow::ensure;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::LeafSpec;
-use hanse_testkit::tool;
+use hanse_testkit::{eventually, lease_port, tool};
 use hanse_tunnel::testing::TestPki;
 use serde_json::{Value, json};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::process::Stdio;
-use std::time::{Duration, Instant};
 use tokio::process::{Child, Command};
 
 const PROJECTS: &str = "/apis/management.loft.sh/v1/projects";
@@ -24,11 +24,6 @@ pub struct Oracle {
     pub client: Client,
     children: Vec<Child>,
     home: tempfile::TempDir,
-}
-
-fn free_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().port()
 }
 
 impl Oracle {
@@ -57,7 +52,7 @@ impl Oracle {
         };
         let (cert, key) = (file("tls.crt", &leaf.cert), file("tls.key", &leaf.key));
         let tokens = file("tokens", "oracle,admin,admin,system:masters\n");
-        let (store, peer, port) = (free_port(), free_port(), free_port());
+        let (store, peer, port) = (lease_port(), lease_port(), lease_port());
         let (store, peer) = (format!("http://127.0.0.1:{store}"), format!("http://127.0.0.1:{peer}"));
         let run = |binary: &std::path::Path, log: &str, args: &[String]| {
             let log = std::fs::File::create(home.path().join(log)).unwrap();
@@ -151,27 +146,17 @@ impl Oracle {
 
     /// Installs the definitions and waits until their kinds are served.
     async fn install_definitions(&self, addr: SocketAddr, definitions: &[Value]) {
-        let started = Instant::now();
-        let pause = || async {
+        eventually("kube-apiserver", async || {
             let log = || std::fs::read_to_string(self.home.path().join("apiserver.log")).unwrap_or_default();
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "timed out waiting for kube-apiserver: {}",
-                log()
-            );
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        };
-        while tokio::net::TcpStream::connect(addr).await.is_err() {
-            pause().await;
-        }
-        // kube-apiserver resets connections while it starts, which panics the task of that attempt.
-        let ready = || {
+            ensure!(tokio::net::TcpStream::connect(addr).await.is_ok(), log());
+            // kube-apiserver resets connections while it starts, which panics the task of that attempt.
             let client = self.client.clone();
-            tokio::spawn(async move { client.get("/readyz").await.code == 200 })
-        };
-        while !ready().await.is_ok_and(|ready| ready) {
-            pause().await;
-        }
+            let code = tokio::spawn(async move { client.get("/readyz").await.code }).await?;
+            ensure!(code == 200, log());
+            Ok(())
+        })
+        .await
+        .unwrap();
         let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
         for definition in definitions {
             self.client.post(path, definition).await.ok();
@@ -179,9 +164,9 @@ impl Oracle {
         for definition in definitions {
             let (spec, plural) = (&definition["spec"], &definition["spec"]["names"]["plural"]);
             let (group, plural) = (spec["group"].as_str().unwrap(), plural.as_str().unwrap());
-            while self.client.get(&format!("/apis/{group}/v1/{plural}")).await.code != 200 {
-                pause().await;
-            }
+            self.client
+                .wait_for_code(&format!("/apis/{group}/v1/{plural}"), 200)
+                .await;
         }
     }
 }

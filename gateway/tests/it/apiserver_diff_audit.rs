@@ -4,10 +4,11 @@
 //! Intentional differences are listed in `docs/design/0014-audit-log.md` and are not exercised here.
 
 use crate::apiserver_diff::{Oracle, PROJECT, ServedKind, definition};
-use crate::fixture::{Client, Fixture, TIMEOUT};
+use crate::fixture::{Client, Fixture};
+use anyhow::ensure;
 use hanse_gateway::AuditSettings;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
-use std::time::Instant;
 
 const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 const ROOT: &str = "/apis/management.loft.sh/v1";
@@ -108,18 +109,13 @@ fn brief(events: &[Value], base: &str) -> Vec<Value> {
 }
 
 async fn wait_for_last_event(mut events: impl AsyncFnMut() -> Vec<Value>) -> Vec<Value> {
-    let started = Instant::now();
-    loop {
+    eventually("the last event", async || {
         let all = events().await;
-        if all.iter().any(|e| e["objectRef"]["name"] == LAST) {
-            return all;
-        }
-        assert!(
-            started.elapsed() < TIMEOUT,
-            "timed out waiting for the last event: {all:#?}"
-        );
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
+        ensure!(all.iter().any(|e| e["objectRef"]["name"] == LAST), "{all:#?}");
+        Ok(all)
+    })
+    .await
+    .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,14 +1,13 @@
 //! Tests of the audit log through the API: events for changes, denials, logins and sessions, and tamper detection.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain, soon};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain};
 use hanse_api::audit::{ANCHOR, ChainError, HEAD, Head, Verifier};
 use hanse_api::kinds::{AUDIT_CHAINS, AUDIT_EVENTS};
-use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_testkit::eventually;
 use http::StatusCode;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
 const CHAINS: &str = "/kubernetes/management/apis/hanse.dev/v1/auditchains";
@@ -24,17 +23,8 @@ async fn events(client: &Client) -> Vec<Value> {
 
 /// Waits for the first event that matches `predicate`.
 async fn wait_for_event(client: &Client, predicate: impl Fn(&Value) -> bool) -> Value {
-    let clock = SystemClock::new();
-    let poll = async {
-        loop {
-            let all = events(client).await;
-            if let Some(found) = all.iter().find(|object| predicate(&object["status"])) {
-                return found["status"].clone();
-            }
-            clock.sleep(Duration::from_millis(50)).await;
-        }
-    };
-    soon(poll).await
+    let find = async || events(client).await.into_iter().find(|one| predicate(&one["status"]));
+    eventually("the event", find).await.unwrap()["status"].take()
 }
 
 async fn chain_head(client: &Client, name: &str) -> Option<Head> {
@@ -161,23 +151,17 @@ async fn denials_and_failed_authentications_are_audited_and_aggregated() {
             .as_str()
             .map_or(1, |t| t.parse().unwrap())
     };
-    let clock = SystemClock::new();
-    let counted = async {
-        loop {
-            let all = events(&admin).await;
-            let failed = all
-                .iter()
-                .map(|o| &o["status"])
-                .filter(|e| e["responseStatus"]["code"] == 401);
-            let sum: u32 = failed.map(times).sum();
-            assert!(sum <= 5, "{all:#?}");
-            if sum == 5 {
-                return all;
-            }
-            clock.sleep(Duration::from_millis(50)).await;
-        }
+    let counted = async || {
+        let all = events(&admin).await;
+        let failed = all
+            .iter()
+            .map(|o| &o["status"])
+            .filter(|e| e["responseStatus"]["code"] == 401);
+        let sum: u32 = failed.map(times).sum();
+        assert!(sum <= 5, "{all:#?}");
+        (sum == 5).then_some(all)
     };
-    let all = soon(counted).await;
+    let all = eventually("five failures", counted).await.unwrap();
     assert!(!json!(all).to_string().contains("c4n4ry"));
     assert!(verify(&admin).await.is_ok());
 }

@@ -2,6 +2,7 @@
 
 use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain};
 use hanse_gateway::AuditSettings;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
@@ -110,16 +111,14 @@ async fn rules_select_which_denials_and_reads_are_audited() {
     }
     // Denials are written asynchronously and in order, so seeing the later one implies that the earlier one was
     // handled.
-    let denied = crate::fixture::soon(async {
-        loop {
-            let all = events(&admin).await;
-            if let Some(found) = all.iter().find(|e| e["user"]["username"] == "bob") {
-                return found.clone();
-            }
-            tokio::task::yield_now().await;
-        }
-    });
-    assert_eq!(denied.await["objectRef"]["resource"], "teams");
+    let denied = async || {
+        events(&admin)
+            .await
+            .into_iter()
+            .find(|e| e["user"]["username"] == "bob")
+    };
+    let denied = eventually("the denial", denied).await.unwrap();
+    assert_eq!(denied["objectRef"]["resource"], "teams");
     let all = events(&admin).await;
     let by_admin = all.iter().filter(|e| e["user"]["username"] == "admin");
     let brief = |e: &Value| {

@@ -3,37 +3,24 @@
 use crate::fixture::{API, Client, Fixture};
 use crate::oidc_fixture::{authority, leaf};
 use crate::webhook_receiver::{Receiver, TOKEN};
+use anyhow::ensure;
 use hanse_api::audit::{Verifier, import};
 use hanse_gateway::{AuditSink, AuditSinkFiles, AuditSinks, Gateway, GatewayDeps};
-use hanse_runtime::clock::{Clock as _, SystemClock};
+use hanse_runtime::clock::SystemClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::pki::{load_certs, load_key, sha256_hex};
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::{TIMEOUT, eventually};
 use serde_json::{Value, json};
-use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::{TcpListener, UdpSocket, UnixDatagram};
 
 const SINKS: &str = "/kubernetes/management/apis/hanse.dev/v1/auditsinks";
-/// Timeout for each wait, generous enough for a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn sinks(settings: Value, files: &AuditSinkFiles) -> AuditSinks {
     let settings: Vec<AuditSink> = serde_json::from_value(settings).unwrap();
     let with_files = settings.into_iter().map(|sink| (sink, files.clone())).collect();
     AuditSinks::new("eu-1", with_files, &SystemClock::shared()).unwrap()
-}
-
-/// Polls `condition` until it succeeds. On timeout, panics with its last error.
-async fn until(mut condition: impl AsyncFnMut() -> Result<(), String>) {
-    let clock = SystemClock::new();
-    loop {
-        match condition().await {
-            Ok(()) => return,
-            Err(reason) => assert!(clock.mono() < TIMEOUT, "{reason}"),
-        }
-        clock.sleep(Duration::from_millis(50)).await;
-    }
 }
 
 async fn create_projects(client: &Client, prefix: &str, number: u64) {
@@ -68,11 +55,12 @@ async fn webhook() -> (Receiver, AuditSinks) {
 
 /// Waits until the webhook has received the first `number` events in order.
 async fn wait_for_events(receiver: &Receiver, number: u64) {
-    until(async || match receiver.state().in_order().unwrap() {
+    eventually("the events", async || match receiver.state().in_order().unwrap() {
         all if all == number => Ok(()),
         some => Err(format!("{some} of {number}")),
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test]
@@ -84,7 +72,7 @@ async fn unreliable_webhook_receives_every_event_in_order() {
     create_projects(&admin, "a", 5).await;
     wait_for_events(&receiver, 5).await;
     // The first events were not acknowledged, so they are sent again before any others.
-    until(async || {
+    eventually("the retries", async || {
         match (
             metric(&admin, "failures_total").await,
             metric(&admin, "events_total").await,
@@ -93,29 +81,31 @@ async fn unreliable_webhook_receives_every_event_in_order() {
             (failures, delivered) => Err(format!("{failures} failures, {delivered} taken")),
         }
     })
-    .await;
+    .await
+    .unwrap();
     receiver.stop().await;
     let failed = metric(&admin, "failures_total").await;
     create_projects(&admin, "b", 5).await;
-    until(async || {
+    eventually("the backlog", async || {
         let (failures, lag) = (
             metric(&admin, "failures_total").await,
             metric(&admin, "lag_events").await,
         );
-        if failures > failed && lag == 5 {
-            Ok(())
-        } else {
-            Err(format!("{failures} failures, {lag} behind"))
-        }
+        ensure!(failures > failed && lag == 5, "{failures} failures, {lag} behind");
+        Ok(())
     })
-    .await;
+    .await
+    .unwrap();
     receiver.restart().await;
     wait_for_events(&receiver, 10).await;
-    until(async || match metric(&admin, "lag_events").await {
-        0 => Ok(()),
-        lag => Err(format!("{lag} behind")),
+    eventually("the sink to catch up", async || {
+        match metric(&admin, "lag_events").await {
+            0 => Ok(()),
+            lag => Err(format!("{lag} behind")),
+        }
     })
-    .await;
+    .await
+    .unwrap();
     let cursor = admin.get(&format!("{SINKS}/siem")).await.ok();
     assert_eq!(cursor["spec"]["sequence"], 10);
     assert_eq!(
@@ -173,11 +163,12 @@ async fn file_and_syslog_sinks_receive_events() {
     let fixture = Fixture::with(|deps| deps.audit_sinks = sinks(settings, &AuditSinkFiles::default())).await;
     create_projects(&fixture.admin(), "a", 3).await;
     let lines = async || std::fs::read_to_string(&file).unwrap_or_default();
-    until(async || match lines().await.lines().count() {
+    eventually("the lines", async || match lines().await.lines().count() {
         3 => Ok(()),
         n => Err(format!("{n} lines")),
     })
-    .await;
+    .await
+    .unwrap();
     let mut verifier = Verifier::new(None, sha256_hex);
     for line in lines().await.lines() {
         let (link, event) = import(serde_json::from_str(line).unwrap()).unwrap();

@@ -1,11 +1,12 @@
 //! Tests of browser sessions: the cookie, sign-in links, protection against other origins, and the heartbeat.
 
-use crate::fixture::{API, Client, DEMO, Fixture, TestResponse, plain, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, TestResponse, plain, soon};
 use crate::oidc::start_with_provider;
 use crate::oidc_fixture::OffsetClock;
 use hanse_api::kinds::{ACCESS_KEYS, TEAMS};
 use hanse_gateway::{Oidc, Rate, access_key};
 use hanse_runtime::shutdown::Phase;
+use hanse_testkit::eventually;
 use hanse_tunnel::{TunnelIo, UpgradeOutcome};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
@@ -262,10 +263,11 @@ async fn team_key_starts_a_session_of_the_team() {
         .post(keys, &json!({ "spec": { "team": "ops" } }))
         .await
         .ok();
-    until("the team is known", async || {
+    eventually("the team to be known", async || {
         fixture.client(Some(key_of(&created))).get(OWN_KEYS).await.code != 401
     })
-    .await;
+    .await
+    .unwrap();
     let ui = Ui::sign_in(&fixture, &json!({ "accessKey": key_of(&created) })).await;
     assert_eq!(ui.subject().await, "loft:team:ops");
 }

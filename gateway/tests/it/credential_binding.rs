@@ -1,7 +1,7 @@
 //! Tests that credentials and references follow an identity and not its name, that a derived credential never exceeds
 //! its parent, and that removing a member removes their access.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, soon, until};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, soon};
 use crate::oidc::{login_key, start_with_provider, whoami};
 use crate::oidc_fixture::OffsetClock;
 use hanse_api::access::GROUP_ADMINS;
@@ -358,10 +358,7 @@ async fn only_an_administrator_enables_a_key_that_an_administrator_disabled() {
     fixture
         .put(&TEAMS, "", "ops", json!({ "users": ["bob", "admin"] }))
         .await;
-    until("bob is in the team", async || {
-        bob.get(&format!("{API}/teams/ops")).await.code == 200
-    })
-    .await;
+    bob.wait_for_code(&format!("{API}/teams/ops"), 200).await;
     let key = create_key(&bob, OWN, "ci", json!({ "team": "ops" })).await;
     let (own, any) = (format!("{OWN}/ci"), format!("{KEYS}/ci"));
     let disabled = |value: Value| json!({ "spec": { "disabled": value } });

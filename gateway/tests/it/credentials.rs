@@ -1,7 +1,7 @@
 //! Tests of credentials that are issued on request (kubeconfigs and keys of tenant clusters, tokens of connected
 //! clusters), and of member lists.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TIMEOUT, plain};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{
@@ -9,7 +9,7 @@ use hanse_api::kinds::{
 };
 use hanse_gateway::access_key;
 use hanse_state::objects::{ObjectKey, Page};
-use hanse_testkit::tool;
+use hanse_testkit::{TIMEOUT, tool};
 use serde_json::{Value, json};
 use std::process::Stdio;
 use tokio::process::Command;

@@ -172,7 +172,7 @@ async fn restore_revives_neither_scoped_keys_nor_the_grants_of_deleted_users() {
         .await
         .fails(403);
     admin.delete(PROJECT).await.ok();
-    admin.wait_deleted(PROJECT).await;
+    admin.wait_for_code(PROJECT, 404).await;
     admin.get(&path).await.fails(404);
 }
 

@@ -1,9 +1,10 @@
 //! Tests of logins with the unmodified `vcluster` CLI. `cargo xtask e2e vcluster` runs them.
 
-use crate::oidc::{CLI_CALLBACK, start_with_provider, with_long_timeout};
+use crate::fixture::soon;
+use crate::oidc::{CLI_CALLBACK, start_with_provider};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_state::objects::Page as Objects;
-use hanse_testkit::tool;
+use hanse_testkit::{eventually, tool};
 use serde_json::json;
 
 /// Runs the unmodified `vcluster` CLI with a fake `xdg-open`, which records the URL for the test's browser.
@@ -35,30 +36,24 @@ async fn unmodified_vcluster_cli_logs_in_through_the_browser() {
     };
     let login = ["platform", "login", &url, "--insecure", "--docker-login=false"];
     let mut child = vcluster(&login).spawn().unwrap();
-    let page = with_long_timeout(async {
-        loop {
-            if let Ok(page) = std::fs::read_to_string(&opened) {
-                return page.trim().to_owned();
-            }
-            assert!(
-                child.try_wait().unwrap().is_none(),
-                "the process exited before it opened a browser"
-            );
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
+    let page = eventually("the browser to open", async || {
+        assert!(child.try_wait().unwrap().is_none(), "the process has exited");
+        std::fs::read_to_string(&opened)
     })
-    .await;
+    .await
+    .unwrap();
+    let page = page.trim().to_owned();
     assert_eq!(page, format!("{url}/login?cli=true"));
     let back = browser.log_in(&page, "corp", "ann-1").await;
     assert!(back.url.starts_with(CLI_CALLBACK), "{back:?}");
-    let response = with_long_timeout(plain_get(back.url.trim_start_matches("http://"))).await;
+    let response = soon(plain_get(back.url.trim_start_matches("http://"))).await;
     assert!(
         response.contains(&format!("{url}/spaces")),
         "the response must link to /spaces: {response}"
     );
-    assert!(with_long_timeout(child.wait()).await.unwrap().success());
+    assert!(soon(child.wait()).await.unwrap().success());
     drop(lock);
-    let me = with_long_timeout(vcluster(&["platform", "get", "current-user"]).output())
+    let me = soon(vcluster(&["platform", "get", "current-user"]).output())
         .await
         .unwrap();
     let text = String::from_utf8_lossy(&me.stdout).into_owned();
@@ -75,7 +70,7 @@ async fn unmodified_vcluster_cli_logs_in_through_the_browser() {
     };
     assert_eq!(keys().await, 3);
     assert!(
-        with_long_timeout(vcluster(&["platform", "logout"]).output())
+        soon(vcluster(&["platform", "logout"]).output())
             .await
             .unwrap()
             .status
@@ -88,14 +83,11 @@ async fn unmodified_vcluster_cli_logs_in_through_the_browser() {
 async fn plain_get(address: &str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let (host, path) = address.split_once('/').unwrap();
-    loop {
-        if let Ok(mut stream) = tokio::net::TcpStream::connect(host).await {
-            let request = format!("GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
-            stream.write_all(request.as_bytes()).await.unwrap();
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await.unwrap();
-            return response;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    let connect = async || tokio::net::TcpStream::connect(host).await;
+    let mut stream = eventually("the callback port", connect).await.unwrap();
+    let request = format!("GET /{path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
 }

@@ -3,11 +3,9 @@
 use crate::fixture::Fixture;
 use hanse_api::kinds::{ACCESS_KEYS, ENROLMENT_TOKENS, JOIN_TOKENS, KindName, LOGIN_GRANTS, OIDC_GRANTS, SPENT_LOGINS};
 use hanse_state::objects::{ObjectKey, Objects, Op, Page};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
-use std::time::Duration;
 
-/// Timeout for each wait, generous enough for a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
 const KINDS: [KindName; 6] = [
     ACCESS_KEYS,
     ENROLMENT_TOKENS,
@@ -55,12 +53,7 @@ async fn only_expired_keys_tokens_and_logins_are_deleted() {
             true => &["t-endless", "t-valid"],
             false => &["t-valid"],
         };
-        let gone = async {
-            while names(&fixture, kind).await != want {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        let waited = tokio::time::timeout(TIMEOUT, gone).await;
-        assert!(waited.is_ok(), "{}: {:?}", kind.plural, names(&fixture, kind).await);
+        let gone = async || names(&fixture, kind).await == want;
+        eventually(&format!("{} to expire", kind.plural), gone).await.unwrap();
     }
 }

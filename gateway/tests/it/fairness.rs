@@ -1,11 +1,11 @@
 //! Tests that one caller's flood of requests does not affect other callers.
 
-use crate::fixture::{API, DEMO, Fixture, plain, soon};
+use crate::fixture::{API, DEMO, Fixture, plain};
 use hanse_api::kinds::PROJECTS;
 use hanse_gateway::Limits;
+use hanse_testkit::eventually;
 use serde_json::json;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flooding_caller_is_throttled_and_others_are_served() {
@@ -28,12 +28,9 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
             tokio::spawn(async move { admin.open(admin.request("GET", &path, &[], "")).await.status() })
         })
         .collect();
-    soon(async {
-        while fixture.agent.count() < flood.len() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    eventually("the requests to arrive", async || fixture.agent.count() >= flood.len())
+        .await
+        .unwrap();
     let rejected = admin.get(&path).await;
     rejected.fails(429);
     assert_eq!(rejected.headers["retry-after"], "1");
@@ -43,10 +40,5 @@ async fn flooding_caller_is_throttled_and_others_are_served() {
     // The management API has a separate limit.
     admin.get(&format!("{API}/projects")).await.ok();
     flood.into_iter().for_each(|request| request.abort());
-    soon(async {
-        while admin.get(&path).await.code != 200 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    admin.wait_for_code(&path, 200).await;
 }

@@ -1,6 +1,7 @@
 //! Tests of field validation (unknown and duplicate fields), `deletecollection`, and dry runs.
 
-use crate::fixture::{API, Client, Fixture, TestResponse, until};
+use crate::fixture::{API, Client, Fixture, TestResponse};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -199,10 +200,11 @@ async fn delete_collection_honours_selector_and_dry_run() {
     fixture.bob().delete(&red).await.fails(403);
     // As with a single deletion, the contents of each project are deleted too.
     admin.delete(&projects).await.ok();
-    until("all are gone", async || {
+    eventually("all to be gone", async || {
         names(&admin.get(&projects).await.ok()).is_empty()
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test]

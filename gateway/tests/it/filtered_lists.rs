@@ -1,10 +1,12 @@
 //! Tests of filtered lists for callers who may see only some objects of a kind. They are served from the subject index,
 //! which must never omit an object.
 
-use crate::fixture::{API, Client, Fixture, soon};
+use crate::fixture::{API, Client, Fixture};
+use anyhow::ensure;
 use hanse_api::kinds::{PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const USER_NAMES: [&str; 3] = ["ann", "eve", "joe"];
@@ -133,28 +135,27 @@ async fn list_contains_exactly_the_objects_the_caller_may_get() {
         let limit = random.one_of(&[1, 2, 500]);
         let existing = listed(&fixture.admin(), plural, 500).await;
         // Team changes reach the authorizer through a watch, with a short delay.
-        soon(async {
-            loop {
-                let mut readable = Vec::new();
-                for full_name in &existing {
-                    let (space, object) = full_name.split_once('/').unwrap();
-                    let path = match space {
-                        "" => format!("{API}/{plural}/{object}"),
-                        space => format!("{API}/namespaces/{space}/{plural}/{object}"),
-                    };
-                    if client.get(&path).await.code == 200 {
-                        readable.push(full_name.clone());
-                    }
+        eventually(&format!("step {step} of HANSE_SEED={seed}"), async || {
+            let mut readable = Vec::new();
+            for full_name in &existing {
+                let (space, object) = full_name.split_once('/').unwrap();
+                let path = match space {
+                    "" => format!("{API}/{plural}/{object}"),
+                    space => format!("{API}/namespaces/{space}/{plural}/{object}"),
+                };
+                if client.get(&path).await.code == 200 {
+                    readable.push(full_name.clone());
                 }
-                let list = listed(&client, plural, limit).await;
-                if list == readable {
-                    return;
-                }
-                eprintln!("HANSE_SEED={seed}, step {step}: {name} lists {plural} {list:?}, but can get {readable:?}");
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
+            let list = listed(&client, plural, limit).await;
+            ensure!(
+                list == readable,
+                "{name} lists {plural} {list:?}, but can get {readable:?}"
+            );
+            Ok(())
         })
-        .await;
+        .await
+        .unwrap();
     }
     let (names, reading) = (
         counter(&fixture, "hanse_gateway_filtered_lists_total{source=\"index\"}").await,

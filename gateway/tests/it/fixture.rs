@@ -1,6 +1,7 @@
 //! Test fixture: a real gateway with TLS on loopback, an in-memory store, an in-process agent, and HTTP clients.
 
 use crate::controllers;
+use anyhow::ensure;
 use bytes::Bytes;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::{ACCESS_KEYS, CLUSTERS, KindName, PROJECTS, TENANT_STORES, USERS, VIRTUAL_CLUSTER_INSTANCES};
@@ -20,6 +21,7 @@ use hanse_state::backup::BackupError;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, StoreError};
+use hanse_testkit::{TIMEOUT, eventually};
 use hanse_tunnel::assertion::{Expected, Signer, VerifiedAssertion, Verifier};
 use hanse_tunnel::testing::{LoopbackHub, TestPki};
 use hanse_tunnel::{AgentEvents, RequestHead, UpgradeOutcome};
@@ -33,7 +35,6 @@ use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -434,26 +435,10 @@ impl TestResponse {
     }
 }
 
-/// Timeout for every wait in a test.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-
 pub async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(TIMEOUT, future)
         .await
         .expect("timed out waiting for the condition")
-}
-
-/// Polls `condition` until it is true. Writes reach the authorizer through a watch, with a short delay.
-pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(
-        tokio::time::timeout(TIMEOUT, poll).await.is_ok(),
-        "timed out waiting until {what}"
-    );
 }
 
 impl Client {
@@ -474,6 +459,8 @@ impl Client {
             .with_no_client_auth();
         config.alpn_protocols = vec![alpn.to_vec()];
         let stream = TcpStream::connect(self.addr).await.unwrap();
+        // Otherwise, the request may wait 40 ms for a delayed ACK of the handshake.
+        stream.set_nodelay(true).unwrap();
         TlsConnector::from(Arc::new(config))
             .connect(self.addr.ip().into(), stream)
             .await
@@ -561,14 +548,15 @@ impl Client {
         self.send(self.request("DELETE", path, &[], "")).await
     }
 
-    /// Waits until the object at `path` has been deleted.
-    pub async fn wait_deleted(&self, path: &str) {
-        soon(async {
-            while self.get(path).await.code != 404 {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+    /// Waits until a GET of `path` returns `code`. Writes reach the authorizer and the controllers with a short delay.
+    pub async fn wait_for_code(&self, path: &str, code: u16) {
+        eventually(&format!("{code} from {path}"), async || {
+            let response = self.get(path).await;
+            ensure!(response.code == code, "{} {}", response.code, response.text);
+            Ok(())
         })
-        .await;
+        .await
+        .unwrap();
     }
 
     /// Opens a watch.

@@ -1,15 +1,16 @@
 //! Tests of owner-reference garbage collection, compared with kube-controller-manager and with kubectl's `--cascade`.
 
 use crate::apiserver_diff::{Oracle, PROJECT, definition};
-use crate::fixture::{API, Client, Fixture, TIMEOUT};
+use crate::fixture::{API, Client, Fixture};
 use crate::kubectl::Kubectl;
+use anyhow::ensure;
 use hanse_api::kinds::{KindName, PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
 use hanse_runtime::rng::{Rng, SeededRng};
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 const HOLD: &str = "example.com/hold";
 
@@ -105,15 +106,13 @@ impl Side {
 
     /// Waits until exactly the objects in `want` remain.
     async fn wait_for(&self, want: &Remaining, what: &str) {
-        let started = Instant::now();
-        loop {
+        eventually(what, async || {
             let rest = self.remaining().await;
-            if rest == *want {
-                return;
-            }
-            assert!(started.elapsed() < TIMEOUT * 2, "{what}: {rest:#?}\nwanted {want:#?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            ensure!(rest == *want, "{rest:#?}\nwanted {want:#?}");
+            Ok(())
+        })
+        .await
+        .unwrap();
     }
 }
 
@@ -340,11 +339,9 @@ async fn namespaced_owners_are_resolved_in_the_dependents_namespace() {
         list["items"].as_array().unwrap().iter().map(brief).collect::<Vec<_>>()
     };
     let want = [r#"foreign 2 "czNjcjN0""#, r#"shared 1 "czNjcjN0""#];
-    let started = Instant::now();
-    while left().await != want {
-        assert!(started.elapsed() < TIMEOUT, "{:?}", left().await);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    eventually("the collection", async || left().await == want)
+        .await
+        .unwrap();
 }
 
 /// A new leader collects garbage that was created while no collector was running.
@@ -370,16 +367,10 @@ async fn new_leader_collects_existing_garbage() {
         objects.commit(ops).await.unwrap();
     })
     .await;
-    let started = Instant::now();
     for (kind, namespace) in [(&TEAMS, ""), (&VIRTUAL_CLUSTER_INSTANCES, "p-b")] {
         let key = ObjectKey::new(kind, namespace, "left");
-        while fixture.objects.get(&key).await.unwrap().is_some() {
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "timed out waiting for {key} to be garbage-collected"
-            );
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let collected = async || fixture.objects.get(&key).await.unwrap().is_none();
+        eventually(&format!("{key} to be collected"), collected).await.unwrap();
     }
     let set_owners = ObjectKey::new(&PROJECTS, "", "left");
     assert!(

@@ -3,9 +3,8 @@
 use crate::fixture::{API, Client, Fixture, soon};
 use crate::kubectl::Kubectl;
 use hanse_gateway::access_key;
-use hanse_testkit::tool;
+use hanse_testkit::{eventually, tool};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const CHART: &str = "apiVersion: v2\nname: shop\nversion: 0.1.0\n";
 const KINDS: &str = r#"{{ if .Values.web }}
@@ -36,15 +35,11 @@ data: {title: {{ .Values.title | quote }}}
 
 /// Stands in for the tenant cluster controller: removes the finalizers once the cluster is terminating.
 async fn finalize_when_deleted(client: Client, path: String) {
-    loop {
-        let existing = client.get(&path).await.json();
-        if existing["metadata"]["deletionTimestamp"].is_string() {
-            let free = json!({ "metadata": { "finalizers": null } });
-            client.merge(&path, &free).await.ok();
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let (reader, object) = (client.clone(), path.clone());
+    let deleted = async move || reader.get(&object).await.json()["metadata"]["deletionTimestamp"].is_string();
+    eventually("the deletion", deleted).await.unwrap();
+    let free = json!({ "metadata": { "finalizers": null } });
+    client.merge(&path, &free).await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,8 +1,8 @@
 //! Tests of the management API with the real kubectl.
 
-use crate::fixture::{Fixture, TIMEOUT};
+use crate::fixture::Fixture;
 use hanse_gateway::access_key;
-use hanse_testkit::tool;
+use hanse_testkit::{TIMEOUT, tool};
 use std::path::PathBuf;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};

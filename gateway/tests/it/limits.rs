@@ -1,11 +1,12 @@
 //! Tests that what a user can consume has a limit, and that the user cannot raise it.
 
-use crate::fixture::{API, Client, DEMO, Fixture, TestResponse, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, TestResponse, soon};
 use futures::future::join_all;
 use hanse_api::kinds::{CHARGES, CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
 use hanse_gateway::{GatewayDeps, Oidc, access_key};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::{ObjectKey, Op, Page};
+use hanse_testkit::eventually;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -103,7 +104,9 @@ async fn owner_and_project_administrator_cannot_lift_the_limits_of_a_tenant() {
     let rule = json!({ "verbs": ["update"], "apiGroups": ["hanse.dev"], "resources": ["limits"] });
     grant(&fixture, rule).await;
     let lift = annotation(bytes, "0");
-    until("the role applies", async || bob.merge(&path, &lift).await.code == 200).await;
+    eventually("the role to apply", async || bob.merge(&path, &lift).await.code == 200)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -125,7 +128,7 @@ async fn only_administrators_set_defaults_and_ceilings() {
     let rule = json!({ "verbs": ["*"], "apiGroups": ["", "management.loft.sh"], "resources": ["*"] });
     grant(&fixture, rule).await;
     let map = format!("{PLATFORM_MAPS}/hanse-limits");
-    until("the role applies", async || bob.get(&map).await.code == 200).await;
+    bob.wait_for_code(&map, 200).await;
     bob.merge(&map, &defaults("user.streams")).await.fails(403);
     bob.delete(&map).await.fails(403);
     let streams = annotation("limits.hanse.dev/streams", "unlimited");
@@ -242,7 +245,7 @@ async fn streams_are_limited_per_identity_and_administrators_have_a_reserve() {
     assert_fails(&eve.get(WATCH).await, 429, "this server is handling too many");
     let _reserved = fixture.admin().watch(WATCH).await;
     drop(held);
-    until("the streams are released", async || bob.get(&proxied).await.code == 200).await;
+    bob.wait_for_code(&proxied, 200).await;
 }
 
 #[tokio::test]
@@ -251,13 +254,14 @@ async fn team_key_counts_against_the_user_who_created_it() {
     let bob = fixture.bob();
     fixture.put(&TEAMS, "", "web", json!({ "users": ["bob"] })).await;
     let (for_team, mut key) = (json!({ "spec": { "team": "web" } }), None);
-    until("the team exists", async || {
+    eventually("the team to exist", async || {
         key = bob.post(OWN_KEYS, &for_team).await.json()["spec"]["key"]
             .as_str()
             .map(str::to_owned);
         key.is_some()
     })
-    .await;
+    .await
+    .unwrap();
     set_limit(&fixture, "users/bob", "streams", "0").await;
     set_limit(&fixture, "users/bob", "access-keys", "1").await;
     let team = fixture.client(key);
@@ -290,7 +294,7 @@ async fn buffered_bodies_are_limited_per_identity() {
     eve(&fixture).post(OWN_KEYS, &named("b")).await.ok();
     drop(held);
     let is_created = async || bob.post(OWN_KEYS, &named("a")).await.code == 201;
-    until("the bodies are released", is_created).await;
+    eventually("the bodies to be released", is_created).await.unwrap();
 }
 
 #[tokio::test]
@@ -369,7 +373,7 @@ async fn unread_responses_are_limited_per_identity() {
     assert_fails(&bob.get(TENANTS).await, 429, "response-bytes");
     eve(&fixture).get(TENANTS).await.ok();
     drop(unread);
-    until("the response is released", async || bob.get(TENANTS).await.code == 200).await;
+    bob.wait_for_code(TENANTS, 200).await;
 }
 
 #[tokio::test]
@@ -423,9 +427,10 @@ async fn charges_for_deleted_objects_are_removed() {
         objects.commit(ops).await.unwrap();
     })
     .await;
-    until("only the live charge is left", async || {
+    eventually("only the live charge to be left", async || {
         let list = fixture.objects.list(&CHARGES, None, Page::default()).await.unwrap();
         list.items.iter().map(|stored| stored.name.as_str()).eq(["live"])
     })
-    .await;
+    .await
+    .unwrap();
 }

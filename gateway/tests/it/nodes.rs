@@ -1,7 +1,7 @@
 //! Tests of the kinds of node pools: who may read and write them, and what admission checks. No node controller runs,
 //! so the tests store what it would.
 
-use crate::fixture::{API, Client, Fixture, TestResponse, until};
+use crate::fixture::{API, Client, Fixture, TestResponse};
 use crate::schema_checks::make_bob_an_editor;
 use hanse_api::kinds::{
     KindName, NODE_CLAIMS, NODE_LOGS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, SERVERS, VIRTUAL_CLUSTER_INSTANCES,
@@ -9,6 +9,7 @@ use hanse_api::kinds::{
 use hanse_api::resources::node_catalog::node_types;
 use hanse_gateway::access_key;
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const HANSE: &str = "/kubernetes/management/apis/hanse.dev/v1";
@@ -60,7 +61,7 @@ async fn start() -> Fixture {
     });
     let project = named("lab", &spec);
     fixture.admin().post(&format!("{API}/projects"), &project).await.ok();
-    until("bob is a member", async || fixture.bob().get(PROJECT).await.code == 200).await;
+    fixture.bob().wait_for_code(PROJECT, 200).await;
     let private = json!({ "template": { "helmRelease": { "values": "privateNodes: {enabled: true}" } } });
     fixture.bob().post(TENANTS, &named("train", &private)).await.ok();
     fixture
@@ -201,10 +202,11 @@ async fn member_who_must_follow_a_template_claims_no_machine_beside_its_pools() 
     let required = json!({ "spec": { "requireTemplate": { "disabled": false } } });
     fixture.admin().merge(PROJECT, &required).await.ok();
     let extra = claim("b", &json!({}));
-    until("bob must follow a template", async || {
+    eventually("bob to have to follow a template", async || {
         bob.post(&dry_run, &extra).await.code == 403
     })
-    .await;
+    .await
+    .unwrap();
     let refused = bob.post(CLAIMS, &extra).await;
     assert!(refused.text.contains("requires a template"), "{}", refused.text);
     user(&fixture, "pat").await.post(CLAIMS, &extra).await.ok();
@@ -327,7 +329,7 @@ async fn provider_profile_and_project_outlive_their_claims() {
 
     admin.delete(PROJECT).await.ok();
     let is_deleted = async || admin.get(&format!("{CLAIMS}/a")).await.ok()["metadata"]["deletionTimestamp"].is_string();
-    until("the claim is being deleted", is_deleted).await;
+    eventually("the claim to be being deleted", is_deleted).await.unwrap();
     admin
         .post(CLAIMS, &claim("b", &json!({ "vClusterRef": "" })))
         .await
@@ -337,7 +339,7 @@ async fn provider_profile_and_project_outlive_their_claims() {
     admin.delete(&profile).await.fails(409);
 
     fixture.remove(&NODE_CLAIMS, "p-lab", "a").await;
-    admin.wait_deleted(PROJECT).await;
+    admin.wait_for_code(PROJECT, 404).await;
     admin.delete(PROVIDER).await.ok();
     admin.delete(&profile).await.ok();
 }
@@ -370,7 +372,7 @@ async fn concurrent_reservations_never_exceed_the_capacity() {
 
     fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-lab", "train").await;
     admin.delete(PROJECT).await.ok();
-    admin.wait_deleted(&one).await;
+    admin.wait_for_code(&one, 404).await;
 }
 
 #[tokio::test]

@@ -1,10 +1,10 @@
 //! Tests that the management API creates, reads, updates and deletes objects as Kubernetes does.
 
-use crate::fixture::{API, Fixture, soon};
+use crate::fixture::{API, Fixture};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_state::objects::Objects;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
 const VCIS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
@@ -276,15 +276,14 @@ async fn no_race_leaves_a_tenant_without_its_project() {
         if waits {
             let free = json!({ "metadata": { "finalizers": null } });
             let tenant = format!("{vcis}/t");
-            soon(async {
-                while !admin.get(&tenant).await.ok()["metadata"]["deletionTimestamp"].is_string() {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
+            eventually("the deletion", async || {
+                admin.get(&tenant).await.ok()["metadata"]["deletionTimestamp"].is_string()
             })
-            .await;
+            .await
+            .unwrap();
             admin.merge(&tenant, &free).await.ok();
         }
-        admin.wait_deleted(&path).await;
+        admin.wait_for_code(&path, 404).await;
     }
 }
 

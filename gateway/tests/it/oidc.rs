@@ -7,6 +7,7 @@ use hanse_gateway::{Gateway, tls_config};
 use hanse_runtime::pki::{load_certs, load_key};
 use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::{ObjectKey, Page as Objects};
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -86,12 +87,11 @@ async fn vcluster_browser_flow_issues_a_login_key() {
         (&user["displayName"], &user["email"]),
         (&json!("Ann Lee"), &json!("ann@corp.example"))
     );
-    with_long_timeout(async {
-        while whoami(&ann).await["user"]["teams"][0]["name"] != "builders" {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+    eventually("the team", async || {
+        whoami(&ann).await["user"]["teams"][0]["name"] == "builders"
     })
-    .await;
+    .await
+    .unwrap();
     // The CLI logs out by deleting its key.
     let id = me["accessKey"].as_str().unwrap();
     ann.delete(&format!("{API}/ownedaccesskeys/{id}")).await.ok();
@@ -293,29 +293,24 @@ async fn login_picks_up_changed_groups_and_rotated_keys() {
     fixture.put(&TEAMS, "", "testers", testers).await;
     let ann = fixture.client(Some(login_key(&browser.log_in(&login, "corp", "ann-1").await)));
     let in_team = async |team: &str| {
-        with_long_timeout(async {
-            while whoami(&ann).await["user"]["teams"][0]["name"] != team {
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            }
+        eventually("the team", async || {
+            whoami(&ann).await["user"]["teams"][0]["name"] == team
         })
-        .await;
+        .await
+        .unwrap();
     };
     in_team("builders").await;
     let moved = json!({ "ann-1": { "preferred_username": "other", "name": "Ann Ray", "groups": ["qa"] } });
     provider.set_accounts(&moved).await;
     provider.rotate().await;
     // Refreshing the provider's keys is rate limited, so the first attempts may fail.
-    let again = with_long_timeout(async {
-        loop {
-            let page = browser.log_in(&login, "corp", "ann-1").await;
-            if page.code == 200 {
-                return page;
-            }
-            assert!(page.text.contains("invalid ID token"), "{page:?}");
-            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-        }
+    let again = eventually("a login with the new key", async || {
+        let page = browser.log_in(&login, "corp", "ann-1").await;
+        assert!(page.code == 200 || page.text.contains("invalid ID token"), "{page:?}");
+        (page.code == 200).then_some(page)
     })
-    .await;
+    .await
+    .unwrap();
     login_key(&again);
     in_team("testers").await;
     // The user stays the same when the user name changes at the provider.
@@ -359,12 +354,7 @@ async fn id_tokens_of_configured_audiences_are_credentials_and_keys_rotate() {
     let token = id_token(&mut fresh, &provider, "ann-1").await;
     let renewed = fixture.client(Some(token));
     // Refreshing the provider's keys is rate limited, so the first attempts may fail.
-    with_long_timeout(async {
-        while renewed.get(&projects).await.code != 200 {
-            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-        }
-    })
-    .await;
+    renewed.wait_for_code(&projects, 200).await;
     provider.kill().await;
     assert_eq!(
         whoami(&renewed).await["user"]["name"],
@@ -581,11 +571,4 @@ async fn only_login_routes_are_public() {
         anonymous.get("/login").await.text.matches("class=\"button\"").count(),
         1
     );
-}
-
-/// Awaits `future` with a long timeout, because external programs are slow on a loaded machine.
-pub async fn with_long_timeout<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(std::time::Duration::from_secs(120), future)
-        .await
-        .expect("timed out after 120 s")
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use hanse_api::intent::KeyPair;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs};
-use hanse_testkit::{oidc_provider_dir, tool};
+use hanse_testkit::{TIMEOUT, oidc_provider_dir, repo_path, tool};
 use http::response::Parts;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -16,7 +16,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -24,8 +23,6 @@ use tokio_rustls::TlsConnector;
 
 /// Client secret. It is a canary that must not appear in any response or page.
 pub const SECRET: &str = "canary-client-secret-0123456789abcdef";
-/// Timeout for the provider, which starts slowly on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Generates a new certificate authority.
 pub fn authority() -> Ca {
@@ -68,10 +65,7 @@ impl RealProvider {
         let file = home.path().join("config.json");
         std::fs::write(&file, config.to_string()).unwrap();
         let mut child = Command::new(tool("node"))
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/../gateway/tests/oidc-provider/provider.mjs"
-            ))
+            .arg(repo_path("gateway/tests/oidc-provider/provider.mjs"))
             .arg(&file)
             .env("HANSE_OIDC_PROVIDER", oidc_provider_dir())
             .stdin(Stdio::piped())

@@ -2,7 +2,6 @@
 //! hostile ones.
 
 use crate::fixture::{API, Fixture};
-use crate::oidc::with_long_timeout;
 use crate::oidc_fixture::{BoundGateway, Browser, OffsetClock, Page, RealProvider, exchange, settings};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -11,6 +10,7 @@ use futures::future::BoxFuture;
 use hanse_api::kinds::{OIDC_CLIENTS, OIDC_GRANTS, OIDC_KEYS, REVOKED_KEYS, TEAMS};
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::Page as Objects;
+use hanse_testkit::eventually;
 use http_body_util::Full;
 use openidconnect::core::{CoreAuthenticationFlow, CoreClient, CoreProviderMetadata, CoreUserInfoClaims};
 use openidconnect::{
@@ -499,19 +499,12 @@ async fn deleting_a_client_revokes_its_tokens_immediately() {
     assert_oauth_error(issuer.user_info(&tokens).await, 401, "invalid_token");
     assert_oauth_error(issuer.refresh(&tokens).await, 400, "invalid_grant");
     assert_oauth_error(issuer.token(&code_form(&code)).await, 400, "invalid_grant");
-    with_long_timeout(async {
-        let objects = &issuer.fixture.objects;
-        while !objects
-            .list(&OIDC_GRANTS, None, Objects::default())
-            .await
-            .unwrap()
-            .items
-            .is_empty()
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    eventually("the grants to be removed", async || {
+        let grants = issuer.fixture.objects.list(&OIDC_GRANTS, None, Objects::default());
+        grants.await.unwrap().items.is_empty()
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test]

@@ -1,12 +1,13 @@
 //! Tests of provider-initiated logout: it ends everything that derives from the login, and nothing else.
 
-use crate::fixture::{API, Client, Fixture, TestResponse};
-use crate::oidc::{assert_login_failed, id_token, login_key, start_with_provider, verifier, whoami, with_long_timeout};
+use crate::fixture::{API, Client, Fixture, TestResponse, soon};
+use crate::oidc::{assert_login_failed, id_token, login_key, start_with_provider, verifier, whoami};
 use crate::oidc_fixture::Browser;
 use crate::oidc_hostile::{Issuer, begin_login, claims, start_with_hostile_issuer, valid_header};
 use hanse_api::kinds::{ACCESS_KEYS, LOGIN_SESSIONS};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::objects::Page;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
@@ -41,15 +42,13 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
     let own = json!({ "spec": { "displayName": "laptop" } });
     let own = first.post(&format!("{API}/ownedaccesskeys"), &own).await.ok();
     let own = fixture.client(own["spec"]["key"].as_str().map(str::to_owned));
-    let mut watch = with_long_timeout(async {
-        loop {
-            let response = first.get(PROJECTS).await;
-            if response.code == 200 && !response.json()["items"].as_array().unwrap().is_empty() {
-                return first.watch(&format!("{PROJECTS}?watch=1")).await;
-            }
-        }
+    eventually("access to a project", async || {
+        let response = first.get(PROJECTS).await;
+        response.code == 200 && !response.json()["items"].as_array().unwrap().is_empty()
     })
-    .await;
+    .await
+    .unwrap();
+    let mut watch = first.watch(&format!("{PROJECTS}?watch=1")).await;
     assert_eq!(watch.brief().await, "ADDED default");
     let (verifier, challenge) = verifier();
     let page = browser
@@ -62,7 +61,7 @@ async fn provider_logout_ends_the_session_with_its_watches_and_codes() {
         ended.get(PROJECTS).await.fails(401);
     }
     assert!(
-        with_long_timeout(watch.next()).await.is_none(),
+        soon(watch.next()).await.is_none(),
         "the watch must end after the logout"
     );
     let late = json!({ "code": code, "verifier": verifier });

@@ -2,7 +2,7 @@
 //! a restart.
 
 use crate::fixture::{API, Client, Fixture};
-use crate::oidc::{assert_login_failed, login_key, whoami, with_long_timeout};
+use crate::oidc::{assert_login_failed, login_key, whoami};
 use crate::oidc_fixture::{BoundGateway, Browser, RealProvider, SECRET, authority, leaf};
 use hanse_api::kinds::{IDENTITIES, IDENTITY_PROVIDERS};
 use hanse_gateway::{Gateway, GatewayDeps, Oidc, tls_config};
@@ -12,6 +12,7 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::Page;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,20 +46,16 @@ fn object(provider: &RealProvider, more: &Value) -> Value {
 
 /// Waits until the server offers exactly these providers.
 async fn wait_for_providers(anonymous: &Client, names: &[&str]) {
-    with_long_timeout(async {
-        loop {
-            let response = anonymous.get("/auth/info").await;
-            let all = match response.code.as_u16() {
-                200 => response.json()["methods"]["sso"].as_array().unwrap().clone(),
-                _ => Vec::new(),
-            };
-            if all.iter().map(|p| p["id"].as_str().unwrap()).eq(names.iter().copied()) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    eventually(&format!("the providers {names:?}"), async || {
+        let response = anonymous.get("/auth/info").await;
+        let all = match response.code.as_u16() {
+            200 => response.json()["methods"]["sso"].as_array().unwrap().clone(),
+            _ => Vec::new(),
+        };
+        all.iter().map(|p| p["id"].as_str().unwrap()).eq(names.iter().copied())
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 /// Starts another server of the installation, with its own OIDC configuration.
@@ -105,12 +102,11 @@ async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
     shown["spec"]["displayName"] = "Corporation".into();
     let put = admin.put(&path, &shown).await;
     assert!(put.code == 200 && !put.text.contains(SECRET), "{}", put.text);
-    with_long_timeout(async {
-        while !anonymous.get("/login").await.text.contains("Log in with Corporation<") {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    eventually("the new name", async || {
+        anonymous.get("/login").await.text.contains("Log in with Corporation<")
     })
-    .await;
+    .await
+    .unwrap();
     login_key(&browser.log_in(&login, "Corporation", "ann-1").await);
     for stored in fixture
         .objects
@@ -136,12 +132,7 @@ async fn provider_object_applies_to_every_server_and_its_secret_stays_hidden() {
     );
     assert_eq!(whoami(&ann).await["user"]["name"], "ann");
     admin.delete(&path).await.ok();
-    with_long_timeout(async {
-        while anonymous.get("/login").await.code != 401 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    anonymous.wait_for_code("/login", 401).await;
 }
 
 #[tokio::test]
@@ -184,17 +175,9 @@ async fn provider_test_diagnoses_misconfiguration_without_logging_in() {
     let checks = status["checks"].as_array().unwrap();
     assert!(checks.iter().all(|check| check["result"] == "Passed"), "{status:#}");
     let login_url = status["loginURL"].as_str().unwrap();
-    let page = with_long_timeout(async {
-        loop {
-            // The server may learn about the provider with a short delay.
-            let page = browser.get(login_url).await;
-            if page.code == 200 {
-                return page;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    // The server may learn about the provider with a short delay.
+    let page = async || Some(browser.get(login_url).await).filter(|page| page.code == 200);
+    let page = eventually("the login page", page).await.unwrap();
     let page = browser.at_provider(page, "ann-1").await;
     for part in [
         "The login works",

@@ -3,7 +3,7 @@
 use crate::oidc::{start_with_provider, whoami};
 use crate::oidc_hostile::start_with_hostile_issuer;
 use crate::oidc_logout::log_in_mallory;
-use hanse_testkit::{oidc_provider_dir, tool};
+use hanse_testkit::{oidc_provider_dir, repo_path, tool};
 use serde_json::json;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn login_pages_are_accessible_and_only_the_provider_can_frame_logout() {
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("config.json");
     std::fs::write(&file, config.to_string()).unwrap();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oidc-provider/pages.mjs");
+    let script = repo_path("gateway/tests/oidc-provider/pages.mjs");
     let visit = tokio::process::Command::new(tool("node"))
         .arg(script)
         .arg(&file)

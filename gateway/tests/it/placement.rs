@@ -1,7 +1,7 @@
 //! Tests of placement policies, moves and drains, and of the proxy during a change of host. The tests play the part of
 //! the controllers.
 
-use crate::fixture::{API, Client, DEMO, Fixture, TENANT, TestResponse, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, TENANT, TestResponse, soon};
 use crate::proxy_streams::streaming_response;
 use hanse_api::kinds::{
     ANNOTATION_REGION, CLUSTERS, KindName, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
@@ -12,6 +12,7 @@ use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::metrics;
 use hanse_state::StoreError;
 use hanse_state::objects::{ObjectKey, Objects, Op};
+use hanse_testkit::eventually;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -67,18 +68,19 @@ async fn edit_op(fixture: &Fixture, key: ObjectKey, change: impl FnOnce(&mut Val
 /// Changes a cluster-scoped object, or one in the default project. It retries, because the gateway records activity.
 async fn edit(fixture: &Fixture, kind: &KindName, name: &str, change: impl Fn(&mut Value)) {
     let key = ObjectKey::new(kind, if kind.namespaced { "p-default" } else { "" }, name);
-    until("the object is changed", async || {
+    eventually("the object to be changed", async || {
         let op = edit_op(fixture, key.clone(), &change).await;
         fixture.objects.commit(vec![op]).await.is_ok()
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 /// Gives `demo` a new host, on which it is not ready yet.
 async fn change_host(fixture: &Fixture, to: &str) {
     let key = |kind: &KindName| ObjectKey::new(kind, "p-default", "demo");
     let placement = json!({ "cluster": to, "history": [{ "reason": "Move", "to": to }] });
-    until("the host is changed", async || {
+    eventually("the host to be changed", async || {
         let store = edit_op(fixture, key(&TENANT_STORES), |store| {
             store["spec"]["cluster"] = to.into()
         })
@@ -87,7 +89,8 @@ async fn change_host(fixture: &Fixture, to: &str) {
         let tenant = edit_op(fixture, key(&VIRTUAL_CLUSTER_INSTANCES), set_placement).await;
         fixture.objects.commit(vec![store, tenant]).await.is_ok()
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 /// Starts a gateway with the regions `eu`, `us` and `ap`, each with an online cluster, and `mars` without one. Bob is
@@ -298,7 +301,7 @@ async fn write_is_held_during_a_move_and_sent_once_to_the_new_host() {
     let path = format!("{DEMO}/api/v1/namespaces/a/configmaps");
     let write = tokio::spawn(async move { admin.post(&path, &json!({ "data": {} })).await });
     let is_held = async || metrics::encode(&registry.gather()).contains("hanse_gateway_held_requests 1");
-    until("the request is held", is_held).await;
+    eventually("the request to be held", is_held).await.unwrap();
     // Only `eu` has an agent, so the request must find its host again after the wait.
     change_host(&fixture, "eu").await;
     assert_eq!(fixture.agent.count(), 0);
@@ -332,7 +335,9 @@ async fn requests_to_the_previous_host_are_ended() {
         .await;
     fixture.agent.stalls.store(true, Ordering::SeqCst);
     let (body, moved) = (json!({}), async {
-        until("the agent has the requests", async || fixture.agent.count() == 3).await;
+        eventually("the agent to have the requests", async || fixture.agent.count() == 3)
+            .await
+            .unwrap();
         change_host(&fixture, "us").await;
     });
     let (read, write, ()) = tokio::join!(admin.get(&pods), admin.post(&pods, &body), moved);

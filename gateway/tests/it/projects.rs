@@ -1,7 +1,8 @@
 //! Tests that a terminating project waits for its contents to be deleted, like a Kubernetes namespace.
 
-use crate::fixture::{API, Client, Fixture, until};
+use crate::fixture::{API, Client, Fixture};
 use hanse_api::kinds::USERS;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const SHOP: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/shop";
@@ -17,10 +18,11 @@ fn named(name: &str) -> Value {
 /// Stands in for the tenant cluster controller: waits until the cluster is terminating, then removes its finalizers.
 async fn finalize_tenant(client: &Client, name: &str) {
     let path = format!("{VCIS}/{name}");
-    until("it is marked", async || {
+    eventually("it to be marked", async || {
         client.get(&path).await.ok()["metadata"]["deletionTimestamp"].is_string()
     })
-    .await;
+    .await
+    .unwrap();
     let free = json!({ "metadata": { "finalizers": null } });
     client.merge(&path, &free).await.ok();
 }
@@ -93,13 +95,14 @@ async fn terminating_project_rejects_new_objects_and_waits_for_its_contents() {
     );
 
     finalize_tenant(&admin, "a").await;
-    until("the secrets are gone", async || {
+    eventually("the secrets to be gone", async || {
         admin.get(SECRETS).await.ok()["items"] == json!([])
     })
-    .await;
+    .await
+    .unwrap();
     admin.get(SHOP).await.ok();
     finalize_tenant(&admin, "b").await;
-    admin.wait_deleted(SHOP).await;
+    admin.wait_for_code(SHOP, 404).await;
     // A new project with the same name starts empty.
     admin.post(&format!("{API}/projects"), &named("shop")).await.ok();
     for kind in ["events", "configmaps", "secrets", "serviceaccounts"] {
@@ -133,7 +136,7 @@ async fn protected_tenant_cluster_blocks_its_own_and_its_projects_deletion() {
     admin.delete(SHOP).await.ok();
     finalize_tenant(&admin, "a").await;
     finalize_tenant(&admin, "b").await;
-    admin.wait_deleted(SHOP).await;
+    admin.wait_for_code(SHOP, 404).await;
 }
 
 /// Permission to delete a project does not imply permission to delete its contents.
@@ -155,15 +158,20 @@ async fn deleting_a_project_requires_permission_to_delete_its_contents() {
     let bob_spec = json!({ "username": "bob", "clusterRoles": [{ "name": "cleaner" }] });
     fixture.put(&USERS, "", "bob", bob_spec).await;
     let dry_run_delete = async || bob.delete(&format!("{SHOP}?dryRun=All")).await;
-    until("the error names the blocking resource", async || {
+    eventually("the error to name the blocking resource", async || {
         dry_run_delete().await.text.contains("virtualclusterinstances")
     })
-    .await;
+    .await
+    .unwrap();
     dry_run_delete().await.fails(403);
     let more = json!({ "spec": template(json!(["projects", "virtualclusterinstances"]))["spec"] });
     admin.merge(&format!("{roles}/cleaner"), &more).await.ok();
-    until("the deletion is allowed", async || dry_run_delete().await.code == 200).await;
+    eventually("the deletion to be allowed", async || {
+        dry_run_delete().await.code == 200
+    })
+    .await
+    .unwrap();
     bob.delete(SHOP).await.ok();
     finalize_tenant(&admin, "a").await;
-    admin.wait_deleted(SHOP).await;
+    admin.wait_for_code(SHOP, 404).await;
 }

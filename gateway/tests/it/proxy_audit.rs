@@ -1,6 +1,6 @@
 //! Tests of the audit events for writes inside clusters, and for secrets that are delivered to agents.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain, soon, until};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, plain, soon};
 use futures::StreamExt as _;
 use hanse_api::kinds::{AUDIT_EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::InstanceKind;
@@ -8,6 +8,7 @@ use hanse_api::secret_sync::SecretSyncRequest;
 use hanse_gateway::{AuditSettings, Gateway, GatewayDeps};
 use hanse_runtime::metrics::Registry;
 use hanse_state::objects::Page;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::atomic::Ordering;
 
@@ -28,10 +29,11 @@ pub async fn events(fixture: &Fixture, filter: impl Fn(&Value) -> bool) -> Vec<V
 
 /// Waits for the first event for which `filter` returns true.
 pub async fn event(fixture: &Fixture, filter: impl Fn(&Value) -> bool) -> Value {
-    until("the event is stored", async || {
+    eventually("the event to be stored", async || {
         !events(fixture, &filter).await.is_empty()
     })
-    .await;
+    .await
+    .unwrap();
     events(fixture, filter).await.remove(0)
 }
 
@@ -94,7 +96,7 @@ async fn write_is_audited_even_if_the_client_disconnects() {
     let (admin, path) = (fixture.admin(), format!("{DEMO}{CONFIG_MAPS}/c"));
     tokio::select! {
         response = admin.delete(&path) => panic!("{response:?}"),
-        () = until("the agent has the request", async || fixture.agent.count() == 1) => {}
+        sent = eventually("the agent to have the request", async || fixture.agent.count() == 1) => sent.unwrap(),
     }
     let deleted = event(&fixture, |event| event["objectRef"]["name"] == "c").await;
     assert!(deleted["annotations"]["hanse.dev/outcome"].is_string(), "{deleted}");
@@ -122,11 +124,12 @@ async fn flood_of_writes_is_summarized_and_cannot_hide_a_grant() {
         let count = event["annotations"]["hanse.dev/count"].as_str();
         count.map_or(1, |count| count.parse::<usize>().unwrap())
     };
-    until("all writes are counted", async || {
+    eventually("all writes to be counted", async || {
         of("configmaps").await.iter().map(count).sum::<usize>() == 60
             && of("clusterrolebindings").await.len() == granted
     })
-    .await;
+    .await
+    .unwrap();
     assert!(of("configmaps").await.len() < 20);
 }
 

@@ -203,12 +203,7 @@ async fn short_requests_time_out_and_streams_are_limited() {
     assert_eq!(rejected.headers["retry-after"], "1");
     drop((first, feed));
     fixture.agent.respond(|_, _| plain(200, "free"));
-    soon(async {
-        while admin.get(&logs).await.code != 200 {
-            tokio::task::yield_now().await;
-        }
-    })
-    .await;
+    admin.wait_for_code(&logs, 200).await;
 }
 
 #[tokio::test]

@@ -1,8 +1,9 @@
 //! Tests of protocol upgrades through the proxy.
 
-use crate::fixture::{Client, DEMO, Fixture, plain, soon, until};
+use crate::fixture::{Client, DEMO, Fixture, plain, soon};
 use hanse_api::kinds::{ACCESS_KEYS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
+use hanse_testkit::eventually;
 use hanse_tunnel::{TunnelIo, UpgradeOutcome};
 use http::Response;
 use hyper_util::rt::TokioIo;
@@ -257,12 +258,13 @@ async fn shell_ends_when_its_role_is_lost() {
     rules(json!([role("edit"), role("view")])).await;
     // Sessions are re-authorized for the previous change before this one becomes visible.
     fixture.put(&TEAMS, "", "other", json!({ "users": ["bob"] })).await;
-    until("bob is in the team", async || {
+    eventually("bob to be in the team", async || {
         bob.get(&format!("{DEMO}/api/v1/pods")).await;
         let groups = fixture.agent.last().verified.claims.principal.groups;
         groups.iter().any(|group| group == "loft:team:other")
     })
-    .await;
+    .await
+    .unwrap();
     assert_open(&mut open).await;
     rules(json!([role("view")])).await;
     let (mut pod, mut client) = open;

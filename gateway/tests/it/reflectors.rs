@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use hanse_api::resources::{ProjectSpec, ProjectStatus};
 use hanse_gateway::access_key;
+use hanse_testkit::eventually;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ApiResource, DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -16,7 +17,6 @@ use kube_runtime::{WatchStreamExt, watcher};
 use serde_json::json;
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::time::Duration;
 
 type Project = Object<ProjectSpec, ProjectStatus>;
 
@@ -54,16 +54,6 @@ where
     store
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let wait = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    let in_time = tokio::time::timeout(crate::fixture::TIMEOUT, wait).await;
-    assert!(in_time.is_ok(), "{what}");
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reflectors_see_writes_of_typed_clients() {
     let fixture = Fixture::start().await;
@@ -91,10 +81,16 @@ async fn reflectors_see_writes_of_typed_clients() {
         .await
         .unwrap();
     assert_eq!(created.metadata.generation, Some(1));
-    until("a new project is known", || titles().contains(&"Shop".to_owned())).await;
+    eventually("a new project to be known", async || {
+        titles().contains(&"Shop".to_owned())
+    })
+    .await
+    .unwrap();
     let change = Patch::Merge(json!({ "spec": { "displayName": "Store" } }));
     projects.patch("shop", &PatchParams::default(), &change).await.unwrap();
-    until("a change is known", || titles().contains(&"Store".to_owned())).await;
+    eventually("a change to be known", async || titles().contains(&"Store".to_owned()))
+        .await
+        .unwrap();
 
     let mut secret = Secret::default();
     secret.metadata.name = Some("s".into());
@@ -102,10 +98,11 @@ async fn reflectors_see_writes_of_typed_clients() {
     let apply = PatchParams::apply("kube-rs");
     let applied = secrets.patch("s", &apply, &Patch::Apply(&secret)).await.unwrap();
     assert_eq!((applied.data, applied.type_.as_deref()), (secret.data, Some("Opaque")));
-    until("a secret is known", || {
+    eventually("a secret to be known", async || {
         secret_store.state().iter().any(|s| s.data.is_some())
     })
-    .await;
+    .await
+    .unwrap();
     let more = Patch::Strategic(json!({ "stringData": { "b": "c" } }));
     let more = secrets.patch("s", &PatchParams::default(), &more).await.unwrap();
     assert_eq!(more.data.map(|data| data.len()), Some(2));
@@ -113,8 +110,9 @@ async fn reflectors_see_writes_of_typed_clients() {
     assert_eq!(secrets.list(&selected).await.unwrap().items.len(), 1);
     secrets.delete("s", &DeleteParams::default()).await.unwrap();
     projects.delete("shop", &DeleteParams::foreground()).await.unwrap();
-    until("what was deleted is gone", || {
+    eventually("what was deleted to be gone", async || {
         secret_store.state().is_empty() && !titles().contains(&"Store".to_owned())
     })
-    .await;
+    .await
+    .unwrap();
 }

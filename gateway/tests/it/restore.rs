@@ -1,16 +1,15 @@
 //! Tests of restoring a tenant's key space: authorization, validation, and audit events.
 
-use crate::fixture::{Fixture, TENANT, soon};
+use crate::fixture::{Fixture, TENANT};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hanse_gateway::{BackupScope, BackupStream, Backups, PreparedRestore, ProgressFn};
-use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_state::StoreError;
 use hanse_state::backup::{BackupError, RestoredSpace};
+use hanse_testkit::eventually;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use std::time::Duration;
 
 const RESTORE: &str = "/restore?project=default&name=demo";
 const EVENTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/events";
@@ -71,23 +70,18 @@ async fn fixture() -> (Fixture, Arc<FakeBackups>) {
 
 /// Waits for at least `count` restore events in the audit log, and returns them.
 async fn restore_events(fixture: &Fixture, count: usize) -> Vec<Value> {
-    let (admin, clock) = (fixture.admin(), SystemClock::new());
-    let poll = async {
-        loop {
-            let list = admin.get(EVENTS).await.ok();
-            let all = list["items"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .map(|item| item["status"].clone());
-            let ours: Vec<Value> = all.filter(|event| event["verb"] == "restore").collect();
-            if ours.len() >= count {
-                return ours;
-            }
-            clock.sleep(Duration::from_millis(50)).await;
-        }
+    let admin = fixture.admin();
+    let poll = async || {
+        let list = admin.get(EVENTS).await.ok();
+        let all = list["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|item| item["status"].clone());
+        let ours: Vec<Value> = all.filter(|event| event["verb"] == "restore").collect();
+        (ours.len() >= count).then_some(ours)
     };
-    soon(poll).await
+    eventually("the restore events", poll).await.unwrap()
 }
 
 #[tokio::test]

@@ -1,10 +1,11 @@
 //! Tests of authorization: teams, project and management roles, access lists on objects, and key scopes. Lists and
 //! watches contain exactly what the caller may see, even while that changes.
 
-use crate::fixture::{API, Client, DEMO, Fixture, soon, until};
+use crate::fixture::{API, Client, DEMO, Fixture, soon};
 use hanse_api::access::{GROUP_ADMINS, GROUP_TENANT_ADMINS};
 use hanse_api::kinds::{PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_gateway::access_key;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const VCIS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-default/virtualclusterinstances";
@@ -157,7 +158,7 @@ async fn teams_have_permissions_and_keys() {
     let team = json!({ "metadata": { "name": "ops" }, "spec": { "displayName": "Ops", "users": ["bob"] } });
     admin.post(&format!("{API}/teams"), &team).await.ok();
     set_members(&fixture, &[member("Team", "ops", "admin")]).await;
-    until("bob is in the team", async || bob.get(VCIS).await.code == 200).await;
+    bob.wait_for_code(VCIS, 200).await;
     let me = bob.post(&format!("{API}/selves"), &json!({})).await.ok();
     assert_eq!(me["status"]["user"]["teams"][0]["displayName"], "Ops");
     assert!(
@@ -192,7 +193,7 @@ async fn teams_have_permissions_and_keys() {
         .merge(&format!("{API}/teams/ops"), &json!({ "spec": { "users": [] } }))
         .await
         .ok();
-    until("bob is out", async || bob.get(VCIS).await.code == 403).await;
+    bob.wait_for_code(VCIS, 403).await;
     bob.get(&format!("{API}/ownedaccesskeys/robot")).await.fails(404);
     robot.get(VCIS).await.fails(401);
 }
@@ -230,10 +231,7 @@ async fn privilege_escalation_is_rejected() {
     create_role(&fixture, "people", json!(rules), json!({})).await;
     let bob_spec = json!({ "username": "bob", "clusterRoles": [{ "name": "people" }] });
     fixture.put(&USERS, "", "bob", bob_spec).await;
-    until("bob has the role", async || {
-        bob.get(&format!("{API}/users")).await.code == 200
-    })
-    .await;
+    bob.wait_for_code(&format!("{API}/users"), 200).await;
     let user = |name: &str, spec: Value| json!({ "metadata": { "name": name }, "spec": spec });
     bob.post(&format!("{API}/users"), &user("new", json!({ "email": "a@b" })))
         .await
@@ -298,10 +296,11 @@ async fn privilege_escalation_is_rejected() {
         .merge(&format!("{API}/users/bob"), &json!({ "spec": both }))
         .await
         .ok();
-    until("bob may define one", async || {
+    eventually("bob to be allowed to define one", async || {
         bob.post(&path, &inside).await.code == 201
     })
-    .await;
+    .await
+    .unwrap();
     // Creating a key for another user is equivalent to impersonating that user.
     bob.post(KEYS, &json!({ "spec": { "user": "admin" } })).await.fails(403);
     let created = admin
@@ -376,7 +375,7 @@ async fn custom_project_roles_apply_when_labelled() {
     let (bob, eve) = (fixture.bob(), create_user(&fixture, "eve").await);
     let with = |user: &str, role: &str| json!({ "kind": "User", "name": user, "clusterRole": role });
     set_members(&fixture, &[with("bob", "support"), with("eve", "unmarked")]).await;
-    until("the role counts", async || bob.get(VCIS).await.code == 200).await;
+    bob.wait_for_code(VCIS, 200).await;
     assert_eq!(names(&bob.get(VCIS).await.ok()), ["demo"]);
     assert_eq!(bob.get(&format!("{DEMO}/version")).await.code, 200);
     bob.delete(&format!("{VCIS}/demo")).await.fails(403);
@@ -522,10 +521,11 @@ async fn subject_access_review_requires_permission_and_includes_teams() {
     let review = |user: &str| json!({ "spec": { "user": user, "resourceAttributes": attributes } });
     fixture.bob().post(REVIEW, &review("admin")).await.fails(403);
     let admin = fixture.admin();
-    until("bob may", async || {
+    eventually("bob to be allowed to", async || {
         admin.post(REVIEW, &review("bob")).await.ok()["status"]["allowed"] == true
     })
-    .await;
+    .await
+    .unwrap();
     let response = admin.post(REVIEW, &review("bob")).await.ok();
     let reason = response["status"]["reason"].as_str().unwrap();
     assert!(

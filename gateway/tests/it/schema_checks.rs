@@ -1,6 +1,6 @@
 //! Tests that every write is checked against its schema, and that admission sees what later readers see.
 
-use crate::fixture::{API, Client, Fixture, TestResponse, until};
+use crate::fixture::{API, Client, Fixture, TestResponse};
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ pub async fn make_bob_an_editor(fixture: &Fixture) {
     let bob = json!({ "username": "bob", "clusterRoles": [{ "name": "editor" }] });
     fixture.put(&USERS, "", "bob", bob).await;
     let users = format!("{API}/users");
-    until("bob is an editor", async || fixture.bob().get(&users).await.code == 200).await;
+    fixture.bob().wait_for_code(&users, 200).await;
 }
 
 #[track_caller]

@@ -1,6 +1,6 @@
 //! Tests of short-lived scoped tokens that are derived from access keys.
 
-use crate::fixture::{API, DEMO, Fixture, until};
+use crate::fixture::{API, DEMO, Fixture};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::ACCESS_KEYS;
@@ -8,6 +8,7 @@ use hanse_gateway::access_key;
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::rng::SeededRng;
 use hanse_runtime::seal::Sealer;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
 const TOKENS: &str = "/kubernetes/management/apis/hanse.dev/v1/scopedtokens";
@@ -51,13 +52,14 @@ async fn token_is_limited_to_its_scope_and_ends_with_its_key() {
     let forged = fixture.client(Some(String::from_utf8(forged).unwrap()));
     forged.get(&pods).await.fails(401);
     // Issuing a token is audited.
-    until("the audit log has the event", async || {
+    eventually("the audit log to have the event", async || {
         let events = fixture.admin().get(&format!("{API}/events")).await.ok();
         let all = events["items"].as_array().unwrap();
         all.iter()
             .any(|event| event["status"]["objectRef"]["resource"] == "scopedtokens")
     })
-    .await;
+    .await
+    .unwrap();
 
     fixture.remove(&ACCESS_KEYS, "", "laptop").await;
     bearer.get(&pods).await.fails(401);

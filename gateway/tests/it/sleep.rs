@@ -1,6 +1,6 @@
 //! Tests of sleep in the management API and in the proxy. The tests play the part of the lifecycle controller.
 
-use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TestResponse, plain, soon, until};
+use crate::fixture::{API, CLUSTER, Client, DEMO, Fixture, TestResponse, plain, soon};
 use crate::proxy_streams::streaming_response;
 use bytes::Bytes;
 use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
@@ -8,6 +8,7 @@ use hanse_gateway::{Gateway, GatewayDeps, access_key, tls_config};
 use hanse_runtime::metrics::{self, Registry};
 use hanse_runtime::pki::{LeafSpec, load_certs, load_key};
 use hanse_state::objects::{ObjectKey, Op};
+use hanse_testkit::eventually;
 use hanse_tunnel::testing::TestPki;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2;
@@ -114,7 +115,7 @@ impl Servers {
 
     async fn wait_held(&self, count: usize) {
         let is_held = async || self.metric("hanse_gateway_held_requests") == count;
-        until("the requests are held", is_held).await;
+        eventually("the requests to be held", is_held).await.unwrap();
     }
 
     async fn status(&self) -> Value {
@@ -131,14 +132,14 @@ impl Servers {
         self.annotate(annotations).await.ok();
         for client in &self.clients {
             let is_asleep = async || get(client, "/readyz", "probe").await.code == 503;
-            until("the server knows of the sleep", is_asleep).await;
+            eventually("the server to know of the sleep", is_asleep).await.unwrap();
         }
     }
 
     /// Completes a wake, as the lifecycle controller does when the host reports the tenant as ready.
     async fn set_ready(&self) {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo");
-        until("the status is written", async || {
+        eventually("the status to be written", async || {
             let stored = self.fixture.objects.get(&key).await.unwrap().unwrap();
             let mut object: Value = serde_json::from_slice(&stored.value).unwrap();
             object["status"]["phase"] = "Ready".into();
@@ -150,7 +151,8 @@ impl Servers {
             };
             self.fixture.objects.commit(vec![op]).await.is_ok()
         })
-        .await;
+        .await
+        .unwrap();
     }
 }
 
@@ -200,7 +202,9 @@ async fn thousand_requests_on_two_servers_wake_it_once_and_are_all_served() {
         requests.extend(spawn_multiplexed(client, 25).await);
         servers.wait_held(requests.len()).await;
     }
-    until("it is woken", async || servers.status().await["reason"] == "Waking").await;
+    eventually("it to be woken", async || servers.status().await["reason"] == "Waking")
+        .await
+        .unwrap();
     assert_eq!(servers.fixture.agent.count(), before);
     servers.set_ready().await;
     for request in requests {
@@ -261,7 +265,9 @@ async fn held_request_is_authorized_again() {
     servers.sleep(json!({ FORCE: "true" })).await;
     let before = fixture.agent.count();
     let held = spawn_request(&fixture.client(Some(access_key("laptop", "laptop-secret"))));
-    until("it is woken", async || servers.status().await["reason"] == "Waking").await;
+    eventually("it to be woken", async || servers.status().await["reason"] == "Waking")
+        .await
+        .unwrap();
     fixture.remove(&ACCESS_KEYS, "", "laptop").await;
     servers.set_ready().await;
     held.await.unwrap().fails(401);
@@ -314,7 +320,9 @@ async fn client_with_an_open_watch_cannot_undo_a_manual_sleep() {
     servers.annotate(elapsed).await.ok();
     let client = second.clone();
     let held = tokio::spawn(async move { get(&client, PODS, "k9s").await });
-    until("it is woken", async || servers.status().await["reason"] == "Waking").await;
+    eventually("it to be woken", async || servers.status().await["reason"] == "Waking")
+        .await
+        .unwrap();
     servers.set_ready().await;
     assert_eq!(held.await.unwrap().code, 200);
     assert_eq!(servers.status().await["sleep"]["lastWake"]["userAgent"], "k9s");
@@ -326,7 +334,7 @@ async fn many_requests_are_recorded_in_few_writes_without_audit_events() {
     let admin = &servers.clients[0];
     assert_eq!(get(admin, PODS, "kubectl").await.code, 200);
     let recorded = async || servers.metric("hanse_gateway_activity_writes_total") == 1;
-    until("the request is recorded", recorded).await;
+    eventually("the request to be recorded", recorded).await.unwrap();
     let info = json!({ "subject": "admin", "verb": "list", "resource": "pods" });
     assert_eq!(servers.status().await["sleep"]["lastActivityInfo"], info);
     for _ in 0..50 {

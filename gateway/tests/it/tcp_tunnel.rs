@@ -7,6 +7,7 @@ use hanse_runtime::clock::SystemClock;
 use hanse_runtime::metrics::{Registry, encode};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::eventually;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
     AgentHub, Body, Dialer, DialerConfig, EnrolledAgent, Hub, HubConfig, ServerEvents, Servers, Settings, StoreHead,
@@ -14,7 +15,6 @@ use hanse_tunnel::{
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -76,7 +76,6 @@ async fn accepted_agents_keep_their_address_and_do_not_count_against_the_connect
         started.unwrap(),
         format!("https://{}", load_balancer(fixture.addr).await),
     );
-    let mut interval = tokio::time::interval(Duration::from_millis(20));
     for count in 1..=2 {
         let config = DialerConfig {
             servers: Servers {
@@ -90,12 +89,9 @@ async fn accepted_agents_keep_their_address_and_do_not_count_against_the_connect
             settings: Settings::default(),
         };
         Dialer::start(config, tunnel.clone(), fixture.agent.clone()).unwrap();
-        let released = async {
-            while hub.sessions().len() < count || !encode(&metrics.gather()).contains("hanse_gateway_connections 0") {
-                interval.tick().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(60), released).await.unwrap();
+        let released =
+            async || hub.sessions().len() >= count && encode(&metrics.gather()).contains("hanse_gateway_connections 0");
+        eventually("the connection to be released", released).await.unwrap();
     }
     let addresses = Vec::from_iter(hub.sessions().iter().map(|session| session.remote.ip().to_string()));
     assert_eq!(addresses, ["192.0.2.7"; 2]);

@@ -1,12 +1,12 @@
 //! Tests of throttling after failed authentications. Failures get a 429, are counted in metrics and aggregated in the
 //! audit log. Valid credentials are always accepted.
 
-use crate::fixture::{API, Client, Fixture, soon};
+use crate::fixture::{API, Client, Fixture};
 use crate::oidc_fixture::{authority, settings};
 use hanse_gateway::{LoginLimits, Oidc, OidcFiles, Rate, access_key};
-use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
+use hanse_testkit::eventually;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,20 +71,13 @@ async fn repeated_wrong_keys_are_throttled_but_valid_keys_are_accepted() {
         "{metrics}"
     );
     // After a while a failure gets a 401 again, and its event counts all earlier ones.
-    let clock = SystemClock::new();
-    let again = async {
-        loop {
-            attempts += 1;
-            if wrong.get(&path).await.code == 401 {
-                break;
-            }
-            clock.sleep(Duration::from_millis(200)).await;
-        }
-        while audited_failures(&admin).await < attempts {
-            clock.sleep(Duration::from_millis(50)).await;
-        }
+    let again = async || {
+        attempts += 1;
+        wrong.get(&path).await.code == 401
     };
-    soon(again).await;
+    eventually("the throttle to end", again).await.unwrap();
+    let counted = async || audited_failures(&admin).await >= attempts;
+    eventually("the audit event", counted).await.unwrap();
     assert_eq!(
         audited_failures(&admin).await,
         attempts,

@@ -1,6 +1,6 @@
 //! Tests of objects that are already stored and cannot be decoded.
 
-use crate::fixture::{API, Fixture, until};
+use crate::fixture::{API, Fixture};
 use crate::schema_checks::{RESERVED_KEY, make_bob_an_editor, nested};
 use hanse_api::kinds::{ACCESS_KEYS, ANNOTATION_UNDECODABLE, PROJECTS, TEAMS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_runtime::pki::sha256_hex;
@@ -90,7 +90,7 @@ async fn object_of_the_wrong_type_grants_nothing_until_an_administrator_repairs_
     bob.merge(&team, &repair).await.fails(403);
     fixture.admin().merge(&team, &repair).await.ok();
     let owned = format!("{team}/object-permissions");
-    until("bob owns the team", async || bob.get(&owned).await.code == 200).await;
+    bob.wait_for_code(&owned, 200).await;
 }
 
 #[tokio::test]
@@ -112,5 +112,5 @@ async fn undecodable_tenant_does_not_block_the_deletion_of_its_project() {
     let (admin, project) = (fixture.admin(), format!("{API}/projects/shop"));
     admin.get(&format!("{API}/users/bob/object-permissions")).await.ok();
     admin.delete(&project).await.ok();
-    admin.wait_deleted(&project).await;
+    admin.wait_for_code(&project, 404).await;
 }

@@ -2,6 +2,7 @@
 
 use crate::fixture::{Fixture, soon};
 use hanse_runtime::shutdown::Phase;
+use hanse_testkit::eventually;
 use serde_json::json;
 
 const PROJECTS: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects";
@@ -179,12 +180,11 @@ async fn drain_ends_watches_cleanly_and_closes_the_listener() {
     shutdown.begin(Phase::Drain);
     assert_eq!(watch.brief().await, "BOOKMARK ");
     assert_eq!(watch.next().await, None);
-    soon(async {
-        while tokio::net::TcpStream::connect(fixture.addr).await.is_ok() {
-            tokio::task::yield_now().await;
-        }
+    eventually("the listener to close", async || {
+        tokio::net::TcpStream::connect(fixture.addr).await.is_err()
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test]

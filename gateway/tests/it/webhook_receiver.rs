@@ -1,6 +1,7 @@
 //! Test receiver for audit webhooks, with fault injection.
 #![allow(dead_code, reason = "not every test uses every part")]
 
+use hanse_testkit::lease_port;
 use http::header::AUTHORIZATION;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Empty};
@@ -58,9 +59,9 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// Listens on a free port of loopback.
+    /// Listens on a leased port of loopback, which stays free while the receiver is stopped.
     pub async fn start(tls: ServerConfig) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0")
+        let listener = TcpListener::bind(("127.0.0.1", lease_port()))
             .await
             .expect("failed to bind a free port");
         let mut receiver = Self {

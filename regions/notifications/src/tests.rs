@@ -15,10 +15,10 @@ use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Objects, Op, Page, StoredObject};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
+use hanse_testkit::eventually;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 struct Fixture {
     ctx: StepCtx,
@@ -122,15 +122,6 @@ fn ready(name: &str) -> Vec<Op> {
     vec![Op::Create { key, value }]
 }
 
-async fn wait_until(condition: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(120), wait).await.unwrap();
-}
-
 #[tokio::test]
 async fn deliveries_commit_with_their_cause_and_only_for_subscribers() {
     let fixture = Fixture::new().await;
@@ -155,7 +146,11 @@ async fn full_backlog_drops_the_oldest_and_the_rest_arrive_once_in_order() {
         fixture.ctx.commit(ready(name)).await.unwrap();
     }
     fixture.start_dispatcher();
-    wait_until(async || fixture.status("hook").await.delivered == MAX_PROJECT_BACKLOG as u64).await;
+    eventually("the backlog", async || {
+        fixture.status("hook").await.delivered == MAX_PROJECT_BACKLOG as u64
+    })
+    .await
+    .unwrap();
     assert_eq!(fixture.status("hook").await.dropped, 70);
     assert!(fixture.deliveries().await.is_empty());
     assert_eq!(*fixture.received.lock().unwrap(), names[70..]);
@@ -170,17 +165,22 @@ async fn slow_receiver_and_rejected_event_delay_nothing_else() {
     for name in ["rejected", "accepted"] {
         fixture.ctx.commit(ready(name)).await.unwrap();
     }
-    wait_until(async || fixture.status("working").await.delivered == 1).await;
+    eventually("the delivery", async || fixture.status("working").await.delivered == 1)
+        .await
+        .unwrap();
     assert_eq!(fixture.status("slow").await.last_attempt, None);
 
     // The backlog of a deleted webhook is removed.
-    wait_until(async || {
+    eventually("the deletion", async || {
         let (key, expected) = (
             ObjectKey::new(&WEBHOOKS, "p-a", "working"),
             fixture.stored("working").await.revision,
         );
         fixture.ctx.commit(vec![Op::Delete { key, expected }]).await.is_ok()
     })
-    .await;
-    wait_until(async || fixture.deliveries().await.len() == 2).await;
+    .await
+    .unwrap();
+    eventually("two deliveries", async || fixture.deliveries().await.len() == 2)
+        .await
+        .unwrap();
 }

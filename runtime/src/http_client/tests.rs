@@ -117,8 +117,8 @@ async fn start_proxy(target: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<String>>>
 }
 
 /// Returns a loopback address on which nothing listens.
-async fn closed_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap()
+fn closed_address() -> SocketAddr {
+    ([127, 0, 0, 1], hanse_testkit::lease_port()).into()
 }
 
 fn settings(variables: &[(&str, &str)]) -> ProxySettings {
@@ -194,7 +194,7 @@ async fn failures_before_the_request_report_their_stage() {
         (server.url("/objects/.."), FailureStage::Resolve),
         (server.url("/objects/%2e%2E"), FailureStage::Resolve),
         (format!("https://{REMOTE_HOST}/"), FailureStage::Resolve),
-        (format!("https://{}/", closed_address().await), FailureStage::Refused),
+        (format!("https://{}/", closed_address()), FailureStage::Refused),
         (format!("https://{closing_address}/"), FailureStage::Handshake),
         (other.url("/"), FailureStage::Untrusted),
     ] {
@@ -254,7 +254,7 @@ async fn loopback_and_no_proxy_hosts_bypass_the_proxy() {
 
 #[tokio::test]
 async fn proxy_errors_name_the_proxy_but_not_its_password() {
-    let proxy = format!("http://ann:secret@{}", closed_address().await);
+    let proxy = format!("http://ann:secret@{}", closed_address());
     let client = client(&Trust::Insecure, &[("HTTPS_PROXY", &proxy)]);
     let error = post(&client, &format!("https://{REMOTE_HOST}/")).await.unwrap_err();
     assert_eq!(error.stage, FailureStage::Connect);

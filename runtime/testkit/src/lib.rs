@@ -1,99 +1,28 @@
-//! Locates the programs that tests and benchmarks run.
+//! Support for the tests and benchmarks of every crate: waits, commands, leased addresses, and paths.
 //!
-//! The functions panic if a program is missing, so a test can never pass without the peer that it is meant to check.
-//! `cargo xtask test` and `cargo xtask e2e` install the programs first.
+//! It depends on no other crate of the workspace. The fixture for a whole installation is in `hanse-e2e`.
 
-use std::path::{Path, PathBuf};
+mod command;
+mod lease;
+mod paths;
+mod wait;
 
-/// Returns the path of a third-party program, such as `kubectl` or `etcd`.
+pub use command::{Run, checked_stdout};
+pub use lease::{AddressBlock, lease_port};
+pub use paths::{hanse_binary, local_node_dir, oidc_provider_dir, optional_tool, repo_path, tool};
+pub use wait::{Outcome, TIMEOUT, blocking, eventually, eventually_within};
+
+/// Fails a test that needs root and does not have it.
 ///
-/// The search order is `$HANSE_KUBE_TOOLS/bin` (or the default Kubernetes version in the cache), the other programs in
-/// the cache, and `PATH`.
+/// Such a test belongs in a module named `as_root`, which `cargo xtask test` reports as skipped for other users.
 ///
 /// # Panics
 ///
-/// Panics if the program is in none of these directories.
+/// Panics if the effective user is not root.
 #[track_caller]
-pub fn tool(name: &str) -> PathBuf {
-    let kubernetes = variable("HANSE_KUBE_TOOLS").unwrap_or_else(|| cache_dir().join("kube-tools/current"));
-    let path = variable("PATH").unwrap_or_default();
-    let dirs = [kubernetes.join("bin"), cache_dir().join("tools/bin")];
-    let mut candidates = dirs
-        .into_iter()
-        .chain(std::env::split_paths(&path))
-        .map(|dir| dir.join(name));
-    match candidates.find(|file| file.is_file()) {
-        Some(program) => program,
-        None => panic!("{name} is not installed; run this through `cargo xtask test`, `e2e` or `bench`"),
-    }
-}
-
-/// Returns the path of a program on `PATH` that a benchmark can do without, such as `nginx`. Tests use [`tool`].
-pub fn optional_tool(name: &str) -> Option<PathBuf> {
-    let path = variable("PATH")?;
-    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(name));
-    candidates.find(|file| file.is_file())
-}
-
-/// Returns the directory that contains the `node_modules` of the OpenID provider for login tests.
-///
-/// # Panics
-///
-/// Panics if the provider is not installed.
-#[track_caller]
-pub fn oidc_provider_dir() -> PathBuf {
-    let dir = cache_dir().join("oidc-provider/current");
+pub fn require_root() {
     assert!(
-        dir.join("node_modules").is_dir(),
-        "the OpenID provider is not installed; run `cargo xtask test-tools`"
+        rustix::process::geteuid().is_root(),
+        "this test needs root; `cargo xtask test` skips it for other users"
     );
-    dir
-}
-
-/// Returns the directory with the programs and images of a node in local namespaces.
-///
-/// # Panics
-///
-/// Panics if they are not installed.
-#[track_caller]
-pub fn local_node_dir() -> PathBuf {
-    let dir = cache_dir().join("local-node/current");
-    assert!(
-        dir.is_dir(),
-        "the programs of a local node are not installed; run `cargo xtask e2e nodes`"
-    );
-    dir
-}
-
-/// Returns the `hanse` binary under test: `$HANSE_BIN`, or the one that Cargo built together with this program.
-///
-/// # Panics
-///
-/// Panics if the binary does not exist.
-#[track_caller]
-pub fn hanse_binary() -> PathBuf {
-    let binary = variable("HANSE_BIN").unwrap_or_else(|| {
-        // A test runs from target/<profile>/deps, and a benchmark from target/<profile>.
-        let this_program = std::env::current_exe().unwrap_or_default();
-        let profile_dir = this_program.ancestors().skip(1).find(|dir| !dir.ends_with("deps"));
-        profile_dir.unwrap_or(Path::new("")).join("hanse")
-    });
-    assert!(
-        binary.is_file(),
-        "{} does not exist; run this through `cargo xtask test`",
-        binary.display()
-    );
-    binary
-}
-
-fn cache_dir() -> PathBuf {
-    let xdg = variable("XDG_CACHE_HOME").filter(|dir| dir.is_absolute());
-    xdg.unwrap_or_else(|| variable("HOME").unwrap_or_default().join(".cache"))
-        .join("hanse")
-}
-
-fn variable(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name)
-        .filter(|value| !value.is_empty())
-        .map(PathBuf::from)
 }

@@ -10,6 +10,7 @@ use hanse_runtime::rng::SystemRng;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use hanse_testkit::eventually;
 use hanse_tunnel::testing::TestPki;
 use hanse_tunnel::{
     AgentEvents, AgentHub, Body, Credentials, Dialer, DialerConfig, EnrolledAgent, HubConfig, PeerRelay, RequestHead,
@@ -22,7 +23,7 @@ use std::sync::Mutex;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(30), future).await.unwrap()
+    tokio::time::timeout(hanse_testkit::TIMEOUT, future).await.unwrap()
 }
 
 /// The host and epoch of each tenant. Only `t1` has keys.
@@ -339,12 +340,8 @@ async fn node_and_agent_on_different_servers_reach_each_other() {
     );
     link(&first, &second);
     link(&second, &first);
-    let announced = async {
-        while first.hub.reachable() != second.hub.reachable() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    soon(announced).await;
+    let announced = async || first.hub.reachable() == second.hub.reachable();
+    eventually("the announcements", announced).await.unwrap();
     let (line, mut to_api_server) = dial(&node, DialHead::default()).await.unwrap();
     assert_eq!(line, "eu t1");
     let (line, mut to_kubelet) = dial(&eu, kubelet("t1", 3, "n1")).await.unwrap();

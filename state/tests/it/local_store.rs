@@ -1,11 +1,11 @@
 //! Runs the conformance suites against every engine, and tests restarts of a `LocalStore`.
 
 use crate::support::{Fixture, put, range};
-use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::conformance::{registry_suite, store_suite};
 use hanse_state::engine::conformance::engine_suite;
 use hanse_state::engine::{MemoryEngine, RocksEngine, RocksOptions, SharedEngine};
 use hanse_state::{Access, GroupId, Store, StoreError, WatchItem, WatchRequest};
+use hanse_testkit::eventually;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -123,15 +123,8 @@ async fn compacted_versions_are_pruned_from_the_engine() {
     let full = store.status().db_size;
     let revision = store.revision();
     store.compact(&access, revision).await.unwrap();
-    let clock = SystemClock::new();
-    let pruned = async {
-        while store.status().db_size > full / 20 {
-            clock.sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(&clock, Duration::from_secs(60), pruned)
-        .await
-        .expect("timed out waiting for pruning");
+    let pruned = async || store.status().db_size <= full / 20;
+    eventually("pruning", pruned).await.unwrap();
     // The versions that can still be read or watched remain, including previous values.
     let req = WatchRequest {
         key: "k".into(),

@@ -3,7 +3,7 @@
 
 use crate::support::{Fixture, put, range};
 use hanse_meta::StoreLimits;
-use hanse_runtime::clock::{Clock, SystemClock, timeout};
+use hanse_runtime::clock::{SystemClock, timeout};
 use hanse_state::backup::{BackupError, Header, KeySpace, RestoredSpace, Scope, ValidatedBackup, extract, take};
 use hanse_state::engine::{MemoryEngine, SharedEngine};
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
@@ -11,11 +11,9 @@ use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, GroupId, LocalStore, Store, StoreError, WatchItem, WatchRequest};
+use hanse_testkit::{TIMEOUT, eventually};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct TestEnv {
     fixture: Fixture,
@@ -27,15 +25,8 @@ impl TestEnv {
     async fn new() -> Self {
         let engine: SharedEngine = Arc::new(MemoryEngine::new());
         let fixture = Fixture::with_engine(Arc::clone(&engine));
-        let clock = SystemClock::new();
-        let level_raised = async {
-            while fixture.store.machine().level() < MAX_LEVEL {
-                clock.sleep(Duration::from_millis(10)).await;
-            }
-        };
-        timeout(&clock, TIMEOUT, level_raised)
-            .await
-            .expect("timed out waiting for the feature level to rise");
+        let raised = async || fixture.store.machine().level() >= MAX_LEVEL;
+        eventually("the feature level", raised).await.unwrap();
         let dir = tempfile::tempdir().unwrap();
         Self { fixture, engine, dir }
     }

@@ -14,20 +14,9 @@ use tokio::net::{TcpListener, TcpStream};
 fn fixture() -> Fixture {
     let mut fixture = Fixture::over(Transport::Tcp);
     fixture.settings.udp_probe = (Duration::from_millis(100), Duration::from_millis(400));
-    // These leave a loaded machine the time for a TLS handshake.
+    // This leaves a loaded machine the time for a TLS handshake.
     fixture.settings.suspect_after = Duration::from_secs(2);
-    (fixture.settings.liveness_timeout, fixture.settings.store.idle) = (TIMEOUT, TIMEOUT);
     fixture
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let mut interval = tokio::time::interval(Duration::from_millis(20));
-    soon(what, async {
-        while !condition() {
-            interval.tick().await;
-        }
-    })
-    .await;
 }
 
 /// An agent whose UDP and TCP paths to one server can be cut separately.
@@ -59,7 +48,7 @@ impl TwoPaths {
     }
 
     async fn wait_for(&self, transport: Transport) {
-        until(transport.name(), || {
+        eventually(transport.name(), async || {
             let used = self
                 .agent
                 .dialer
@@ -68,7 +57,8 @@ impl TwoPaths {
                 .map(|connection| connection.transport);
             used.eq([transport; 2]) && self.server.hub.agent_transports().get("eu") == Some(&transport)
         })
-        .await;
+        .await
+        .unwrap();
     }
 
     /// Sends a request and a write to the store, neither of which is ever retried.
@@ -127,7 +117,9 @@ async fn only_accepted_connections_keep_their_tcp_connection() {
     agent.connected(2).await;
     let connector = Connector::new(&fixture.pki.agent("us").unwrap(), &fixture.settings, None).unwrap();
     let _path = connector.tcp_path(&unused.address.to_string()).await.unwrap();
-    until("the end of the unused connection", || unused.ended() == 1).await;
+    eventually("the end of the unused connection", async || unused.ended() == 1)
+        .await
+        .unwrap();
     assert_eq!(kept.ended(), 0);
 }
 
@@ -192,7 +184,9 @@ async fn one_url_leads_to_every_server_also_after_a_restart() {
     let [one, two] = keys.clone().map(|credentials| fixture.server_of(credentials));
     let balancer = Balancer::start(&[&one, &two]).await;
     let agent = fixture.agent_of(fixture.pki.agent("eu").unwrap(), balancer.servers(), echo());
-    until("any server", || !agent.dialer.connections().is_empty()).await;
+    eventually("any server", async || !agent.dialer.connections().is_empty())
+        .await
+        .unwrap();
     let list = registered(balancer.servers(), &[("s1", &keys[0]), ("s2", &keys[1])]);
     agent.dialer.set_servers(list).unwrap();
     agent.connected(4).await;
@@ -242,10 +236,10 @@ async fn connections_find_their_servers_behind_the_url_when_udp_is_blocked() {
                 .map(|connection| connection.connected_at),
         )
     };
-    until("QUIC", || all_use(Transport::Quic)).await;
+    eventually("QUIC", async || all_use(Transport::Quic)).await.unwrap();
     let before = started();
     relays.iter().for_each(Relay::cut);
-    until("TCP", || all_use(Transport::Tcp)).await;
+    eventually("TCP", async || all_use(Transport::Tcp)).await.unwrap();
     assert_eq!(started(), before, "the agent must not have reconnected");
 }
 
@@ -258,7 +252,9 @@ async fn server_behind_the_url_needs_a_registered_name_and_key() {
         let balancer = Balancer::start(&[&impostor]).await;
         let list = registered(balancer.servers(), &[("s1", &fixture.pki.server("s1").unwrap())]);
         let agent = fixture.agent_of(fixture.pki.agent("eu").unwrap(), list, echo());
-        until("several attempts", || balancer.ended() >= 4).await;
+        eventually("several attempts", async || balancer.ended() >= 4)
+            .await
+            .unwrap();
         assert!(agent.dialer.connections().is_empty() && !sessions.has_changed().unwrap());
     }
 }

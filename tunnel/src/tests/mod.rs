@@ -49,6 +49,7 @@ use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::cpu_isolation::CpuIsolation;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::{TIMEOUT, eventually, lease_port};
 use http::{HeaderMap, Method, Response};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -196,7 +197,17 @@ impl Fixture {
         Self::over(Transport::Quic)
     }
 
+    /// Creates a fixture in which a slow peer is never taken for a dead one.
     fn over(transport: Transport) -> Self {
+        let mut fixture = Self::detecting_silence(transport);
+        let settings = &mut fixture.settings;
+        (settings.suspect_after, settings.hedge_after) = (TIMEOUT, TIMEOUT);
+        (settings.liveness_timeout, settings.store.idle) = (TIMEOUT, TIMEOUT);
+        fixture
+    }
+
+    /// Creates a fixture with the product's timeouts for silent peers, which a busy machine can also reach.
+    fn detecting_silence(transport: Transport) -> Self {
         let (reports_in, reports) = mpsc::channel(4096);
         let settings = Settings {
             backoff: (Duration::from_millis(20), Duration::from_millis(200)),
@@ -275,17 +286,11 @@ impl Fixture {
 
     /// Starts a server on a port that another has just used, retrying until the port is released.
     async fn restart_server(&self, name: &str, listen: SocketAddr) -> ServerHandle {
-        soon("free port", async {
-            loop {
-                let credentials = self.pki.server(name).unwrap();
-                match self.server_with(credentials, listen, Supervisor::default(), self.events(name)) {
-                    Ok(server) => return server,
-                    Err(TunnelError::Bind { .. }) => tokio::task::yield_now().await,
-                    Err(other) => panic!("{other}"),
-                }
-            }
-        })
-        .await
+        let start = async || {
+            let credentials = self.pki.server(name).unwrap();
+            self.server_with(credentials, listen, Supervisor::default(), self.events(name))
+        };
+        eventually("the port", start).await.unwrap()
     }
 
     fn server(&self, name: &str) -> ServerHandle {
@@ -368,6 +373,11 @@ fn any_port() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, 0))
 }
 
+/// Returns an address that stays reserved while nothing listens on it.
+fn leased_port() -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, lease_port()))
+}
+
 /// Returns a handler that echoes the method, path and body.
 fn echo() -> Handler {
     Box::new(|head, body| {
@@ -401,9 +411,6 @@ fn store_call(method: &str) -> StoreHead {
         needs_leader: false,
     }
 }
-
-/// Timeout for every wait, generous enough for a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future)

@@ -207,7 +207,9 @@ async fn connections_of_a_node_are_limited(transport: Transport) {
     let error = node.dial(&head).await.unwrap_err();
     assert!(error.to_string().contains("no free stream"), "{error}");
     open.pop();
-    soon("a free stream", async { while node.dial(&head).await.is_err() {} }).await;
+    eventually("a free stream", async || node.dial(&head).await)
+        .await
+        .unwrap();
 }
 
 async fn session_and_its_connections_end_with_the_credential(transport: Transport) {

@@ -28,15 +28,6 @@ fn link(fixture: &Fixture, from: (&str, &ServerHandle), to: (&str, &ServerHandle
     })
 }
 
-async fn eventually(what: &str, condition: impl Fn() -> bool) {
-    let polling = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    soon(what, polling).await;
-}
-
 /// The agent `eu`, which is connected only to `far`, and the server `near`, which relays to it.
 struct Setup {
     fixture: Fixture,
@@ -52,7 +43,9 @@ impl Setup {
         let (near, far) = (fixture.server("near"), fixture.server("far"));
         let link = link(&fixture, ("near", &near), ("far", &far));
         let _agent = fixture.agent("eu", &[("far", far.address)], handler);
-        eventually("announcement", || near.hub.reachable().contains("eu")).await;
+        eventually("announcement", async || near.hub.reachable().contains("eu"))
+            .await
+            .unwrap();
         Self {
             fixture,
             near,
@@ -93,7 +86,7 @@ async fn bodies_upgrades_and_liveness_are_relayed() {
     let hub = &setup.near.hub;
     assert!(hub.sessions().is_empty() && hub.shares_assertions("eu"));
     let before = hub.activity();
-    eventually("activity", || hub.activity() != before).await;
+    eventually("activity", async || hub.activity() != before).await.unwrap();
     let Ok(UpgradeOutcome::Switched { mut io, .. }) = soon("101", hub.upgrade("eu", request("/switch"))).await else {
         panic!("the protocol was not switched");
     };
@@ -140,7 +133,9 @@ async fn watch_ends_with_its_client_its_relay_or_the_revocation_of_its_agent() {
         soon(cause, dropped.cancelled()).await;
         if cause != "client" {
             assert!(soon(cause, body.collect()).await.is_err());
-            eventually(cause, || setup.near.hub.reachable().is_empty()).await;
+            eventually(cause, async || setup.near.hub.reachable().is_empty())
+                .await
+                .unwrap();
         }
     }
 }
@@ -165,7 +160,9 @@ async fn agent_is_not_reached_over_two_hops() {
     let third = setup.fixture.server("third");
     let _link = link(&setup.fixture, ("third", &third), ("near", &setup.near));
     let _us = setup.fixture.agent("us", &[("near", setup.near.address)], echo());
-    eventually("announcement", || third.hub.reachable().contains("us")).await;
+    eventually("announcement", async || third.hub.reachable().contains("us"))
+        .await
+        .unwrap();
     let outcome = third.hub.request("eu", request("/"), empty_body()).await;
     assert!(matches!(outcome, Err(TunnelError::NotConnected { .. })));
 }
@@ -174,7 +171,9 @@ async fn agent_is_not_reached_over_two_hops() {
 async fn request_waits_for_the_agent_of_a_draining_server() {
     let setup = Setup::new(echo()).await;
     let moved = async {
-        eventually("drain notice", || !setup.near.hub.shares_assertions("eu")).await;
+        eventually("drain notice", async || !setup.near.hub.shares_assertions("eu"))
+            .await
+            .unwrap();
         let mut waiting = Box::pin(setup.get("/"));
         assert!(futures::FutureExt::now_or_never(&mut waiting).is_none());
         let _agent = setup.fixture.agent("eu", &[("near", setup.near.address)], echo());

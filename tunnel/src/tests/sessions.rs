@@ -143,11 +143,11 @@ async fn reports_go_to_the_preferred_server_and_else_to_another(transport: Trans
 
 async fn agents_reconnect_after_a_clean_restart(transport: Transport) {
     let fixture = Fixture::over(transport);
-    let server = fixture.server("s1");
+    let server = fixture.server_at("s1", leased_port(), echo_store("s1"));
     let agent = fixture.agent("eu", &[("s1", server.address)], echo());
     server.wait_for_agents(&["eu"]).await;
     agent.connected(2).await;
-    server.supervisor.shut_down(Duration::from_secs(5)).await;
+    server.supervisor.shut_down(TIMEOUT).await;
     assert!(
         server.supervisor.running().is_empty(),
         "{:?}",
@@ -172,7 +172,7 @@ async fn agents_reconnect_after_a_clean_restart(transport: Transport) {
 }
 
 async fn agents_reconnect_after_a_crash(transport: Transport) {
-    let fixture = Fixture::over(transport);
+    let fixture = Fixture::detecting_silence(transport);
     let credentials = fixture.pki.server("s1").unwrap();
     let server = fixture.server_of(credentials.clone());
     let relay = Relay::over(transport, server.address).await;
@@ -191,7 +191,7 @@ async fn agents_reconnect_after_a_crash(transport: Transport) {
 }
 
 async fn request_to_an_unresponsive_agent_fails(transport: Transport) {
-    let fixture = Fixture::over(transport);
+    let fixture = Fixture::detecting_silence(transport);
     let server = fixture.server("s1");
     let relay = Relay::over(transport, server.address).await;
     let agent = fixture.agent("eu", &[("s1", relay.address)], echo());
@@ -269,7 +269,7 @@ async fn unresponsive_server_is_redialed_after_the_dial_timeout() {
     let never = Duration::from_secs(600);
     fixture.settings.handshake_timeout = never;
     (fixture.settings.control.idle, fixture.settings.store.idle) = (never, never);
-    let silent = tokio::net::UdpSocket::bind(any_port()).await.unwrap();
+    let silent = tokio::net::UdpSocket::bind(leased_port()).await.unwrap();
     let address = silent.local_addr().unwrap();
     let agent = fixture.agent("eu", &[("s1", address)], echo());
     // One attempt each for the control and the store connection, followed by new attempts.

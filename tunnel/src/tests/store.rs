@@ -99,8 +99,8 @@ struct ThreeServers {
     agent: AgentHandle,
 }
 
-async fn three_servers(transport: Transport) -> ThreeServers {
-    let fixture = Fixture::over(transport);
+async fn three_servers(fixture: Fixture) -> ThreeServers {
+    let transport = fixture.transport;
     let names = ["s1", "s2", "s3"];
     let servers: Vec<ServerHandle> = names.iter().map(|name| fixture.server(name)).collect();
     let mut relays = Vec::new();
@@ -122,8 +122,9 @@ async fn three_servers(transport: Transport) -> ThreeServers {
 }
 
 async fn calls_fail_over_when_a_server_is_unresponsive(transport: Transport) {
-    let three = three_servers(transport).await;
-    assert_eq!(call_store(&three.agent, READ).await.unwrap(), "s1");
+    let three = three_servers(Fixture::detecting_silence(transport)).await;
+    let prefers_s1 = async || call_store(&three.agent, READ).await.unwrap() == "s1";
+    eventually("a read from s1", prefers_s1).await.unwrap();
     let watch_body = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, TunnelError>>()).boxed_unsync();
     let hanging = StoreHead {
         path: "/etcdserverpb.Watch/Watch".into(),
@@ -152,11 +153,11 @@ async fn calls_fail_over_when_a_server_is_unresponsive(transport: Transport) {
     // The server recovers and is preferred again.
     three.relays[0].redirect_to(three.servers[0].address);
     three.agent.connected(6).await;
-    assert_eq!(soon("read", call_store(&three.agent, READ)).await.unwrap(), "s1");
+    eventually("a read from s1", prefers_s1).await.unwrap();
 }
 
 async fn draining_server_loses_no_call(transport: Transport) {
-    let three = three_servers(transport).await;
+    let three = three_servers(Fixture::over(transport)).await;
     let (served_in, mut served) = mpsc::channel(4096);
     let dialer = three.agent.dialer.clone();
     let calling = tokio::spawn(async move {
@@ -280,7 +281,7 @@ async fn leaderless_server_is_avoided_unless_all_are_leaderless(transport: Trans
 /// Servers detect their leader's death long before an agent considers its connection suspect.
 async fn during_an_election_no_call_goes_to_the_dead_leader(transport: Transport) {
     for elected in [true, false] {
-        let mut fixture = Fixture::over(transport);
+        let mut fixture = Fixture::detecting_silence(transport);
         if elected {
             // The calls must succeed because a new leader was elected, not because the old one timed out.
             fixture.settings.suspect_after = Duration::from_secs(600);

@@ -60,17 +60,23 @@ const LAYERS: &[(&str, &str)] = &[
         "hanse",
         "meta api template runtime storage tunnel agent node server web",
     ),
-    ("chaos-tests", "meta api runtime storage state etcd consensus testkit"),
+    ("e2e", "meta api runtime storage state etcd consensus testkit"),
+    ("chaos-tests", "meta api runtime state etcd consensus testkit e2e"),
     (
         "bench",
-        "meta api runtime state etcd tunnel consensus autoscaler testkit chaos-tests",
+        "meta api runtime state etcd tunnel consensus autoscaler testkit e2e chaos-tests",
     ),
     (FEATURES, ""),
     ("xtask", ""),
 ];
 
-/// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers.
-const DEV_EDGES: &[(&str, &str)] = &[("gateway", "controller"), ("gateway", "regions")];
+/// Additional edges that only tests may use. The gateway's tests of deletion and expiry need the controllers, and
+/// end-to-end tests use the workloads and faults of the chaos tests.
+const DEV_EDGES: &[(&str, &str)] = &[
+    ("gateway", "controller"),
+    ("gateway", "regions"),
+    ("e2e", "chaos-tests"),
+];
 
 /// Crate that lists every third-party dependency. See `xtask/features/lib.rs`.
 const FEATURES: &str = "features";

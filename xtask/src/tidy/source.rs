@@ -167,7 +167,7 @@ pub(crate) fn is_typescript(file: &Path) -> bool {
 /// Returns true if all of `file` is test or benchmark code.
 pub(crate) fn is_test_file(file: &Path) -> bool {
     let stem = file.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-    let test_dirs = ["tests", "testing", "examples", "chaos-tests", "bench"];
+    let test_dirs = ["tests", "testing", "examples", "e2e", "chaos-tests", "bench"];
     matches!(stem, "tests" | "testing")
         || stem.ends_with("_tests")
         || file.iter().any(|part| test_dirs.iter().any(|dir| part == *dir))

@@ -9,6 +9,7 @@ mod process;
 use hanse_agent::Agent;
 use hanse_api::intent::{Intent, PreviousConfig, TenantIntent, TenantReport, TenantState, UpgradeStage};
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::{eventually, eventually_within};
 use hanse_tunnel::AgentEvents;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ObjectMeta, PostParams};
@@ -21,7 +22,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout of one step.
+/// Timeout of one step, which may install a chart on a real cluster.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 const OLD_VERSION: &str = "1.33";
 const NEW_VERSION: &str = "1.34";
@@ -124,19 +125,17 @@ impl<'a, H: Harness> Suite<'a, H> {
     }
 
     async fn wait(&self, what: &str, condition: impl Fn(Option<&TenantReport>) -> bool) -> TenantReport {
-        let (start, mut last) = (Instant::now(), None);
-        loop {
+        let mut last = None;
+        let check = async || {
             let report = self.agent.status_cache().all().pop();
             if report != last {
                 eprintln!("{:6.2} s  {what}: {report:?}", self.started.elapsed().as_secs_f64());
             }
-            if condition(report.as_ref()) {
-                return report.unwrap_or_default();
-            }
-            assert!(start.elapsed() < STEP_TIMEOUT, "timed out waiting for {what}");
             last = report;
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            condition(last.as_ref())
+        };
+        eventually_within(what, STEP_TIMEOUT, check).await.unwrap();
+        last.unwrap_or_default()
     }
 
     /// Waits until exactly one control plane runs, with the configuration `digest`.
@@ -215,6 +214,11 @@ impl<'a, H: Harness> Suite<'a, H> {
     }
 
     async fn equivalent_intent_and_new_agent_restart_nothing(mut self) -> Self {
+        // A controller manager that is still starting exits if the store goes away with the agent. It creates this
+        // object once all its controllers have started.
+        let config_maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "default");
+        let started = async || config_maps.get("kube-root-ca.crt").await;
+        eventually("the controller manager", started).await.unwrap();
         let before = self.harness.instances();
         self.request(|_| {});
         // Without a requested version, the tenant keeps its own, although the default is newer.

@@ -8,6 +8,7 @@ use hanse_api::access::Principal;
 use hanse_api::intent::{KeyPair, TenantPki};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, generate_key_pair};
+use hanse_testkit::{eventually, lease_port};
 use hanse_tunnel::assertion::{Claims, Signer};
 use hanse_tunnel::{
     AgentEvents, Body, RequestHead, StoreHead, Target, TunnelError, UpgradeOutcome, Uplink, empty_body, refuse,
@@ -34,14 +35,7 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub(crate) async fn start(program: &Path, dir: &Path) -> Self {
-        let port = || {
-            std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-                .unwrap()
-                .local_addr()
-                .unwrap()
-                .port()
-        };
-        let (client, peer) = (port(), port());
+        let (client, peer) = (lease_port(), lease_port());
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let log = std::fs::File::create(dir.join("etcd.log")).unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, client));
@@ -68,13 +62,10 @@ impl Etcd {
                 .spawn()
                 .unwrap(),
         };
-        for _ in 0..500 {
-            if TcpStream::connect(address).await.is_ok() {
-                return etcd;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        panic!("etcd is not listening");
+        eventually("etcd", async || TcpStream::connect(address).await)
+            .await
+            .unwrap();
+        etcd
     }
 }
 

@@ -1,13 +1,14 @@
 //! Tests a tenant's network access with real binaries. A hostile administrator points everything that the API server
 //! dials at listeners on the host, and uses an aggregated API and a webhook that the operator has allowed.
 
-use super::{Cleanup, Fixture, Kubectl, STEP_TIMEOUT, wait_ready, wait_until};
+use super::{Cleanup, Fixture, Kubectl, wait_ready};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hanse_agent::{AgentConfig, PortRange};
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_testkit::{TIMEOUT, eventually};
 use hanse_tunnel::AgentEvents;
 use http::{Request, Response};
 use http_body_util::Full;
@@ -16,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use rustls::server::WebPkiClientVerifier;
 use serde_json::{Value, json};
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +34,8 @@ const CREATE_QUOTA: &str = "create quota q --dry-run=server";
 struct Canary(std::net::TcpListener);
 
 impl Canary {
-    fn new() -> Self {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    fn at(address: impl std::net::ToSocketAddrs) -> Self {
+        let listener = std::net::TcpListener::bind(address).unwrap();
         listener.set_nonblocking(true).unwrap();
         Self(listener)
     }
@@ -68,19 +70,12 @@ impl Admin<'_> {
 
     /// Repeats a command until its output or error contains all of `words`.
     async fn expect(&self, args: &str, words: &[&str]) {
-        let mut last = String::new();
-        wait_until(&format!("`kubectl {args}` prints {words:?}"), async || {
-            let output = tokio::time::timeout(STEP_TIMEOUT, self.kubectl.run(args))
-                .await
-                .unwrap();
-            let text = output.unwrap_or_else(|error| error);
-            if text != last {
-                eprintln!("kubectl {args}: {text}");
-                last = text;
-            }
-            words.iter().all(|word| last.contains(word))
+        eventually(&format!("`kubectl {args}` to print {words:?}"), async || {
+            let text = self.kubectl.run(args).await.unwrap_or_else(|error| error);
+            words.iter().all(|word| text.contains(word)).then_some(()).ok_or(text)
         })
-        .await;
+        .await
+        .unwrap();
     }
 
     /// Checks that a streaming command fails with `message`, over both WebSocket and SPDY.
@@ -90,7 +85,7 @@ impl Admin<'_> {
             command.env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", websockets);
             command.env("KUBECTL_PORT_FORWARD_WEBSOCKETS", websockets);
             let output = command.stdin(Stdio::null()).output();
-            let output = tokio::time::timeout(STEP_TIMEOUT, output).await.unwrap().unwrap();
+            let output = tokio::time::timeout(TIMEOUT, output).await.unwrap().unwrap();
             let error = String::from_utf8_lossy(&output.stderr);
             assert!(!output.status.success() && error.contains(message), "{args}: {error}");
         }
@@ -153,19 +148,14 @@ impl Admin<'_> {
 async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
     let fixture = Fixture::new().await;
     // The neighbour listens among the tenants' ports, as another tenant's kwok does. Even a rule must not open it.
-    let (canary, neighbour) = (Canary::new(), Canary::new());
-    let ports = neighbour.port()..=neighbour.port().saturating_add(100);
-    let allowed = std::iter::repeat_with(Canary::new).find(|listener| !ports.contains(&listener.port()));
-    let allowed = allowed.unwrap();
+    let among_tenants = SocketAddr::from((fixture.block.ip(1, 1), PortRange::default().last));
+    let neighbour = Canary::at(among_tenants);
+    let [canary, allowed] = ["127.0.0.1:0"; 2].map(Canary::at);
     let allowed_port = allowed.port();
     let configure = |config: &mut AgentConfig, exec_on_host| {
-        config.ports = PortRange {
-            first: *ports.start(),
-            last: *ports.end(),
-        };
         config.simulation.exec_on_host = exec_on_host;
-        let rules = [allowed_port, neighbour.port()].map(|port| format!("127.0.0.1:{port}").parse().unwrap());
-        config.egress.allow = rules.to_vec();
+        let rules = [format!("127.0.0.1:{allowed_port}"), among_tenants.to_string()];
+        config.egress.allow = rules.map(|rule| rule.parse().unwrap()).to_vec();
     };
     let (agent, supervisor) = fixture.agent_with(|config| configure(config, false)).await;
     let guard = Cleanup(fixture.data_dir());
@@ -183,7 +173,7 @@ async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
 
     Box::pin(exec_says_that_the_pod_is_simulated(&admin)).await;
     Box::pin(port_forward_serves_many_requests(&admin)).await;
-    Box::pin(forged_nodes_are_denied(&admin, canary.port(), neighbour.port())).await;
+    Box::pin(forged_nodes_are_denied(&admin, canary.port(), among_tenants)).await;
     Box::pin(extensions_on_the_host_are_denied(&admin, canary.port())).await;
     Box::pin(start_allowed_server(&admin, allowed, &ca, canary.port())).await;
     Box::pin(allowed_server_works_but_cannot_redirect(&admin, allowed_port)).await;
@@ -202,7 +192,9 @@ async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
     neighbour.assert_untouched();
 
     agent.intent("eu-1", fixture.intent(2, None));
-    wait_until("the tenant is gone", async || agent.status_cache().all().is_empty()).await;
+    eventually("the tenant to be gone", async || agent.status_cache().all().is_empty())
+        .await
+        .unwrap();
     supervisor.shut_down(Duration::from_secs(2)).await;
     drop(guard);
 }
@@ -233,18 +225,18 @@ async fn port_forward_serves_many_requests(admin: &Admin<'_>) {
             }
         }
     };
-    tokio::time::timeout(STEP_TIMEOUT, requests).await.unwrap();
+    tokio::time::timeout(TIMEOUT, requests).await.unwrap();
     forward.kill().await.unwrap();
     admin.fixture.log_step("400 requests were forwarded");
 }
 
-async fn forged_nodes_are_denied(admin: &Admin<'_>, canary: u16, neighbour: u16) {
+async fn forged_nodes_are_denied(admin: &Admin<'_>, canary: u16, neighbour: SocketAddr) {
     for (name, address, port) in [
         ("loopback", "127.0.0.1", canary),
         ("any", "0.0.0.0", canary),
         ("mapped", "::ffff:127.0.0.1", canary),
         ("named", "localhost", canary),
-        ("neighbour", "127.0.0.1", neighbour),
+        ("neighbour", &neighbour.ip().to_string(), neighbour.port()),
         ("remote", "192.0.2.1", canary),
     ] {
         admin.forge_node(name, address, port).await;

@@ -1,6 +1,6 @@
 //! Tests the agent's part of node pools with a real control plane and kwok. The test takes the place of the servers.
 
-use super::{Cleanup, Fixture, Kubectl, STEP_TIMEOUT, wait_ready, wait_until};
+use super::{Cleanup, Fixture, Kubectl, wait_ready};
 use crate::support::EtcdUplink;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use hanse_api::intent::{Intent, TenantIntent};
 use hanse_api::nodes::intent::WATCH_PATH;
 use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
 use hanse_runtime::clock::{Clock, SystemClock};
+use hanse_testkit::{TIMEOUT, eventually, repo_path};
 use hanse_tunnel::{AgentEvents, Body, StoreHead, TunnelError, Uplink, empty_body};
 use http::Response;
 use http_body::Frame;
@@ -18,8 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
-
-const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/examples");
 
 /// Answers the calls for node pools, and passes all others on to etcd.
 struct Server {
@@ -59,7 +58,7 @@ impl Server {
     async fn expect(&self, what: &str, condition: impl Fn(&NodesReport) -> bool) -> NodesReport {
         let mut reports = self.reports.subscribe();
         let found = reports.wait_for(|reports| reports.last().is_some_and(&condition));
-        match tokio::time::timeout(STEP_TIMEOUT, found).await {
+        match tokio::time::timeout(TIMEOUT, found).await {
             Ok(reports) => reports.unwrap().last().unwrap().clone(),
             Err(_) => panic!("timed out waiting until {what}: {:?}", self.reports.borrow().last()),
         }
@@ -81,10 +80,11 @@ fn with_drain(mut claim: Value, drain: Value) -> Value {
 }
 
 async fn wait_for_output(kubectl: &Kubectl, args: &str, expected: &str) {
-    wait_until(&format!("`{args}` prints {expected:?}"), async || {
+    eventually(&format!("`{args}` to print {expected:?}"), async || {
         kubectl.run(args).await.is_ok_and(|output| output.trim() == expected)
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -137,13 +137,18 @@ async fn nodes_follow_the_intent_from_pending_pod_to_release() {
     repeat_report_after_reconnect(&server).await;
 
     set_tenant(3, None);
-    wait_until("the tenant is removed", async || agent.status_cache().all().is_empty()).await;
+    eventually("the tenant to be removed", async || {
+        agent.status_cache().all().is_empty()
+    })
+    .await
+    .unwrap();
     supervisor.shut_down(Duration::from_secs(2)).await;
 }
 
 /// Runs the example job, from its pending pod until its node is empty again.
 async fn run_job(server: &Server, kubectl: &Kubectl) {
-    kubectl.ok(&format!("create -f {EXAMPLES}/gpu-job.yaml")).await;
+    let example = repo_path("deploy/examples/gpu-job.yaml");
+    kubectl.ok(&format!("create -f {}", example.display())).await;
     let report = server
         .expect("the pod is pending", |report| !report.pending.is_empty())
         .await;
@@ -191,7 +196,8 @@ async fn run_job(server: &Server, kubectl: &Kubectl) {
 
 /// Binds the example gang to two nodes. One is drained once its pod may be evicted, and the other at its deadline.
 async fn drain_gang(server: &Server, kubectl: &Kubectl) {
-    kubectl.ok(&format!("create -f {EXAMPLES}/gpu-gang.yaml")).await;
+    let example = repo_path("deploy/examples/gpu-gang.yaml");
+    kubectl.ok(&format!("create -f {}", example.display())).await;
     let is_partial = |report: &NodesReport| !report.pending.is_empty() && !report.nodes[0].pods.is_empty();
     let report = server.expect("one member is bound", is_partial).await;
     assert_eq!(report.nodes.len(), 1, "only the nodes of claims are reported");
@@ -255,9 +261,10 @@ async fn repeat_report_after_reconnect(server: &Server) {
     let intent = server.intent.send_replace(Value::Null);
     server.intent.closed().await;
     server.intent.send_replace(intent);
-    wait_until("the report is repeated", async || {
+    eventually("the report to be repeated", async || {
         server.reports.borrow().len() > before.len()
     })
-    .await;
+    .await
+    .unwrap();
     assert_eq!(server.reports.borrow().last(), before.last());
 }

@@ -5,8 +5,9 @@ use crate::text::Text;
 use crate::value::Context;
 use crate::yaml::Scalars;
 use crate::{evaluator, functions, parameters};
+use hanse_testkit::Run as _;
 use serde_json::json;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// One template per line, where `<NL>` is a line break. A line that begins with `!` must fail.
 const CASES: &str = include_str!("oracle.txt");
@@ -24,10 +25,9 @@ fn ours(source: &str) -> Result<String, String> {
 
 fn go(templates: &[String]) -> Vec<Option<String>> {
     let mut command = Command::new(hanse_testkit::tool("gotemplate"));
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let request = json!({ "values": VALUES, "templates": templates });
-    serde_json::to_writer(child.stdin.take().unwrap(), &request).unwrap();
-    let outputs: Vec<Option<String>> = serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap();
+    let output = command.input(request.to_string()).unwrap().run().unwrap();
+    let outputs: Vec<Option<String>> = serde_json::from_str(&output).unwrap();
     assert_eq!(outputs.len(), templates.len());
     outputs
 }

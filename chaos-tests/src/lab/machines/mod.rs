@@ -6,14 +6,15 @@
 use super::namespace::{self, Namespace};
 use super::relay::Relay;
 use super::{Fault, network, tools};
-use crate::command::checked_stdout;
 use anyhow::{Context as _, Result, ensure};
 use hanse_runtime::rng::{Rng as _, SystemRng};
+use hanse_testkit::Run as _;
+use hanse_testkit::blocking::eventually_within;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// Name of the machine outside all regions. It reaches the others without delay, like a global load balancer.
@@ -22,7 +23,6 @@ pub const GLOBAL: &str = "hanse";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Time limit of a script, and of waiting for a condition.
 const TIMEOUT: Duration = Duration::from_secs(300);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Running machines. Dropping the value removes them.
 #[derive(Debug)]
@@ -101,14 +101,11 @@ impl Machines {
         }
         let child = self.running.entry(name.to_owned()).or_insert(command.spawn()?);
         // Until systemd has moved itself, the machine's root may still be the host's, so no script may run there.
-        let deadline = Instant::now() + TIMEOUT;
-        while !self.cgroup.join(name).join("init.scope").exists() {
-            ensure!(
-                child.try_wait()?.is_none() && Instant::now() < deadline,
-                "systemd did not start"
-            );
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let scope = self.cgroup.join(name).join("init.scope");
+        eventually_within("systemd", TIMEOUT, || {
+            scope.exists() || !matches!(child.try_wait(), Ok(None))
+        })?;
+        ensure!(scope.exists(), "systemd did not start");
         self.wait_until(name, "systemctl is-active systemd-journald")?;
         // systemd has made all of 127.0.0.0/8 local again.
         self.namespace(name).ip("address delete 127.0.0.1/8 dev lo")
@@ -138,7 +135,7 @@ impl Machines {
     ///
     /// Returns an error if any of its commands fails.
     pub fn run(&self, name: &str, script: &str) -> Result<String> {
-        checked_stdout(&format!("{name}: {script}"), self.shell(name, script)?.output()?)
+        self.shell(name, script)?.run().with_context(|| format!("on {name}"))
     }
 
     /// Runs `script` until it succeeds.
@@ -147,13 +144,7 @@ impl Machines {
     ///
     /// Returns its last error after five minutes.
     pub fn wait_until(&self, name: &str, script: &str) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self.run(name, script) {
-                Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
-                outcome => return outcome.map(drop),
-            }
-        }
+        eventually_within("a script to succeed", TIMEOUT, || self.run(name, script).map(drop))
     }
 
     /// Applies a fault of the network between the regions.
@@ -195,7 +186,11 @@ impl Machines {
             child.wait()?;
         }
         self.namespaces.iter().try_for_each(Namespace::delete)?;
-        tools::run(tools::command("find").arg(&self.cgroup).args(["-type", "d", "-delete"]))
+        tools::command("find")
+            .arg(&self.cgroup)
+            .args(["-type", "d", "-delete"])
+            .run()
+            .map(drop)
     }
 }
 

@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn every_file_of_the_chart_is_embedded() {
-        let chart = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/charts/hanse-agent"));
+        let chart = hanse_testkit::repo_path("deploy/charts/hanse-agent");
         let entries = ["", "templates"]
             .into_iter()
             .flat_map(|dir| chart.join(dir).read_dir().unwrap());

@@ -5,6 +5,7 @@ pub(crate) mod processes;
 use hanse_api::Timestamp;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key};
+use hanse_testkit::hanse_binary;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -49,7 +50,7 @@ impl User {
     }
 
     pub(crate) fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_hanse"));
+        let mut command = Command::new(hanse_binary());
         command.args(args).env_clear().stdin(Stdio::null());
         command
             .env("HOME", self.dir.path())

@@ -1,8 +1,27 @@
-//! Helpers for tests that start external processes: readiness and free ports.
+//! Helpers for tests that start external processes.
 
+use hanse_testkit::{lease_port, tool};
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
-use std::process::Child;
+use std::process::{Child, Command};
+
+/// A child process that is killed on drop.
+pub(crate) struct Process(pub(crate) Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // It may have exited already.
+        self.0.kill().ok();
+        self.0.wait().unwrap();
+    }
+}
+
+/// Returns an etcdctl command with timeouts that a busy machine does not reach.
+pub(crate) fn etcdctl(endpoints: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(tool("etcdctl"));
+    command.args(["--endpoints", endpoints, "--dial-timeout=60s", "--command-timeout=60s"]);
+    command.args(args);
+    command
+}
 
 /// Reads the standard error of `process` until it reports that it is serving.
 pub(crate) fn wait_until_ready(process: &mut Child) {
@@ -17,11 +36,7 @@ pub(crate) fn wait_until_ready(process: &mut Child) {
     std::thread::spawn(move || lines.for_each(drop));
 }
 
-pub(crate) fn free_ports(count: usize) -> Vec<String> {
-    // Bind all ports at once so that they are distinct.
-    let ports: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    ports
-        .iter()
-        .map(|port| port.local_addr().unwrap().to_string())
-        .collect()
+/// Returns `count` loopback addresses with leased ports.
+pub(crate) fn lease_addresses(count: usize) -> Vec<String> {
+    (0..count).map(|_| format!("127.0.0.1:{}", lease_port())).collect()
 }

@@ -1,18 +1,19 @@
 //! Tests of peer authentication on the Raft port.
 
-use super::harness::{Cluster, SOON, leaf, now};
+use super::harness::{Cluster, leaf, now, patient};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::channel;
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{Member, MemberKeys, PeerKeys, Settings, TlsPem, Trust};
 use hanse_runtime::pki::{cert_key_sha256, load_certs};
+use hanse_testkit::TIMEOUT;
 use std::collections::BTreeSet;
 use tonic::Code;
 use tonic::transport::Channel;
 
 /// Returns a client for the Raft port of `member`.
 pub fn client(tls: &Tls, member: &Member) -> ConsensusClient<Channel> {
-    ConsensusClient::new(channel(tls, member, SOON).unwrap())
+    ConsensusClient::new(channel(tls, member, TIMEOUT).unwrap())
 }
 
 fn key_of(pem: &TlsPem) -> String {
@@ -23,10 +24,7 @@ fn key_of(pem: &TlsPem) -> String {
 #[tokio::test]
 async fn clusters_work_with_host_based_and_open_trust() {
     for trust in [Trust::Hosts, Trust::Open] {
-        let settings = Settings {
-            trust,
-            ..Settings::default()
-        };
+        let settings = Settings { trust, ..patient() };
         let cluster = Cluster::start(3, false, settings).await;
         for writer in 1..=3 {
             let key = format!("k{writer}");
@@ -39,7 +37,7 @@ async fn clusters_work_with_host_based_and_open_trust() {
 
 #[tokio::test]
 async fn only_server_certificates_from_the_ca_are_accepted() {
-    let cluster = Cluster::start(1, false, Settings::default()).await;
+    let cluster = Cluster::start(1, false, patient()).await;
     let address = cluster.machines[&1].member.address.clone();
     let fetch_name = |tls: Tls, name: &'static str| {
         let address = address.clone();
@@ -78,7 +76,7 @@ async fn only_server_certificates_from_the_ca_are_accepted() {
 
 #[tokio::test]
 async fn revoked_key_is_rejected_on_new_and_existing_connections() {
-    let cluster = Cluster::start(1, false, Settings::default()).await;
+    let cluster = Cluster::start(1, false, patient()).await;
     let client = |pem: &TlsPem| client(&Tls::new(pem, "x").unwrap(), &cluster.machines[&1].member);
     let (removed, other) = (
         leaf(&cluster.ca, "hanse://server/x"),
@@ -129,7 +127,7 @@ async fn assert_every_call_is_denied(mut client: ConsensusClient<Channel>) {
 fn pinned(keys: &PeerKeys) -> Settings {
     Settings {
         peer_keys: Some(keys.clone()),
-        ..Settings::default()
+        ..patient()
     }
 }
 
@@ -161,7 +159,7 @@ async fn only_the_names_and_keys_of_members_may_call() {
 
 #[tokio::test]
 async fn outgoing_connection_ends_when_the_peer_has_another_key_than_the_member() {
-    let cluster = Cluster::start(1, false, Settings::default()).await;
+    let cluster = Cluster::start(1, false, patient()).await;
     let keys = PeerKeys::new(MemberKeys {
         unpinned: ["s1".to_owned()].into(),
         ..MemberKeys::default()

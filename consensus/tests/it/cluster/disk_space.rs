@@ -5,10 +5,10 @@ use super::harness::*;
 use hanse_consensus::{Disk, GroupId, NodeId, Settings};
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Store as _, StoreError};
+use hanse_testkit::eventually;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 /// A disk whose free space the test controls.
 #[derive(Clone)]
@@ -33,23 +33,15 @@ async fn watch_disk(cluster: &Cluster, id: NodeId) -> FakeDisk {
 
 /// Repeats a write until it has the `expected` result.
 async fn write_until(cluster: &Cluster, id: NodeId, expected: Result<(), StoreError>) {
-    let deadline = std::time::Instant::now() + SOON;
-    loop {
-        let got = cluster.put(id, "k", "v").await.map(|_| ());
-        if got == expected {
-            return;
-        }
-        assert!(
-            std::time::Instant::now() < deadline,
-            "server {id}: {got:?}, not {expected:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let matches = async || cluster.put(id, "k", "v").await.map(|_| ()) == expected;
+    eventually(&format!("{expected:?} from server {id}"), matches)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
 async fn one_nearly_full_disk_rejects_growth_on_all_members_but_not_reads() {
-    let cluster = Cluster::start(3, false, Settings::default()).await;
+    let cluster = Cluster::start(3, false, patient()).await;
     let mut disks = Vec::new();
     for id in 1..=3 {
         disks.push(watch_disk(&cluster, id).await);
@@ -90,7 +82,7 @@ async fn log_of_few_large_entries_is_purged_by_size() {
     let settings = Settings {
         keep_bytes: 4 << 20,
         max_retained_bytes: 8 << 20,
-        ..Settings::default()
+        ..patient()
     };
     let mut cluster = Cluster::start(3, true, settings).await;
     let leader = cluster.leader(TENANTS).await;
@@ -105,19 +97,18 @@ async fn log_of_few_large_entries_is_purged_by_size() {
     for n in 0..40 {
         cluster.put(leader, &format!("k{n}"), &value).await.unwrap();
     }
-    wait_for("a purge", || purged(&cluster).then_some(())).await;
+    eventually("a purge", async || purged(&cluster)).await.unwrap();
     // The log is retained for an absent member only up to the limit. It then catches up from a snapshot.
     cluster.kill(behind);
     for n in 0..60 {
         cluster.put(leader, &format!("l{n}"), &value).await.unwrap();
     }
-    wait_for("a purge", || purged(&cluster).then_some(())).await;
+    eventually("a purge", async || purged(&cluster)).await.unwrap();
     cluster.boot(behind).await;
     cluster.ready().await;
-    wait_for("the state", || {
-        (cluster.store(behind, TENANTS).revision() >= 101).then_some(())
-    })
-    .await;
+    eventually("the state", async || cluster.store(behind, TENANTS).revision() >= 101)
+        .await
+        .unwrap();
     assert!(metric(&cluster, behind, "hanse_store_snapshots_installed_total ") >= 1.0);
     assert_eq!(
         cluster.get(behind, "l59").await.unwrap().map(|value| value.len()),

@@ -1,9 +1,10 @@
 //! Tests of leader failure detection, including false alarms.
 
 use super::TENANTS;
-use super::harness::{Cluster, others, wait_for, wait_until_idle, without_election_timeouts};
+use super::harness::{Cluster, others, patient, short_elections, wait_until_idle, without_election_timeouts};
 use hanse_consensus::{GROUPS, NodeId, Settings};
 use hanse_state::Store;
+use hanse_testkit::eventually;
 use std::time::{Duration, Instant};
 
 fn term(cluster: &Cluster, id: NodeId) -> u64 {
@@ -101,8 +102,21 @@ async fn new_leader_does_not_probe_for_the_end_of_its_voters_logs() {
 
 #[tokio::test]
 async fn leader_survives_broken_connections() {
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let mut cluster = Cluster::start_linked(3, patient()).await;
     let leader = cluster.leader(TENANTS).await;
+    // With the product's minimum, a false alarm starts an election before the leader has reconnected.
+    let election_min = Settings::default().election_min;
+    for id in others(&cluster, leader) {
+        cluster
+            .restart_with(
+                id,
+                Settings {
+                    election_min,
+                    ..patient()
+                },
+            )
+            .await;
+    }
     let before = term(&cluster, leader);
     for _ in 0..5 {
         // Also close the connections on which the followers have probed the leader.
@@ -117,10 +131,11 @@ async fn leader_survives_broken_connections() {
         for link in links() {
             let connections = link.connections.load(std::sync::atomic::Ordering::SeqCst);
             link.close_connections();
-            wait_for("a new connection", || {
-                (link.connections.load(std::sync::atomic::Ordering::SeqCst) > connections).then_some(())
+            eventually("a new connection", async || {
+                link.connections.load(std::sync::atomic::Ordering::SeqCst) > connections
             })
-            .await;
+            .await
+            .unwrap();
         }
         cluster.put(leader, "k", "v").await.unwrap();
     }
@@ -130,10 +145,11 @@ async fn leader_survives_broken_connections() {
 
 #[tokio::test]
 async fn leader_survives_a_false_alarm_on_one_follower() {
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let mut cluster = Cluster::start_linked(3, patient()).await;
     let leader = cluster.leader(TENANTS).await;
     let before = term(&cluster, leader);
     let misled = others(&cluster, leader)[0];
+    cluster.restart_with(misled, short_elections()).await;
     // To this follower the leader appears dead until the leader reconnects.
     cluster.links[&(misled, leader)].stop_listening();
     cluster.links[&(leader, misled)].close_connections();

@@ -1,16 +1,17 @@
 //! Tests that the feature level does not rise while a member runs an older binary. The test simulates that member.
 
 use super::TENANTS;
-use super::harness::{Cluster, SOON, leaf, wait_for};
+use super::harness::{Cluster, leaf, patient};
 use futures::stream::{BoxStream, StreamExt as _};
+use hanse_consensus::NodeId;
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
-use hanse_consensus::{NodeId, Settings};
 use hanse_state::mvcc::feature_level::{FIRST_LEVEL, MAX_LEVEL};
 use hanse_state::pb::command::RestoreSpace;
 use hanse_state::pb::command::restore_space::Action;
 use hanse_state::pb::command::{RestoreBegin, RestoreEnd};
 use hanse_state::{Access, Store as _, StoreError};
+use hanse_testkit::{TIMEOUT, eventually};
 use pb::consensus_server::{Consensus, ConsensusServer};
 use std::io;
 use std::sync::Arc;
@@ -132,7 +133,7 @@ async fn run_old_server(cluster: &Cluster, id: NodeId, end: CancellationToken) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn level_rises_only_after_the_last_old_member_is_upgraded() {
-    let mut cluster = Cluster::prepare(3, false, Settings::default());
+    let mut cluster = Cluster::prepare(3, false, patient());
     let end = CancellationToken::new();
     let (old, status_requests) = run_old_server(&cluster, 3, end.clone()).await;
     cluster.boot(1).await;
@@ -151,10 +152,11 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     };
     // Wait until the leader has checked the level several times.
     let before = status_requests.load(Ordering::SeqCst);
-    wait_for("status requests", || {
-        (status_requests.load(Ordering::SeqCst) > before + 3).then_some(())
+    eventually("status requests", async || {
+        status_requests.load(Ordering::SeqCst) > before + 3
     })
-    .await;
+    .await
+    .unwrap();
     for id in [1, 2] {
         let error = restore(id, begin(0, Action::Begin(RestoreBegin {}))).await.unwrap_err();
         let (needed, present) = (3, FIRST_LEVEL);
@@ -178,11 +180,13 @@ async fn level_rises_only_after_the_last_old_member_is_upgraded() {
     let store = cluster.store(1, TENANTS);
     cluster.boot(3).await;
     cluster.ready().await;
-    wait_for("the level", || (store.machine().level() == MAX_LEVEL).then_some(())).await;
+    eventually("the level", async || store.machine().level() == MAX_LEVEL)
+        .await
+        .unwrap();
     let restore = async |command: RestoreSpace| {
         let store = cluster.store(1, TENANTS);
         let done = cluster.processes[&1].run(|_| async move { store.restore(&Access::tenant("t"), command).await });
-        tokio::time::timeout(SOON, done).await.unwrap().unwrap()
+        tokio::time::timeout(TIMEOUT, done).await.unwrap().unwrap()
     };
     restore(begin(0, Action::Begin(RestoreBegin {}))).await.unwrap();
     restore(begin(1, Action::End(RestoreEnd { keys: 0 }))).await.unwrap();

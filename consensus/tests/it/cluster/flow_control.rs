@@ -6,8 +6,10 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hanse_consensus::{ReplicatedStore, Settings, flow_control};
 use hanse_state::{Access, Store as _, StoreError};
+use hanse_testkit::eventually;
 use std::future::poll_fn;
 use std::task::Poll;
+use std::time::Duration;
 
 /// Number of writes submitted at once. Together with [`BACKLOG`] they still fit in one queue.
 const NOISY_WRITES: usize = 5_000;
@@ -31,7 +33,7 @@ async fn single_write_overtakes_the_backlog_of_another_space() {
     };
     let settings = Settings {
         flow_control: limits,
-        ..Settings::default()
+        ..patient()
     };
     let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
@@ -91,7 +93,7 @@ async fn full_queue_rejects_only_the_noisy_space() {
             max_queue_len: 100,
             ..flow_control::Limits::default()
         },
-        ..Settings::default()
+        ..patient()
     };
     let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
@@ -119,7 +121,7 @@ async fn space_is_throttled_when_another_writes_through_a_different_member() {
             min_throttled_rate: 0,
             ..flow_control::Limits::default()
         },
-        ..with_long_election_timeout(Settings::default())
+        ..patient()
     };
     let cluster = Cluster::start(3, false, settings).await;
     let (tenant, value) = (Access::tenant("noisy"), "v".repeat(1 << 20));
@@ -141,7 +143,12 @@ async fn space_is_throttled_when_another_writes_through_a_different_member() {
 /// A client that cancels immediately gets no more writes in flight than one that waits.
 #[tokio::test]
 async fn cancelled_writes_keep_their_permits() {
-    let mut cluster = Cluster::start(3, false, Settings::default()).await;
+    let settings = Settings {
+        // The abandoned writes end at this timeout.
+        request_timeout: Duration::from_secs(5),
+        ..patient()
+    };
+    let mut cluster = Cluster::start(3, false, settings).await;
     let leader = cluster.leader(TENANTS).await;
     let store = cluster.store(leader, TENANTS);
     for id in (1..=3).filter(|id| *id != leader) {
@@ -168,11 +175,12 @@ async fn cancelled_writes_keep_their_permits() {
         metric(&store, "hanse_store_writes_in_flight") >= max_in_flight,
         "cancelled writes keep their permits"
     );
-    wait_for("the end of the abandoned writes", || {
+    eventually("the end of the abandoned writes", async || {
         let remaining = metric(&store, "hanse_store_writes_in_flight") + metric(&store, "hanse_store_writes_waiting");
-        (remaining < 1.0).then_some(())
+        remaining < 1.0
     })
-    .await;
+    .await
+    .unwrap();
     let more = store.txn(&noisy, put("k", "v")).await;
     assert!(
         !matches!(more, Ok(_) | Err(StoreError::Overloaded)),
@@ -190,7 +198,7 @@ async fn fence_bypasses_flow_control() {
             max_queue_len: 1,
             ..flow_control::Limits::default()
         },
-        ..Settings::default()
+        ..patient()
     };
     let cluster = Cluster::start(1, false, settings).await;
     let store = cluster.store(1, TENANTS);
@@ -209,10 +217,11 @@ async fn fence_bypasses_flow_control() {
     store.set_fence("noisy", 2).await.unwrap();
     drop(writes);
     // A cancelled write leaves the queue when it reaches the front.
-    wait_for("an empty queue", || {
-        (metric(&store, "hanse_store_writes_waiting") < 1.0).then_some(())
+    eventually("an empty queue", async || {
+        metric(&store, "hanse_store_writes_waiting") < 1.0
     })
-    .await;
+    .await
+    .unwrap();
     let late = store.txn(&noisy, put("k", "v")).await;
     assert!(matches!(late, Err(StoreError::Fenced { .. })), "{late:?}");
 }

@@ -2,7 +2,6 @@
 
 use super::TENANTS;
 use super::harness::*;
-use hanse_consensus::Settings;
 use hanse_state::Store as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +14,7 @@ const WRITERS: usize = 64;
 /// that resets a stream, and too many resets close the connection with all other writes on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_forwarded_writes_keep_their_connection() {
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let cluster = Cluster::start_linked(3, patient()).await;
     let leader = cluster.leader(TENANTS).await;
     let follower = cluster.processes.keys().copied().find(|id| *id != leader).unwrap();
     cluster.put(follower, "first", "").await.unwrap();

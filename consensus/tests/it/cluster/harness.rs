@@ -1,30 +1,31 @@
 //! Test cluster in one process. Each server has its own runtime, and they connect with real TLS over loopback.
 //!
 //! Killing a server drops its runtime with all tasks, timers and sockets, which is the closest equivalent of `kill -9`.
+//!
+//! Tests use [`patient`] settings, with which leaders change only when a test kills or moves them. A test that needs a
+//! timeout to expire opts in with [`short_elections`] or [`short_timeouts`], and must expect an election at any time.
 
 use super::link::Link;
 use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, NodeId, ReplicatedStore, Settings, TlsPem};
 use hanse_meta::Timestamp;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_runtime::rng::{Rng, SystemRng};
+use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, RocksEngine, RocksOptions, SharedEngine, WriterOptions};
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::request_op::Request;
 use hanse_state::pb::{self, compare};
 use hanse_state::{Access, Store, StoreError};
+use hanse_testkit::{Run as _, TIMEOUT, eventually, lease_port};
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-
-/// Timeout for events that should happen quickly. It is generous, because test machines are slow and busy.
-pub const SOON: Duration = Duration::from_secs(120);
 
 pub fn now() -> Timestamp {
     use hanse_runtime::clock::Clock;
@@ -32,15 +33,10 @@ pub fn now() -> Timestamp {
 }
 
 pub fn leaf(ca: &Ca, uri: &str) -> TlsPem {
-    leaf_at(ca, uri, Ipv4Addr::LOCALHOST.into())
-}
-
-/// Issues a certificate for a server that listens on `ip` and connects from 127.0.0.1.
-fn leaf_at(ca: &Ca, uri: &str, ip: IpAddr) -> TlsPem {
     let spec = LeafSpec {
         common_name: "server".into(),
         uris: vec![uri.to_owned()],
-        ips: vec![ip, Ipv4Addr::LOCALHOST.into()],
+        ips: vec![Ipv4Addr::LOCALHOST.into()],
         client: true,
         server: true,
         days: 1,
@@ -102,7 +98,7 @@ impl Drop for Process {
 /// process exits.
 fn shut_down(runtime: tokio::runtime::Runtime) {
     // Waiting for a runtime is not allowed in async code, so another thread does it.
-    let shutdown = std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(10)));
+    let shutdown = std::thread::spawn(move || runtime.shutdown_timeout(TIMEOUT));
     shutdown.join().unwrap();
 }
 
@@ -162,12 +158,6 @@ impl Cluster {
 
     async fn bootstrap(&mut self) {
         self.boot_all().await;
-        // Simultaneous candidates may split the vote and wait for the election timeout. If that is very long, start one
-        // first.
-        if self.settings.election_max >= SOON {
-            let formed = self.processes[&1].run(|node| async move { node.initialize(SOON).await });
-            formed.await.unwrap().unwrap();
-        }
         self.ready().await;
     }
 
@@ -181,9 +171,7 @@ impl Cluster {
     }
 
     pub fn add_machine(&mut self, id: NodeId) {
-        // Bind once to find a free port. The server binds it again.
-        let listener = std::net::TcpListener::bind((random_loopback_address(), 0)).unwrap();
-        let address = listener.local_addr().unwrap();
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, lease_port()));
         let member = Member {
             name: format!("s{id}"),
             address: address.to_string(),
@@ -212,7 +200,7 @@ impl Cluster {
         let disk_image = tempfile::tempdir().unwrap();
         let mut copy = std::process::Command::new("cp");
         copy.arg("-a").arg(self.data_dir(id).join(".")).arg(disk_image.path());
-        assert!(copy.status().unwrap().success());
+        copy.run().unwrap();
         disk_image
     }
 
@@ -249,11 +237,7 @@ impl Cluster {
             name: machine.member.name.clone(),
             listen: machine.address.to_string(),
             data_dir: machine.dir.path().to_owned(),
-            tls: leaf_at(
-                &self.ca,
-                &format!("hanse://server/{}", machine.member.name),
-                machine.address.ip(),
-            ),
+            tls: leaf(&self.ca, &format!("hanse://server/{}", machine.member.name)),
             members,
             addresses: self
                 .links
@@ -317,10 +301,16 @@ impl Cluster {
 
     /// Initializes all servers concurrently and waits for leaders.
     pub async fn ready(&self) {
+        // Simultaneous candidates may split the vote and wait for the election timeout. If it is long, start one first.
+        if self.settings.election_max > short_elections().election_max {
+            let first = self.processes.values().next().unwrap();
+            let formed = first.run(|node| async move { node.initialize(TIMEOUT).await });
+            formed.await.unwrap().unwrap();
+        }
         let joins = self.processes.values().map(|process| {
             process.run(|node| async move {
-                node.initialize(SOON).await.unwrap();
-                node.wait_for_leaders(SOON).await.unwrap();
+                node.initialize(TIMEOUT).await.unwrap();
+                node.wait_for_leaders(TIMEOUT).await.unwrap();
             })
         });
         for joined in futures::future::join_all(joins).await {
@@ -336,17 +326,42 @@ impl Cluster {
         self.processes[&id].node.store(group).unwrap()
     }
 
+    /// Restarts one server with settings of its own, and waits until its leaders have connected to it.
+    pub async fn restart_with(&mut self, id: NodeId, settings: Settings) {
+        self.kill(id);
+        let shared = std::mem::replace(&mut self.settings, settings);
+        self.boot(id).await;
+        self.settings = shared;
+        wait_until_idle(self).await;
+    }
+
+    /// Returns true if the server considers itself leader of `group`.
+    pub fn leads(&self, id: NodeId, group: GroupId) -> bool {
+        self.processes[&id].node.leadership(group).unwrap().borrow().is_local
+    }
+
     /// Waits for a running server that considers itself leader of `group`.
     pub async fn leader(&self, group: GroupId) -> NodeId {
-        wait_for("a leader", || {
-            let views = self
-                .processes
-                .values()
-                .map(|process| process.node.leadership(group).unwrap().borrow().clone());
-            let mut leaders = views.filter(|view| view.is_local).map(|view| (view.term, view.leader));
-            leaders.next().and_then(|(_, leader)| leader)
-        })
-        .await
+        let leader = async || self.processes.keys().copied().find(|id| self.leads(*id, group));
+        eventually("a leader", leader).await.unwrap()
+    }
+
+    /// Makes `to` the leader of `group`. All servers must be running, and nothing may be writing.
+    pub async fn move_leader(&self, group: GroupId, to: NodeId) {
+        wait_until_idle(self).await;
+        let from = self.leader(group).await;
+        let started = self.processes[&from].run(|node| async move { node.transfer_leadership(group, to).await });
+        started.await.unwrap().unwrap();
+        let moved = async || self.leads(to, group) && !self.leads(from, group);
+        eventually("the transfer", moved).await.unwrap();
+        wait_until_idle(self).await;
+    }
+
+    /// Repeats a write until it succeeds, for tests in which an election or a short timeout may interrupt it.
+    pub async fn put_until_acknowledged(&self, id: NodeId, key: &str, value: &str) -> i64 {
+        eventually("a write", async || self.put(id, key, value).await)
+            .await
+            .unwrap()
     }
 
     /// Writes a key through one server.
@@ -386,11 +401,12 @@ impl Cluster {
         self.assert_healthy();
         for group in GROUPS {
             let stores: Vec<_> = self.processes.keys().map(|id| self.store(*id, group)).collect();
-            wait_for("equal revisions", || {
+            eventually("equal revisions", async || {
                 let revisions: Vec<i64> = stores.iter().map(|store| store.revision()).collect();
-                revisions.iter().all(|revision| *revision == revisions[0]).then_some(())
+                revisions.iter().all(|revision| *revision == revisions[0])
             })
-            .await;
+            .await
+            .unwrap();
         }
         let mut hashes = Vec::new();
         for id in self.processes.keys() {
@@ -409,23 +425,11 @@ impl Cluster {
     }
 }
 
-/// Returns a random address in 127.128.0.0/9, so that tests in parallel processes do not share one. On 127.0.0.1,
-/// another test or an outgoing connection could take the port of a stopped server.
-fn random_loopback_address() -> Ipv4Addr {
-    let mut bytes = [0; 3];
-    SystemRng.fill(&mut bytes);
-    let [high, middle, low] = bytes;
-    Ipv4Addr::new(127, 128 | high, middle, low.clamp(1, 254))
-}
-
 async fn bind(address: SocketAddr) -> TcpListener {
     // The runtime of a killed server closes its sockets asynchronously.
-    wait_for("the port", || {
-        let listener = std::net::TcpListener::bind(address).ok()?;
-        listener.set_nonblocking(true).ok()?;
-        TcpListener::from_std(listener).ok()
-    })
-    .await
+    eventually("the port", async move || TcpListener::bind(address).await)
+        .await
+        .unwrap()
 }
 
 /// Opens the database once its lock is free. A killed server releases it asynchronously.
@@ -435,35 +439,8 @@ pub async fn open_rocks(path: PathBuf) -> SharedEngine {
         memtable: 1 << 20,
         ..RocksOptions::default()
     };
-    wait_for("the database's lock", || {
-        RocksEngine::open(&path, &options)
-            .ok()
-            .map(|e| Arc::new(e) as SharedEngine)
-    })
-    .await
-}
-
-pub async fn wait_for<T>(description: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = check() {
-            return found;
-        }
-        assert!(start.elapsed() < SOON, "no {description} within {SOON:?}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
-/// Returns true if `check` succeeds within `limit`.
-pub async fn wait_until(limit: Duration, mut check: impl FnMut() -> bool) -> bool {
-    let start = Instant::now();
-    while !check() {
-        if start.elapsed() > limit {
-            return false;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    true
+    let open = async || RocksEngine::open(&path, &options);
+    Arc::new(eventually("the database's lock", open).await.unwrap())
 }
 
 pub fn access() -> Access {
@@ -506,13 +483,39 @@ pub fn get(key: &str) -> pb::RangeRequest {
     }
 }
 
-/// Lengthens the election timeouts, for tests in which no write may fail. With the defaults, a busy machine causes
-/// spurious leader changes.
-pub fn with_long_election_timeout(settings: Settings) -> Settings {
+/// Returns settings with timeouts that a busy machine does not reach. Server 1 becomes the leader of every group.
+///
+/// A follower waits for more than `election_max` before it campaigns against a silent leader. A killed leader is still
+/// replaced quickly, because the failure detector waits for only a fraction of `election_min`.
+pub fn patient() -> Settings {
+    let long = Duration::from_secs(30);
     Settings {
-        election_min: Duration::from_secs(2),
-        election_max: Duration::from_secs(4),
-        ..settings
+        election_min: Duration::from_secs(5),
+        election_max: long,
+        append_timeout: long,
+        connect_timeout: long,
+        status_timeout: long,
+        snapshot_stall: long,
+        request_timeout: long * 2,
+        ..Settings::default()
+    }
+}
+
+/// Returns settings with the product's election timeouts. Requests outlast an election.
+pub fn short_elections() -> Settings {
+    let product = Settings::default();
+    Settings {
+        election_min: product.election_min,
+        election_max: product.election_max,
+        ..patient()
+    }
+}
+
+/// Returns the product's settings with a shorter request timeout, for tests of partitions. Any request may fail.
+pub fn short_timeouts() -> Settings {
+    Settings {
+        request_timeout: Duration::from_secs(2),
+        ..Settings::default()
     }
 }
 
@@ -522,7 +525,7 @@ pub fn eager_snapshots() -> Settings {
         snapshot_every: 60,
         keep_entries: 10,
         purge_batch_size: 10,
-        ..Settings::default()
+        ..patient()
     }
 }
 
@@ -530,12 +533,12 @@ pub fn others(cluster: &Cluster, leader: NodeId) -> Vec<NodeId> {
     cluster.machines.keys().copied().filter(|id| *id != leader).collect()
 }
 
-/// Returns settings whose election timeout is too long to expire during a test.
+/// Returns settings whose election timeout outlasts every wait, so that only the failure detector replaces a leader.
 pub fn without_election_timeouts() -> Settings {
     Settings {
-        election_min: SOON / 4,
-        election_max: SOON,
-        ..Settings::default()
+        election_min: Duration::from_secs(15),
+        election_max: TIMEOUT,
+        ..patient()
     }
 }
 
@@ -547,7 +550,9 @@ pub async fn wait_until_idle(cluster: &Cluster) {
     for (group, access) in [(GroupId::MANAGEMENT, Access::registry()), (GroupId::TENANTS, access())] {
         let id = cluster.leader(group).await;
         let leader = cluster.store(id, group);
-        wait_for("the level", || (leader.machine().level() == MAX_LEVEL).then_some(())).await;
+        eventually("the level", async || leader.machine().level() == MAX_LEVEL)
+            .await
+            .unwrap();
         let revision = leader
             .txn(&access, put("k", "v"))
             .await
@@ -559,6 +564,8 @@ pub async fn wait_until_idle(cluster: &Cluster) {
             let status = cluster.store(*id, group).status();
             status.revision == revision && status.applied_index == leader.status().last_index
         };
-        wait_for("equal logs", || others(cluster, id).iter().all(has_all).then_some(())).await;
+        eventually("equal logs", async || others(cluster, id).iter().all(has_all))
+            .await
+            .unwrap();
     }
 }

@@ -1,11 +1,10 @@
 //! Tests of writes during a leadership transfer.
 
 use super::TENANTS;
-use super::harness::{
-    Cluster, SOON, others, wait_for, wait_until_idle, with_long_election_timeout, without_election_timeouts,
-};
+use super::harness::{Cluster, others, patient, wait_until_idle, without_election_timeouts};
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store as _;
+use hanse_testkit::{TIMEOUT, eventually};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -16,9 +15,8 @@ const LARGE_VALUE_BYTES: usize = 500_000;
 #[tokio::test]
 async fn leadership_transfer_delays_writes_only_for_the_election() {
     let settings = Settings {
-        retry_pause: SOON,
-        request_timeout: Duration::from_secs(20),
-        ..Settings::default()
+        retry_pause: TIMEOUT,
+        ..patient()
     };
     let cluster = Cluster::start(3, false, settings).await;
     for round in 0..6 {
@@ -32,12 +30,9 @@ async fn leadership_transfer_delays_writes_only_for_the_election() {
         for outcome in written {
             outcome.unwrap();
         }
-        wait_for("the next leader", || {
-            let view = cluster.processes[&next].node.leadership(TENANTS).unwrap();
-            let here = view.borrow().is_local;
-            here.then_some(())
-        })
-        .await;
+        eventually("the next leader", async || cluster.leads(next, TENANTS))
+            .await
+            .unwrap();
     }
 }
 
@@ -45,8 +40,8 @@ async fn leadership_transfer_delays_writes_only_for_the_election() {
 async fn followers_open_both_connections_before_an_election() {
     let cluster = Cluster::start_linked(3, without_election_timeouts()).await;
     for link in cluster.links.values() {
-        let both = || (link.connections.load(Ordering::SeqCst) >= 2).then_some(());
-        wait_for("two connections", both).await;
+        let both = async || link.connections.load(Ordering::SeqCst) >= 2;
+        eventually("two connections", both).await.unwrap();
     }
 }
 
@@ -66,7 +61,9 @@ async fn start_stalled_election(cluster: &Cluster) -> (NodeId, NodeId) {
         cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, candidate).await });
     transferred.await.unwrap().unwrap();
     let view = cluster.processes[&third].node.leadership(TENANTS).unwrap();
-    wait_for("the vote", || view.borrow().leader.is_none().then_some(())).await;
+    eventually("the vote", async || view.borrow().leader.is_none())
+        .await
+        .unwrap();
     (candidate, third)
 }
 
@@ -79,10 +76,11 @@ async fn write_and_then(cluster: &Cluster, (from, to): (NodeId, NodeId), then: i
         "v".repeat(LARGE_VALUE_BYTES),
     );
     let on_arrival = async {
-        wait_for("the write at the candidate", || {
-            (sent() - before >= LARGE_VALUE_BYTES as u64).then_some(())
+        eventually("the write at the candidate", async || {
+            sent() - before >= LARGE_VALUE_BYTES as u64
         })
-        .await;
+        .await
+        .unwrap();
         then();
     };
     let (written, ()) = tokio::join!(cluster.put(from, "k", &value), on_arrival);
@@ -92,11 +90,7 @@ async fn write_and_then(cluster: &Cluster, (from, to): (NodeId, NodeId), then: i
 
 #[tokio::test]
 async fn candidate_buffers_forwarded_writes_until_it_wins() {
-    let settings = Settings {
-        request_timeout: SOON,
-        ..without_election_timeouts()
-    };
-    let cluster = Cluster::start_linked(3, settings).await;
+    let cluster = Cluster::start_linked(3, without_election_timeouts()).await;
     let (candidate, third) = start_stalled_election(&cluster).await;
     let sent = || cluster.links[&(third, candidate)].bytes.load(Ordering::SeqCst);
     let before = sent();
@@ -114,8 +108,9 @@ async fn candidate_buffers_forwarded_writes_until_it_wins() {
 #[tokio::test]
 async fn write_buffered_by_a_losing_candidate_is_retried_at_the_next_leader() {
     let settings = Settings {
-        request_timeout: SOON,
-        ..with_long_election_timeout(Settings::default())
+        // The stalled election must time out. A leader is still safe unless it is silent for eleven seconds.
+        election_max: Duration::from_secs(6),
+        ..patient()
     };
     let cluster = Cluster::start_linked(3, settings).await;
     let (candidate, third) = start_stalled_election(&cluster).await;

@@ -24,6 +24,8 @@ pub struct Link {
     pub breaks_after: Arc<AtomicU64>,
     /// Total number of bytes at which the link is cut.
     pub cuts_at: Arc<AtomicU64>,
+    /// Total number of bytes at which the link is muted.
+    pub mutes_at: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
     mute: watch::Sender<bool>,
     delay: watch::Sender<Duration>,
@@ -41,7 +43,7 @@ impl Link {
         let breaks = broken.clone();
         let (bytes, breaks_after) = (Arc::<AtomicU64>::default(), Arc::new(AtomicU64::new(u64::MAX)));
         let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
-        let muted = mute.subscribe();
+        let (mutes_at, muted) = (Arc::new(AtomicU64::new(u64::MAX)), mute.subscribe());
         let (delay, delayed) = watch::channel(Duration::ZERO);
         let counter = ByteCounter {
             bytes: Arc::clone(&bytes),
@@ -49,6 +51,8 @@ impl Link {
             broke_at: Arc::default(),
             cuts_at: Arc::clone(&cuts_at),
             cut: cut.clone(),
+            mutes_at: Arc::clone(&mutes_at),
+            mute: mute.clone(),
         };
         let listening = tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
@@ -58,11 +62,15 @@ impl Link {
                 tokio::spawn(async move {
                     wait_until_open(&state).await?;
                     let far = TcpStream::connect(target).await.ok()?;
+                    // As on the servers' own sockets. Otherwise, a small message may wait 40 ms for a delayed ACK.
+                    near.set_nodelay(true).and(far.set_nodelay(true)).ok()?;
                     let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
                     tokio::select! {
+                        // A closed connection must not deliver what it was holding back.
+                        biased;
+                        _ = broken.changed() => {}
                         _ = pump(near_in, far_out, vec![state.clone()], Some(counter), &delayed) => {}
                         _ = pump(far_in, near_out, vec![state, muted], None, &delayed) => {}
-                        _ = broken.changed() => {}
                     }
                     Some(())
                 });
@@ -74,6 +82,7 @@ impl Link {
             bytes,
             breaks_after,
             cuts_at,
+            mutes_at,
             cut,
             mute,
             delay,
@@ -119,6 +128,8 @@ struct ByteCounter {
     broke_at: Arc<AtomicU64>,
     cuts_at: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
+    mutes_at: Arc<AtomicU64>,
+    mute: watch::Sender<bool>,
 }
 
 impl ByteCounter {
@@ -127,6 +138,9 @@ impl ByteCounter {
         let bytes = self.bytes.fetch_add(more as u64, Ordering::SeqCst) + more as u64;
         if bytes >= self.cuts_at.load(Ordering::SeqCst) {
             self.cut.send_replace(true);
+        }
+        if bytes >= self.mutes_at.load(Ordering::SeqCst) {
+            self.mute.send_replace(true);
         }
         if bytes - self.broke_at.load(Ordering::SeqCst) < self.breaks_after.load(Ordering::SeqCst) {
             return Some(());

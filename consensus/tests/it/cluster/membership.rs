@@ -1,13 +1,14 @@
 //! Tests of membership changes in a running cluster.
 
 use super::TENANTS;
-use super::harness::{Cluster, SOON, access, eager_snapshots, get, put, wait_for, with_long_election_timeout};
+use super::harness::{Cluster, access, eager_snapshots, get, patient, put, short_elections, short_timeouts};
 use super::link::Link;
 use super::writers::Writers;
 use hanse_consensus::{
     ClusterMembership, ConsensusError, GROUPS, GroupId, MembershipChange, MembershipRejection, NodeId, Settings,
 };
 use hanse_state::Store;
+use hanse_testkit::eventually;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -36,22 +37,24 @@ fn membership(cluster: &Cluster, at: NodeId) -> ClusterMembership {
 
 pub(crate) async fn wait_for_voters(cluster: &Cluster, at: NodeId, expected: &[NodeId]) {
     let expected: BTreeSet<NodeId> = expected.iter().copied().collect();
-    wait_for("the voters", || {
+    eventually("the voters", async || {
         let current = membership(cluster, at);
         // The management group promotes a member before the others do.
         let is_voter = |id: &NodeId| cluster.processes[&at].node.is_voter(*id);
-        (current.voters == expected && !current.joint && expected.iter().all(is_voter)).then_some(())
+        current.voters == expected && !current.joint && expected.iter().all(is_voter)
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 /// Waits until the membership records that these servers have acknowledged entries.
 pub(crate) async fn wait_for_acknowledged(cluster: &Cluster, at: NodeId, ids: &[NodeId]) {
-    wait_for("the acknowledgement flags", || {
+    eventually("the acknowledgement flags", async || {
         let current = membership(cluster, at);
-        ids.iter().all(|id| current.members[id].has_acknowledged).then_some(())
+        ids.iter().all(|id| current.members[id].has_acknowledged)
     })
-    .await;
+    .await
+    .unwrap();
 }
 
 /// Sequential writers on one member. Every write must succeed.
@@ -89,7 +92,7 @@ impl StrictWriters {
 
     pub(crate) async fn wait_for_more(&self, n: usize) {
         let until = self.count() + n;
-        wait_for("writes", || (self.count() > until).then_some(())).await;
+        eventually("writes", async || self.count() > until).await.unwrap();
     }
 
     pub(crate) async fn finish(self) -> BTreeMap<String, i64> {
@@ -104,7 +107,9 @@ impl StrictWriters {
 /// Asserts that the member has every write at its acknowledged revision.
 pub(crate) async fn assert_has_writes(cluster: &Cluster, at: NodeId, written: &BTreeMap<String, i64>) {
     let store = cluster.store(at, TENANTS);
-    cluster.get(at, "linearize").await.unwrap();
+    eventually("a read", async || cluster.get(at, "linearize").await)
+        .await
+        .unwrap();
     for (key, revision) in written {
         let local = hanse_state::pb::RangeRequest {
             serializable: true,
@@ -118,7 +123,7 @@ pub(crate) async fn assert_has_writes(cluster: &Cluster, at: NodeId, written: &B
 
 #[tokio::test]
 async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_write() {
-    let mut cluster = Cluster::start(1, true, with_long_election_timeout(eager_snapshots())).await;
+    let mut cluster = Cluster::start(1, true, eager_snapshots()).await;
     let writers = StrictWriters::start(&cluster, 1);
     writers.wait_for_more(200).await;
     for (id, at) in [(2, 1), (3, 2)] {
@@ -156,7 +161,13 @@ async fn cluster_grows_to_three_and_shrinks_to_one_without_a_failed_write() {
 
 #[tokio::test]
 async fn removed_leader_transfers_leadership_stops_and_cannot_return() {
-    let mut cluster = Cluster::start(3, true, with_long_election_timeout(Settings::default())).await;
+    // The removed server notices after twice `election_max`. An election still needs nine seconds of silence.
+    let settings = Settings {
+        election_min: Duration::from_secs(4),
+        election_max: Duration::from_secs(5),
+        ..patient()
+    };
+    let mut cluster = Cluster::start(3, true, settings).await;
     let leader = cluster.leader(MANAGEMENT).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     wait_for_acknowledged(&cluster, leader, &[1, 2, 3]).await;
@@ -168,13 +179,17 @@ async fn removed_leader_transfers_leadership_stops_and_cannot_return() {
     wait_for_voters(&cluster, others[0], &others).await;
     writers.wait_for_more(50).await;
     let supervisor = cluster.processes[&leader].supervisor.clone();
-    let failure = wait_for("the end of the removed server", || supervisor.failure()).await;
+    let failure = eventually("the end of the removed server", async || supervisor.failure())
+        .await
+        .unwrap();
     assert!(failure.contains("was removed from the cluster"), "{failure}");
     cluster.kill(leader);
     // With its data, the server learns of its removal only after it has started. Without data, it fails to start.
     cluster.boot(leader).await;
     let supervisor = cluster.processes[&leader].supervisor.clone();
-    wait_for("the end of the server that came back", || supervisor.failure()).await;
+    eventually("the end of the server that came back", async || supervisor.failure())
+        .await
+        .unwrap();
     cluster.kill(leader);
     cluster.wipe(leader);
     let error = cluster.try_boot(leader).await.unwrap_err();
@@ -195,7 +210,7 @@ async fn removed_leader_transfers_leadership_stops_and_cannot_return() {
 
 #[tokio::test]
 async fn wiped_server_is_rejected_even_without_a_leader() {
-    let mut cluster = Cluster::start(3, false, Settings::default()).await;
+    let mut cluster = Cluster::start(3, false, patient()).await;
     let leader = cluster.leader(MANAGEMENT).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     let (wiped, survivor) = (others[0], others[1]);
@@ -211,10 +226,14 @@ async fn wiped_server_is_rejected_even_without_a_leader() {
     );
     // While the others are down, the wiped server starts, but it must not vote: only the old leader has all entries.
     cluster.kill(survivor);
+    // The survivor must campaign, so that the wiped server is asked for its vote.
+    cluster.settings = short_elections();
     cluster.boot(wiped).await;
     cluster.boot(survivor).await;
     let supervisor = cluster.processes[&wiped].supervisor.clone();
-    let failure = wait_for("the end of the wiped server", || supervisor.failure()).await;
+    let failure = eventually("the end of the wiped server", async || supervisor.failure())
+        .await
+        .unwrap();
     assert!(failure.contains("must rejoin under a new id"), "{failure}");
     // The survivor may still consider the dead server its leader. It could become leader only with the wiped server's
     // vote.
@@ -232,16 +251,18 @@ async fn wiped_server_is_rejected_even_without_a_leader() {
     }
     cluster.kill(wiped);
     cluster.boot(leader).await;
-    cluster.put(survivor, "k", "v").await.unwrap();
+    cluster.put_until_acknowledged(survivor, "k", "v").await;
 }
 
 #[tokio::test]
 async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
-    let mut cluster = Cluster::start(3, false, Settings::default()).await;
+    let mut cluster = Cluster::start(3, false, patient()).await;
     let leader = cluster.leader(MANAGEMENT).await;
     wait_for_acknowledged(&cluster, leader, &[1, 2, 3]).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     let (dead, alive) = (others[0], others[1]);
+    // Changes must also work when the groups have different leaders.
+    cluster.move_leader(TENANTS, alive).await;
     cluster.kill(dead);
     cluster.add_machine(4);
     let rejection_of = |error: ConsensusError| match error {
@@ -284,14 +305,17 @@ async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
         MembershipRejection::NotCaughtUp { id: 4, behind: None }
     );
     cluster.boot(4).await;
-    let deadline = std::time::Instant::now() + SOON;
-    while let Err(error) = change(&cluster, alive, MembershipChange::Promote(4)).await {
-        assert!(matches!(rejection_of(error), MembershipRejection::NotCaughtUp { .. }));
-        assert!(
-            std::time::Instant::now() < deadline,
-            "timed out waiting for the learner to catch up"
-        );
-    }
+    eventually("the learner to catch up", async || {
+        let promoted = change(&cluster, alive, MembershipChange::Promote(4)).await;
+        let rejection = promoted.err().map(rejection_of);
+        assert!(matches!(
+            rejection,
+            None | Some(MembershipRejection::NotCaughtUp { .. })
+        ));
+        rejection.is_none()
+    })
+    .await
+    .unwrap();
     let all: BTreeSet<NodeId> = membership(&cluster, leader).voters;
     assert_eq!(all, BTreeSet::from([leader, alive, 4]));
     cluster.assert_consistent().await;
@@ -300,10 +324,10 @@ async fn change_that_would_lose_the_quorum_is_rejected_with_counts() {
 /// A leader without other voters receives no responses that confirm its leadership.
 #[tokio::test]
 async fn idle_single_server_can_add_a_second() {
-    let mut cluster = Cluster::start(1, false, Settings::default()).await;
+    let mut cluster = Cluster::start(1, false, short_elections()).await;
     cluster.put(1, "k", "v").await.unwrap();
     // Wait longer than a leader without quorum contact is considered valid.
-    tokio::time::sleep(Settings::default().election_max * 3).await;
+    tokio::time::sleep(cluster.settings.election_max * 3).await;
     assert!(cluster.store(1, TENANTS).has_leader());
     cluster.add_machine(2);
     change(&cluster, 1, add_member(&cluster, 2, true)).await.unwrap();
@@ -313,7 +337,7 @@ async fn idle_single_server_can_add_a_second() {
 
 #[tokio::test]
 async fn learner_crash_during_catch_up_does_not_affect_writes() {
-    let mut cluster = Cluster::start(1, true, with_long_election_timeout(eager_snapshots())).await;
+    let mut cluster = Cluster::start(1, true, eager_snapshots()).await;
     let writers = StrictWriters::start(&cluster, 1);
     writers.wait_for_more(500).await;
     cluster.add_machine(2);
@@ -321,7 +345,9 @@ async fn learner_crash_during_catch_up_does_not_affect_writes() {
     for _ in 0..3 {
         cluster.boot(2).await;
         let store = cluster.store(2, TENANTS);
-        wait_for("the first entries", || (store.revision() > 1).then_some(())).await;
+        eventually("the first entries", async || store.revision() > 1)
+            .await
+            .unwrap();
         cluster.kill(2);
         writers.wait_for_more(100).await;
     }
@@ -334,7 +360,7 @@ async fn learner_crash_during_catch_up_does_not_affect_writes() {
 
 #[tokio::test]
 async fn member_is_reachable_after_an_address_update() {
-    let mut cluster = Cluster::start(3, true, Settings::default()).await;
+    let mut cluster = Cluster::start(3, true, patient()).await;
     let leader = cluster.leader(MANAGEMENT).await;
     let moved = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(moved);
@@ -359,11 +385,7 @@ async fn member_is_reachable_after_an_address_update() {
 
 /// Starts three initial members and two spare servers, all connected through links.
 async fn linked_five() -> Cluster {
-    let settings = Settings {
-        request_timeout: Duration::from_secs(2),
-        ..Settings::default()
-    };
-    let mut cluster = Cluster::prepare(3, false, settings);
+    let mut cluster = Cluster::prepare(3, false, short_timeouts());
     cluster.add_machine(4);
     cluster.add_machine(5);
     for from in 1..=5 {

@@ -1,12 +1,13 @@
 //! Tests of network partitions.
 
 use super::TENANTS;
-use super::harness::{Cluster, SOON, access, create, put, wait_for};
+use super::harness::{Cluster, access, create, patient, put, short_elections, short_timeouts};
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::{Store, StoreError};
+use hanse_testkit::{TIMEOUT, eventually};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 fn term(cluster: &Cluster, id: NodeId) -> u64 {
     cluster.store(id, TENANTS).status().term
@@ -14,14 +15,17 @@ fn term(cluster: &Cluster, id: NodeId) -> u64 {
 
 #[tokio::test]
 async fn returning_follower_does_not_depose_the_leader() {
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let mut cluster = Cluster::start_linked(3, patient()).await;
     let leader = cluster.leader(TENANTS).await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
+    cluster.restart_with(follower, short_elections()).await;
     cluster.put(leader, "before", "v").await.unwrap();
     let before = term(&cluster, leader);
     cluster.isolate(follower, true);
     let store = cluster.store(follower, TENANTS);
-    wait_for("the loss of the leader", || (!store.has_leader()).then_some(())).await;
+    eventually("the loss of the leader", async || !store.has_leader())
+        .await
+        .unwrap();
     // Long enough for several election timeouts.
     tokio::time::sleep(Duration::from_secs(4)).await;
     // The time since the last contact shows how stale a local read may be.
@@ -38,7 +42,7 @@ async fn returning_follower_does_not_depose_the_leader() {
         "the follower must not raise its term without winning a pre-vote"
     );
     cluster.isolate(follower, false);
-    wait_for("the leader", || store.has_leader().then_some(())).await;
+    eventually("the leader", async || store.has_leader()).await.unwrap();
     assert_eq!(cluster.get(follower, "during").await.unwrap().as_deref(), Some("v"));
     assert_eq!(term(&cluster, leader), before);
     assert_eq!(cluster.leader(TENANTS).await, leader);
@@ -56,7 +60,7 @@ async fn leader_is_elected_when_a_round_trip_takes_most_of_the_election_timeout(
     };
     let cluster = Cluster::start_linked(3, settings).await;
     let old = cluster.leader(TENANTS).await;
-    cluster.put(old, "before", "v").await.unwrap();
+    cluster.put_until_acknowledged(old, "before", "v").await;
     for link in cluster.links.values() {
         link.delay(Duration::from_millis(390));
         // The candidates must also connect first.
@@ -64,10 +68,7 @@ async fn leader_is_elected_when_a_round_trip_takes_most_of_the_election_timeout(
     }
     cluster.isolate(old, true);
     let survivor = (1..=3).find(|id| *id != old).unwrap();
-    let written = async { while cluster.put(survivor, "after", "v").await.is_err() {} };
-    tokio::time::timeout(SOON, written)
-        .await
-        .expect("timed out waiting for a new leader");
+    cluster.put_until_acknowledged(survivor, "after", "v").await;
     cluster.assert_healthy();
 }
 
@@ -75,45 +76,33 @@ async fn leader_is_elected_when_a_round_trip_takes_most_of_the_election_timeout(
 /// must take over.
 #[tokio::test]
 async fn writes_resume_after_a_transfer_to_an_unreachable_member() {
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let cluster = Cluster::start_linked(3, short_timeouts()).await;
     let leader = cluster.leader(TENANTS).await;
     let target = (1..=3).find(|id| *id != leader).unwrap();
     cluster.isolate(target, true);
     let transferred =
         cluster.processes[&leader].run(move |node| async move { node.transfer_leadership(TENANTS, target).await });
     transferred.await.unwrap().unwrap();
-    let written = async { while cluster.put(leader, "after", "v").await.is_err() {} };
-    tokio::time::timeout(SOON, written)
-        .await
-        .expect("timed out waiting for writes to resume");
+    cluster.put_until_acknowledged(leader, "after", "v").await;
     cluster.isolate(target, false);
     cluster.assert_consistent().await;
 }
 
 #[tokio::test]
 async fn isolated_leader_acknowledges_nothing_and_steps_down() {
-    let settings = Settings {
-        request_timeout: Duration::from_secs(3),
-        ..Settings::default()
-    };
-    let cluster = Cluster::start_linked(3, settings).await;
+    let cluster = Cluster::start_linked(3, short_timeouts()).await;
     let old = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != old).collect();
-    cluster.put(old, "k", "0").await.unwrap();
+    cluster.put_until_acknowledged(old, "k", "0").await;
     cluster.isolate(old, true);
     // Retry until the new leader accepts the write. It must be applied at most once.
-    let created = {
-        let store = cluster.store(others[0], TENANTS);
-        cluster.processes[&others[0]].run(|_| async move {
-            let start = Instant::now();
-            loop {
-                match store.txn(&access(), create("once", "v")).await {
-                    Err(error) if error.retryable() && !error.outcome_unknown() && start.elapsed() < SOON => {}
-                    result => return result,
-                }
-            }
-        })
-    };
+    let store = cluster.store(others[0], TENANTS);
+    let created = eventually("a write that is not rejected", async || {
+        match store.txn(&access(), create("once", "v")).await {
+            Err(error) if error.retryable() && !error.outcome_unknown() => Err(error),
+            result => Ok(result),
+        }
+    });
     let lost = cluster.put(old, "lost", "v");
     let (created, lost) = tokio::join!(created, lost);
     match created.unwrap() {
@@ -126,57 +115,43 @@ async fn isolated_leader_acknowledges_nothing_and_steps_down() {
         cluster.get(old, "k").await,
         Err(StoreError::Timeout | StoreError::NoLeader)
     ));
-    let new = wait_for("a new leader", || {
-        let here = |id: &&NodeId| {
-            cluster.processes[id]
-                .node
-                .leadership(TENANTS)
-                .unwrap()
-                .borrow()
-                .is_local
-        };
-        others.iter().find(here).copied()
-    })
-    .await;
-    cluster.put(new, "k", "1").await.unwrap();
+    let new = async || others.iter().copied().find(|id| cluster.leads(*id, TENANTS));
+    let new = eventually("a new leader", new).await.unwrap();
+    cluster.put_until_acknowledged(new, "k", "1").await;
     cluster.isolate(old, false);
-    wait_for("the old leader to follow", || {
-        (term(&cluster, old) == term(&cluster, new)).then_some(())
+    eventually("the old leader to follow", async || {
+        term(&cluster, old) == term(&cluster, new)
     })
-    .await;
-    assert_eq!(cluster.get(old, "k").await.unwrap().as_deref(), Some("1"));
+    .await
+    .unwrap();
+    let read = eventually("a read", async || cluster.get(old, "k").await)
+        .await
+        .unwrap();
+    assert_eq!(read.as_deref(), Some("1"));
     cluster.assert_consistent().await;
 }
 
 #[tokio::test]
 async fn leader_in_an_asymmetric_partition_is_replaced() {
     // Followers receive the leader's heartbeats, but their responses are lost (openraft #2080).
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let cluster = Cluster::start_linked(3, short_timeouts()).await;
     let old = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != old).collect();
     // Cut the leader's outgoing connections. The followers' connections to it stay up.
     for other in &others {
         cluster.links[&(old, *other)].cut(true);
     }
-    put_until_acknowledged(&cluster, others[0], "k", "v").await;
+    cluster.put_until_acknowledged(others[0], "k", "v").await;
     for other in &others {
         cluster.links[&(old, *other)].cut(false);
     }
-    cluster.put(old, "after", "v").await.unwrap();
+    cluster.put_until_acknowledged(old, "after", "v").await;
     cluster.assert_consistent().await;
-}
-
-/// Repeats a write until it succeeds.
-async fn put_until_acknowledged(cluster: &Cluster, id: NodeId, key: &str, value: &str) {
-    let start = Instant::now();
-    while cluster.put(id, key, value).await.is_err() {
-        assert!(start.elapsed() < SOON, "no write succeeded within {SOON:?}");
-    }
 }
 
 #[tokio::test]
 async fn reads_are_never_stale_across_leader_changes() {
-    let cluster = Cluster::start_linked(3, Settings::default()).await;
+    let cluster = Cluster::start_linked(3, short_timeouts()).await;
     let (acknowledged, reads) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicUsize::new(0)));
     let mut tasks = Vec::new();
     for id in 1..=3 {
@@ -196,8 +171,8 @@ async fn reads_are_never_stale_across_leader_changes() {
                     );
                     reads.fetch_add(1, Ordering::SeqCst);
                 }
-                // Yield, so that reads that never wait do not starve other tasks.
-                tokio::task::yield_now().await;
+                // Pause, so that reads that never wait do not starve other tasks.
+                tokio::time::sleep(Duration::from_millis(1)).await;
             }
         }));
     }
@@ -222,13 +197,12 @@ async fn reads_are_never_stale_across_leader_changes() {
         let (before, observed) = (acknowledged.load(Ordering::SeqCst), reads.load(Ordering::SeqCst));
         cluster.isolate(leader, true);
         number += 1;
-        put_until_acknowledged(&cluster, writer, "n", &number.to_string()).await;
+        cluster.put_until_acknowledged(writer, "n", &number.to_string()).await;
         acknowledged.store(number, Ordering::SeqCst);
         cluster.isolate(leader, false);
-        wait_for("more reads", || {
-            (reads.load(Ordering::SeqCst) > observed + 20).then_some(())
-        })
-        .await;
+        eventually("more reads", async || reads.load(Ordering::SeqCst) > observed + 20)
+            .await
+            .unwrap();
         assert!(before > 0, "round {round}");
     }
     for task in tasks {
@@ -241,8 +215,8 @@ async fn reads_are_never_stale_across_leader_changes() {
 #[tokio::test]
 async fn server_without_a_quorum_shuts_down_promptly() {
     let settings = Settings {
-        request_timeout: SOON * 4,
-        ..Settings::default()
+        request_timeout: TIMEOUT * 4,
+        ..patient()
     };
     let mut cluster = Cluster::start(3, false, settings).await;
     let last = cluster.leader(TENANTS).await;
@@ -257,14 +231,14 @@ async fn server_without_a_quorum_shuts_down_promptly() {
         let write = store.txn(&tenant, put("k", "v"));
         let cancelled = tokio::time::timeout(Duration::from_millis(100), write).await;
         assert!(cancelled.is_err(), "a write was acknowledged without a quorum");
-        tokio::time::timeout(SOON, supervisor.shut_down(SOON * 2)).await
+        tokio::time::timeout(TIMEOUT, supervisor.shut_down(TIMEOUT * 2)).await
     });
     assert!(ended.await.unwrap().is_ok(), "shutdown waited for a cancelled write");
 }
 
 #[tokio::test]
 async fn blocked_leader_is_replaced_and_catches_up_when_it_is_unblocked() {
-    let cluster = Cluster::start(3, false, Settings::default()).await;
+    let cluster = Cluster::start(3, false, short_timeouts()).await;
     let old = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != old).collect();
     let block = |names: &[String]| {
@@ -274,22 +248,16 @@ async fn blocked_leader_is_replaced_and_catches_up_when_it_is_unblocked() {
     };
     block(std::slice::from_ref(&cluster.machines[&old].member.name));
     let store = cluster.store(old, TENANTS);
-    wait_for("the loss of the quorum", || (!store.has_leader()).then_some(())).await;
-    let leads = |id: &NodeId| {
-        cluster.processes[id]
-            .node
-            .leadership(TENANTS)
-            .unwrap()
-            .borrow()
-            .is_local
-    };
-    let new = wait_for("a new leader", || others.iter().copied().find(leads)).await;
-    let revision = cluster.put(new, "during", "v").await.unwrap();
+    eventually("the loss of the quorum", async || !store.has_leader())
+        .await
+        .unwrap();
+    let new = async || others.iter().copied().find(|id| cluster.leads(*id, TENANTS));
+    let new = eventually("a new leader", new).await.unwrap();
+    let revision = cluster.put_until_acknowledged(new, "during", "v").await;
     assert!(store.revision() < revision);
     block(&[]);
-    wait_for("the old leader to catch up", || {
-        (store.revision() >= revision).then_some(())
-    })
-    .await;
+    eventually("the old leader to catch up", async || store.revision() >= revision)
+        .await
+        .unwrap();
     cluster.assert_healthy();
 }

@@ -1,11 +1,12 @@
 //! Tests of the messages that a linearizable read needs.
 
 use super::TENANTS;
-use super::harness::{Cluster, leaf, with_long_election_timeout};
+use super::harness::{Cluster, leaf, patient};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store;
+use hanse_testkit::eventually;
 use std::time::Duration;
 use tonic::transport::Channel;
 
@@ -18,7 +19,7 @@ fn client(cluster: &Cluster, id: NodeId) -> ConsensusClient<Channel> {
 /// A single voter needs no ReadIndex round, and still sees every acknowledged write.
 #[tokio::test]
 async fn single_server_reads_without_a_read_index_round() {
-    let cluster = Cluster::start(1, false, Settings::default()).await;
+    let cluster = Cluster::start(1, false, patient()).await;
     let rounds = || {
         let families = cluster.store(1, TENANTS).metric_families();
         let rounds = families
@@ -47,15 +48,16 @@ async fn single_server_reads_without_a_read_index_round() {
 async fn read_index_request_counts_toward_the_quorum() {
     let settings = Settings {
         request_timeout: Duration::from_secs(3),
-        ..with_long_election_timeout(Settings::default())
+        ..patient()
     };
     let cluster = Cluster::start_linked(3, settings).await;
     let leader = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
-    cluster.put(leader, "k", "v").await.unwrap();
+    cluster.put_until_acknowledged(leader, "k", "v").await;
+    let read = async |id| eventually("a read", async || cluster.get(id, "k").await).await.unwrap();
     for other in &others {
         // Make sure that the follower has caught up.
-        assert_eq!(cluster.get(*other, "k").await.unwrap().as_deref(), Some("v"));
+        assert_eq!(read(*other).await.as_deref(), Some("v"));
     }
     // Cut the leader's outgoing connections, and with them its heartbeats. Its incoming connections stay up.
     for other in &others {

@@ -1,16 +1,17 @@
 //! Tests of rejoining under a new ID after losing log entries.
 
 use super::TENANTS;
-use super::harness::{Cluster, SOON, leaf, open_rocks, wait_for, wait_until, with_long_election_timeout};
+use super::harness::{Cluster, leaf, open_rocks, patient};
 use super::membership::{StrictWriters, assert_has_writes, wait_for_acknowledged, wait_for_voters};
 use hanse_consensus::codec::pb;
 use hanse_consensus::transport::tls::Tls;
-use hanse_consensus::{ConsensusError, GroupId, JoinInfo, NodeId, Rejoin, Settings};
+use hanse_consensus::{ConsensusError, GroupId, JoinInfo, NodeId, Rejoin};
 use hanse_runtime::clock::SystemClock;
 use hanse_state::engine::{Cf, WriteBatch};
 use hanse_state::keys::{META_MARKER, meta_key};
+use hanse_testkit::{TIMEOUT, eventually};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Simulates lost entries by raising the watermark beyond the end of the log.
 fn lose_entries(cluster: &Cluster, id: NodeId) {
@@ -45,17 +46,12 @@ fn failure_reason(outcome: Result<JoinInfo, ConsensusError>) -> String {
 
 /// Retries until the rejoin is rejected with `text`. A busy member may not respond at first.
 async fn wait_for_rejection(cluster: &Cluster, old: NodeId, name: &str, text: &str) {
-    let started = Instant::now();
-    loop {
+    eventually(text, async || {
         let actual = failure_reason(request_rejoin(cluster, old, name, Duration::ZERO).await);
-        if actual.contains(text) {
-            return;
-        }
-        assert!(
-            started.elapsed() < SOON,
-            "expected `{text}` within {SOON:?}, got: {actual}"
-        );
-    }
+        actual.contains(text).then_some(()).ok_or(actual)
+    })
+    .await
+    .unwrap();
 }
 
 /// Returns a server that leads no group.
@@ -67,7 +63,8 @@ async fn follower(cluster: &Cluster) -> NodeId {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_lost_entries_rejoins_without_a_failed_write() {
-    let mut cluster = Cluster::start(3, false, with_long_election_timeout(Settings::default())).await;
+    let mut cluster = Cluster::start(3, false, patient()).await;
+    cluster.move_leader(TENANTS, 2).await;
     let lost = follower(&cluster).await;
     let at = cluster.leader(TENANTS).await;
     wait_for_acknowledged(&cluster, at, &[1, 2, 3]).await;
@@ -81,11 +78,11 @@ async fn member_that_lost_entries_rejoins_without_a_failed_write() {
     assert!(matches!(error, ConsensusError::LogLost { .. }), "{error}");
     let other = cluster.machines.keys().find(|id| **id != lost).copied().unwrap();
     let impostor = cluster.machines[&other].member.name.clone();
-    let reason = failure_reason(request_rejoin(&cluster, lost, &impostor, SOON).await);
+    let reason = failure_reason(request_rejoin(&cluster, lost, &impostor, TIMEOUT).await);
     assert!(reason.contains("does not belong to member"), "{reason}");
-    let joined = request_rejoin(&cluster, lost, &name, SOON).await.unwrap();
+    let joined = request_rejoin(&cluster, lost, &name, TIMEOUT).await.unwrap();
     assert_eq!(joined.id, 4);
-    let again = request_rejoin(&cluster, lost, &name, SOON).await.unwrap();
+    let again = request_rejoin(&cluster, lost, &name, TIMEOUT).await.unwrap();
     assert_eq!(again, joined, "the request must be idempotent");
     let others: Vec<NodeId> = cluster
         .initial_members
@@ -97,7 +94,7 @@ async fn member_that_lost_entries_rejoins_without_a_failed_write() {
     let old = cluster.machines[&lost].member.clone();
     cluster.renumber(lost, 4);
     cluster.boot(4).await;
-    let joining = cluster.processes[&4].run(|node| async move { node.join(SOON).await });
+    let joining = cluster.processes[&4].run(|node| async move { node.join(TIMEOUT).await });
     joining.await.unwrap().unwrap();
     wait_for_voters(&cluster, at, &[others[0], others[1], 4]).await;
     assert_eq!(cluster.processes[&at].node.membership().members[&4].member, old);
@@ -110,41 +107,23 @@ async fn member_that_lost_entries_rejoins_without_a_failed_write() {
     assert!(cluster.processes[&at].node.removed().contains(&lost));
     let machine = cluster.machines.remove(&4).unwrap();
     cluster.machines.insert(lost, machine);
-    let gone = failure_reason(request_rejoin(&cluster, lost, &name, SOON).await);
+    let gone = failure_reason(request_rejoin(&cluster, lost, &name, TIMEOUT).await);
     assert!(gone.contains("has already rejoined under another id"), "{gone}");
 }
 
 /// Simulates a power loss that takes both the end of the log and the watermark, or the restore of an old disk image.
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_detect_an_intact_but_outdated_disk() {
-    let mut cluster = Cluster::start(3, true, Settings::default()).await;
+    let mut cluster = Cluster::start(3, true, patient()).await;
+    cluster.move_leader(GroupId::MANAGEMENT, 3).await;
+    cluster.move_leader(TENANTS, 3).await;
     let mut images = BTreeMap::new();
     for id in [1, 2] {
         cluster.kill(id);
         images.insert(id, cluster.disk_image(id).await);
         cluster.boot(id).await;
     }
-    let is_leader = || {
-        cluster.processes[&1]
-            .node
-            .leadership(TENANTS)
-            .unwrap()
-            .borrow()
-            .is_local
-    };
-    for _ in 0..10 {
-        let at = cluster.leader(TENANTS).await;
-        if at != 1 {
-            let transferred =
-                cluster.processes[&at].run(|node| async move { node.transfer_leadership(TENANTS, 1).await });
-            transferred.await.unwrap().unwrap();
-        }
-        // Retry, because leadership may have moved meanwhile, or the target may lose the election.
-        if wait_until(Duration::from_secs(10), is_leader).await {
-            break;
-        }
-    }
-    assert!(is_leader(), "server 1 did not become the leader");
+    cluster.move_leader(TENANTS, 1).await;
     for n in 0..10 {
         cluster.put(1, &format!("k{n}"), "v").await.unwrap();
     }
@@ -165,7 +144,7 @@ async fn peers_detect_an_intact_but_outdated_disk() {
 /// nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn peers_detect_an_outdated_disk_with_nothing_applied() {
-    let mut cluster = Cluster::start(3, true, with_long_election_timeout(Settings::default())).await;
+    let mut cluster = Cluster::start(3, true, patient()).await;
     let old = follower(&cluster).await;
     cluster.kill(old);
     let image = cluster.disk_image(old).await;
@@ -193,7 +172,7 @@ async fn peers_detect_an_outdated_disk_with_nothing_applied() {
 /// Simulates a vote request for the old ID that arrives at the address of the rejoined member.
 #[tokio::test]
 async fn call_for_another_member_is_rejected() {
-    let cluster = Cluster::start(1, false, Settings::default()).await;
+    let cluster = Cluster::start(1, false, patient()).await;
     let tls = Tls::new(&leaf(&cluster.ca, "hanse://server/x"), "x").unwrap();
     let mut client = super::authentication::client(&tls, &cluster.machines[&1].member);
     for (to, rejected) in [(None, false), (Some("1"), false), (Some("3"), true), (Some("x"), true)] {
@@ -210,7 +189,7 @@ async fn call_for_another_member_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_of_three_members_cannot_rejoin_at_once() {
-    let mut cluster = Cluster::start(3, false, Settings::default()).await;
+    let mut cluster = Cluster::start(3, false, patient()).await;
     let at = cluster.leader(TENANTS).await;
     wait_for_acknowledged(&cluster, at, &[1, 2, 3]).await;
     let lost: Vec<NodeId> = cluster.processes.keys().copied().filter(|id| *id != at).collect();
@@ -230,10 +209,11 @@ async fn two_of_three_members_cannot_rejoin_at_once() {
     std::fs::remove_file(cluster.data_dir(intact).join("log-tenants.mark")).unwrap();
     let name = cluster.machines[&damaged].member.name.clone();
     cluster.boot(intact).await;
-    assert_eq!(request_rejoin(&cluster, damaged, &name, SOON).await.unwrap().id, 4);
-    wait_for("two voters", || {
+    assert_eq!(request_rejoin(&cluster, damaged, &name, TIMEOUT).await.unwrap().id, 4);
+    eventually("two voters", async || {
         let current = cluster.processes[&at].node.membership();
-        (current.voters == [at, intact].into() && !current.joint).then_some(())
+        current.voters == [at, intact].into() && !current.joint
     })
-    .await;
+    .await
+    .unwrap();
 }

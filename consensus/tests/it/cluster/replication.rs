@@ -1,17 +1,21 @@
 //! Tests of replication: writes and reads on every member, across crashes, failovers and restarts.
 
-use super::harness::{Cluster, SOON, access, eager_snapshots, get, open_rocks, put, wait_for};
+use super::harness::{
+    Cluster, access, eager_snapshots, get, open_rocks, patient, put, short_elections, short_timeouts,
+};
 use super::writers::Writers;
 use super::{TENANTS, membership};
-use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId, Settings};
+use hanse_consensus::{ConsensusError, GROUPS, GroupId, MembershipChange, NodeId};
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};
+use hanse_testkit::eventually;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 #[tokio::test]
 async fn every_member_writes_and_reads_both_groups() {
-    let cluster = Cluster::start(3, false, Settings::default()).await;
+    let cluster = Cluster::start(3, false, patient()).await;
+    cluster.move_leader(TENANTS, 2).await;
+    let before = cluster.store(2, GroupId::MANAGEMENT).revision();
     for writer in 1..=3 {
         let key = format!("k{writer}");
         let revision = cluster.put(writer, &key, "v").await.unwrap();
@@ -31,7 +35,7 @@ async fn every_member_writes_and_reads_both_groups() {
         .await;
     assert_eq!(
         done.unwrap().unwrap().header.unwrap().revision,
-        2,
+        before + 1,
         "each group counts its own revisions"
     );
     let wrong = cluster.store(1, GroupId::MANAGEMENT);
@@ -44,7 +48,7 @@ async fn every_member_writes_and_reads_both_groups() {
 
 #[tokio::test]
 async fn single_server_keeps_its_data_across_a_restart() {
-    let mut cluster = Cluster::start(1, true, Settings::default()).await;
+    let mut cluster = Cluster::start(1, true, patient()).await;
     for n in 0..20 {
         cluster.put(1, &format!("k{n}"), "v").await.unwrap();
     }
@@ -87,7 +91,7 @@ fn watch_all(cluster: &Cluster, id: NodeId) -> (WatchedEvents, tokio::task::Join
 
 #[tokio::test]
 async fn leader_failure_loses_no_acknowledged_write() {
-    let mut cluster = Cluster::start(3, true, Settings::default()).await;
+    let mut cluster = Cluster::start(3, true, patient()).await;
     let leader = cluster.leader(TENANTS).await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     let (observed, _watching) = watch_all(&cluster, others[0]);
@@ -133,10 +137,11 @@ async fn leader_failure_loses_no_acknowledged_write() {
     }
     // The follower's watch saw each write once, in order and without gaps, across the failover.
     let last = cluster.store(others[0], TENANTS).revision();
-    wait_for("the watch", || {
+    eventually("the watch", async || {
         (observed.lock().unwrap().last()?.1 == last).then_some(())
     })
-    .await;
+    .await
+    .unwrap();
     let observed = observed.lock().unwrap().clone();
     let revisions: Vec<i64> = observed.iter().map(|(_, revision)| *revision).collect();
     assert_eq!(
@@ -160,13 +165,15 @@ async fn leader_failure_loses_no_acknowledged_write() {
 
 #[tokio::test]
 async fn simultaneous_crash_of_all_servers_loses_no_acknowledged_write() {
-    let mut cluster = Cluster::start(3, true, Settings::default()).await;
+    let mut cluster = Cluster::start(3, true, patient()).await;
     let writers = Writers::start(&cluster, &[1, 2, 3]);
     writers.wait_for_more_than(300).await;
     for id in 1..=3 {
         cluster.kill(id);
     }
     let (acknowledged, _) = writers.finish().await;
+    // No server sees its leader die, so only a timeout starts an election.
+    cluster.settings = short_elections();
     cluster.boot_all().await;
     cluster.ready().await;
     for (key, _) in acknowledged.iter().rev().take(100) {
@@ -193,10 +200,9 @@ async fn lagging_member_catches_up_from_a_snapshot() {
     fill(&cluster, leader, 0, 400).await;
     cluster.boot(behind).await;
     cluster.ready().await;
-    wait_for("the state", || {
-        (cluster.store(behind, TENANTS).revision() >= 402).then_some(())
-    })
-    .await;
+    eventually("the state", async || cluster.store(behind, TENANTS).revision() >= 402)
+        .await
+        .unwrap();
     assert_eq!(cluster.get(behind, "f0399").await.unwrap().as_deref(), Some("v"));
     assert_eq!(cluster.get(behind, "first").await.unwrap().as_deref(), Some("v"));
     // It works as a full member, also after a restart from the installed snapshot.
@@ -259,12 +265,8 @@ async fn wiped_server_is_rejected_and_can_be_added_under_a_new_id() {
 
 #[tokio::test]
 async fn without_a_quorum_writes_fail_and_serializable_reads_succeed() {
-    let settings = Settings {
-        request_timeout: Duration::from_secs(2),
-        ..Settings::default()
-    };
-    let mut cluster = Cluster::start(3, false, settings).await;
-    cluster.put(1, "k", "v").await.unwrap();
+    let mut cluster = Cluster::start(3, false, short_timeouts()).await;
+    cluster.put_until_acknowledged(1, "k", "v").await;
     cluster.assert_consistent().await;
     cluster.kill(2);
     cluster.kill(3);
@@ -296,7 +298,9 @@ async fn without_a_quorum_writes_fail_and_serializable_reads_succeed() {
             "read-only transaction"
         );
     }
-    wait_for("the loss of the leader", || (!store.has_leader()).then_some(())).await;
+    eventually("the loss of the leader", async || !store.has_leader())
+        .await
+        .unwrap();
     let status = cluster.processes[&1]
         .run(|node| async move { node.cluster_status().await })
         .await
@@ -307,7 +311,7 @@ async fn without_a_quorum_writes_fail_and_serializable_reads_succeed() {
 
 #[tokio::test]
 async fn leader_transfers_leadership_before_shutdown() {
-    let mut cluster = Cluster::start(3, false, Settings::default()).await;
+    let mut cluster = Cluster::start(3, false, patient()).await;
     let leader = cluster.leader(TENANTS).await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
     cluster.processes[&leader]
@@ -339,13 +343,13 @@ async fn leader_transfers_leadership_before_shutdown() {
 
 #[tokio::test]
 async fn leases_survive_a_failover_and_then_expire() {
-    let mut cluster = Cluster::start(3, false, Settings::default()).await;
+    let mut cluster = Cluster::start(3, false, patient()).await;
     let leader = cluster.leader(TENANTS).await;
     let other = (1..=3).find(|id| *id != leader).unwrap();
     let store = cluster.store(other, TENANTS);
     let granted = cluster.processes[&other]
         .run(|_| async move {
-            let lease = store.lease_grant(&access(), 0, 2).await?.id;
+            let lease = store.lease_grant(&access(), 0, 5).await?.id;
             let mut request = put("leased", "v");
             let Some(hanse_state::pb::request_op::Request::RequestPut(put)) = &mut request.success[0].request else {
                 panic!()
@@ -362,18 +366,14 @@ async fn leases_survive_a_failover_and_then_expire() {
         "the new leader must extend the lease"
     );
     let store = cluster.store(other, TENANTS);
-    let expired = async {
-        while !store.range(&access(), get("leased")).await.unwrap().kvs.is_empty() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(SOON, expired).await.unwrap();
+    let expired = async || store.range(&access(), get("leased")).await.unwrap().kvs.is_empty();
+    eventually("the lease to expire", expired).await.unwrap();
     assert!(store.leases(&access()).await.unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn lost_log_entries_prevent_startup() {
-    let mut cluster = Cluster::start(1, true, Settings::default()).await;
+    let mut cluster = Cluster::start(1, true, patient()).await;
     cluster.put(1, "k", "v").await.unwrap();
     cluster.kill(1);
     // Wait until the killed server has released its files, because it may still write the watermark.

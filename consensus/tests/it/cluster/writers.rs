@@ -1,9 +1,10 @@
 //! Background write load that records the outcome of every write.
 
 use super::TENANTS;
-use super::harness::{Cluster, access, put, wait_for};
+use super::harness::{Cluster, access, put};
 use hanse_consensus::NodeId;
 use hanse_state::Store as _;
+use hanse_testkit::eventually;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -63,7 +64,9 @@ impl Writers {
 
     /// Waits until more than `count` writes have been acknowledged.
     pub async fn wait_for_more_than(&self, count: usize) {
-        wait_for("acknowledged writes", || (self.count() > count).then_some(())).await;
+        eventually("acknowledged writes", async || self.count() > count)
+            .await
+            .unwrap();
     }
 
     /// Stops the writers. Returns the acknowledged keys with their revisions, and the keys whose outcome is unknown.

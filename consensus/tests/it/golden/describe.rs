@@ -2,21 +2,19 @@
 //! test.
 
 use hanse_consensus::{GROUPS, GroupId, Member, Node, NodeConfig, NodeDeps, ReplicatedStore, Settings, TlsPem, Trust};
-use hanse_runtime::clock::{Clock, SystemClock, timeout};
+use hanse_runtime::clock::{SystemClock, timeout};
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, RocksEngine, RocksOptions, WriterOptions};
 use hanse_state::pb;
 use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest};
+use hanse_testkit::{TIMEOUT, eventually};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
-
-/// Timeout for events that should happen quickly.
-pub(crate) const SOON: Duration = Duration::from_secs(60);
 
 /// A single-member server.
 pub(crate) struct Server {
@@ -55,6 +53,7 @@ impl Server {
             addresses: BTreeMap::new(),
             settings: Settings {
                 trust: Trust::Open,
+                request_timeout: TIMEOUT,
                 ..Settings::default()
             },
             version: "golden".to_owned(),
@@ -71,8 +70,8 @@ impl Server {
             listener: Some(listener),
         };
         let node = Node::start(config, deps).await.unwrap();
-        node.initialize(SOON).await.unwrap();
-        node.wait_for_leaders(SOON).await.unwrap();
+        node.initialize(TIMEOUT).await.unwrap();
+        node.wait_for_leaders(TIMEOUT).await.unwrap();
         Self {
             node,
             writer,
@@ -91,22 +90,10 @@ impl Server {
         drop(node);
         let engine = Arc::downgrade(writer.engine());
         drop(writer);
-        wait_until("the engine is closed", || engine.strong_count() == 0).await;
+        eventually("the engine to close", async || engine.strong_count() == 0)
+            .await
+            .unwrap();
     }
-}
-
-/// Waits until `condition` is true, or panics.
-pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    let clock = SystemClock::new();
-    let wait = async {
-        while !condition() {
-            clock.sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(
-        timeout(&clock, SOON, wait).await.is_ok(),
-        "{description}: timed out after {SOON:?}"
-    );
 }
 
 /// Returns the key spaces of the golden directory.

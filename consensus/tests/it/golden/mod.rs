@@ -5,16 +5,17 @@
 
 mod describe;
 
-use describe::{Server, describe, wait_until};
+use describe::{Server, describe};
 use hanse_consensus::GROUPS;
 use hanse_state::mvcc::feature_level::MAX_LEVEL;
 use hanse_state::pb::{self, request_op::Request};
 use hanse_state::{Access, Store, StoreError};
+use hanse_testkit::{eventually, repo_path};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 fn golden() -> Vec<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
+    let root = repo_path("consensus/tests/golden");
     let entries = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path());
     let mut found: Vec<PathBuf> = entries.filter(|path| path.is_dir()).collect();
     found.sort();
@@ -91,7 +92,9 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
         assert!(matches!(gone, Err(StoreError::Fenced { fence: u64::MAX, .. })));
         for group in GROUPS {
             let store = server.node.store(group).unwrap();
-            wait_until("the feature level", || store.machine().level() == MAX_LEVEL).await;
+            eventually("the feature level", async || store.machine().level() == MAX_LEVEL)
+                .await
+                .unwrap();
         }
         let gold = Access::tenant("gold").with_epoch(3);
         let before = server.node.tenants().revision();

@@ -9,6 +9,7 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_state::engine::{LogWriter, MemoryEngine, WriterOptions};
 use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
+use hanse_testkit::Run as _;
 use hanse_tunnel::{Identity, NodeGrant};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt as _;
@@ -234,7 +235,7 @@ fn script_passes_values_as_data_and_the_token_on_standard_input() {
         expires: NOW,
     };
     let mut shell = Command::new("/bin/sh");
-    let output = shell.arg("-c").arg(join.user_data()).env("PATH", dir.path()).output();
+    shell.arg("-c").arg(join.user_data()).env("PATH", dir.path());
     let want = format!("node\njoin\n{hostile}\n[::1]:8445\nstdin: {}\n", join.token.text());
-    assert_eq!(String::from_utf8(output.unwrap().stdout).unwrap(), want);
+    assert_eq!(shell.run().unwrap(), want);
 }

@@ -1,15 +1,13 @@
 //! A real kube-apiserver that stands for a connected cluster.
 
-use crate::fixture::until;
 use async_trait::async_trait;
 use hanse_providers::{ClusterApi, ProviderError};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::http_client::{Client, Limits, Trust};
 use hanse_runtime::pki::{Ca, LeafSpec};
-use hanse_testkit::tool;
+use hanse_testkit::{eventually, lease_port, tool};
 use serde_json::{Value, json};
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +49,7 @@ impl Cluster {
         fs::write(dir.path().join("tls.crt"), &leaf.cert).unwrap();
         fs::write(dir.path().join("tls.key"), &leaf.key).unwrap();
         fs::write(dir.path().join("tokens"), "admin,admin,admin,system:masters\n").unwrap();
-        let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [store, peer, port] = listeners.map(|listener| listener.local_addr().unwrap().port());
+        let [store, peer, port] = [(); 3].map(|()| lease_port());
         let (store, peer) = (format!("http://127.0.0.1:{store}"), format!("http://127.0.0.1:{peer}"));
         let run = |program: &str, arguments: String| {
             let log = File::create(dir.path().join(format!("{program}.log"))).unwrap();
@@ -87,10 +84,11 @@ impl Cluster {
     }
 
     async fn wait_for(&self, path: &str) {
-        until(path, async || {
+        eventually(path, async || {
             matches!(self.request("metal", "GET", path, None).await, Ok((200, _)))
         })
-        .await;
+        .await
+        .unwrap();
     }
 
     /// Installs a custom resource definition, with the schemas from [`UPSTREAM_VARIABLE`] if that is set.

@@ -14,13 +14,11 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 pub const JOIN_TOKEN: &str = "join-0123456789abcdefghij";
-/// Time after which a condition is considered to never become true.
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The system clock, with a monotonic time that can jump ahead.
 #[derive(Default)]
@@ -149,13 +147,4 @@ pub fn request(node_type: &str) -> MachineRequest {
 
 pub fn uid(request: &MachineRequest) -> &str {
     &request.claim.metadata.uid
-}
-
-/// Waits until `condition` is true.
-pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let start = Instant::now();
-    while !condition().await {
-        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }

@@ -2,14 +2,14 @@
 
 use crate::cluster::{self, Cluster, SECRETS, with_operator};
 use crate::conformance::{self, Infrastructure};
-use crate::fixture::{Fixture, request, uid, until};
+use crate::fixture::{Fixture, request, uid};
 use async_trait::async_trait;
 use hanse_providers::ProviderError;
-use hanse_testkit::tool;
+use hanse_testkit::{Run as _, eventually, tool};
 use serde_json::{Value, json};
 use std::pin::pin;
+use std::process::Command;
 use std::sync::Arc;
-use tokio::process::Command;
 
 const MACHINES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachines";
 const INSTANCES: &str = "/apis/kubevirt.io/v1/namespaces/machines/virtualmachineinstances";
@@ -19,9 +19,8 @@ struct KubeVirt(Arc<Cluster>);
 impl KubeVirt {
     /// Installs the definitions that are derived from KubeVirt's Go types.
     async fn start() -> Self {
-        let output = Command::new(tool("kubevirt-crds")).output().await.unwrap();
-        assert!(output.status.success(), "{output:?}");
-        let definitions: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        let output = Command::new(tool("kubevirt-crds")).run().unwrap();
+        let definitions: Vec<Value> = serde_json::from_str(&output).unwrap();
         let cluster = Cluster::start().await;
         for definition in definitions {
             cluster.define(definition).await;
@@ -166,10 +165,11 @@ async fn misspelled_field_and_missing_operator_are_errors() {
     // An empty inventory would make the controllers replace every machine.
     let definition = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/virtualmachines.kubevirt.io";
     assert_eq!(kubevirt.0.send("DELETE", definition, None).await.0, 200);
-    until("the API is gone", async || {
+    eventually("the API to be gone", async || {
         kubevirt.0.send("GET", MACHINES, None).await.0 == 404
     })
-    .await;
+    .await
+    .unwrap();
     let error = fixture.provider().list().await.unwrap_err();
     assert!(error.to_string().contains("install the operator"), "{error}");
 }
@@ -191,7 +191,7 @@ async fn delete_waits_until_the_instance_is_gone() {
     let is_waiting = async || is_terminating().await && fixture.log.text().contains("being deleted");
     tokio::select! {
         result = &mut deletion => panic!("the instance still exists: {result:?}"),
-        () = until("the provider waits", is_waiting) => {}
+        waited = eventually("the provider to wait", is_waiting) => waited.unwrap(),
     }
     set_finalizers(Value::Null).await;
     deletion.await.unwrap();

@@ -1,11 +1,12 @@
 //! Tests of the `terraform` provider, with the real OpenTofu. A directory stands for the cloud.
 
 use crate::conformance::{self, Infrastructure};
-use crate::fixture::{Fixture, JOIN_TOKEN, Log, request, uid, until};
+use crate::fixture::{Fixture, JOIN_TOKEN, Log, request, uid};
 use async_trait::async_trait;
 use futures::future::join;
 use hanse_providers::{EnvironmentRequest, MachineRequest, ProviderError};
 use hanse_runtime::procfs;
+use hanse_testkit::{Run as _, eventually};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
@@ -62,7 +63,9 @@ fn set_script(fixture: &mut Fixture, script: &str) {
 
 /// Waits until [`HANG`] runs, and returns the ID of its process and the URL of the backend.
 async fn hanging(log: &Log) -> (i32, String) {
-    until("the module hangs", async || log.text().contains("hanging ")).await;
+    eventually("the module to hang", async || log.text().contains("hanging "))
+        .await
+        .unwrap();
     let text = log.text();
     let mut words = text.split_once("hanging ").unwrap().1.split_whitespace();
     (words.next().unwrap().parse().unwrap(), words.next().unwrap().to_owned())
@@ -70,7 +73,9 @@ async fn hanging(log: &Log) -> (i32, String) {
 
 async fn wait_for_exit(pid: i32) {
     let has_exited = async || procfs::stat(pid).unwrap().is_none_or(procfs::Stat::has_exited);
-    until("the module's process has ended", has_exited).await;
+    eventually("the module's process to have ended", has_exited)
+        .await
+        .unwrap();
 }
 
 /// Drops a creation while its module hangs, as the death of the server would.
@@ -278,7 +283,7 @@ fn commit(repository: &Path, module: &str) {
     for arguments in ["init --quiet --initial-branch=stable", "add .", commit] {
         let mut git = Command::new(hanse_testkit::tool("git"));
         git.args(arguments.split(' ')).current_dir(repository).env_clear();
-        assert!(git.output().unwrap().status.success(), "git {arguments}");
+        git.run().unwrap();
     }
 }
 

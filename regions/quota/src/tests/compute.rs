@@ -15,9 +15,9 @@ use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{Access, Store};
+use hanse_testkit::eventually;
 use serde_json::json;
 use std::sync::Arc;
-use std::time::Duration;
 
 const CPU: &str = "requests.cpu";
 
@@ -46,13 +46,8 @@ async fn with_controller(world: &World, test: impl Future<Output = ()>) {
 }
 
 async fn until_charged(world: &World, name: &str, expected: u64) {
-    for _ in 0..3000 {
-        if world.charged(name).await == Quantity::whole(expected) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("{name} is {}, not {expected}", world.charged(name).await);
+    let charged = async || world.charged(name).await == Quantity::whole(expected);
+    eventually(&format!("{name} to be {expected}"), charged).await.unwrap();
 }
 
 /// Writes a pod, and returns its revision or the reason for the rejection.

@@ -6,7 +6,6 @@ use hanse_etcd::{
     MoveLeaderError,
 };
 use hanse_meta::StoreLimits;
-use hanse_runtime::clock::{Clock, SystemClock, timeout};
 use hanse_state::pb::alarm_request::AlarmAction;
 use hanse_state::pb::election::election_client::ElectionClient;
 use hanse_state::pb::election::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
@@ -17,9 +16,9 @@ use hanse_state::pb::{
     self, AlarmType, kv_client::KvClient, lease_client::LeaseClient, maintenance_client::MaintenanceClient,
 };
 use hanse_state::{Access, Store, StoreError};
+use hanse_testkit::{TIMEOUT, eventually};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -124,8 +123,7 @@ impl TestServer {
 }
 
 async fn with_timeout<F: Future>(what: &str, future: F) -> F::Output {
-    let clock = SystemClock::new();
-    timeout(&clock, Duration::from_secs(60), future).await.expect(what)
+    tokio::time::timeout(TIMEOUT, future).await.expect(what)
 }
 
 #[tokio::test]
@@ -209,21 +207,21 @@ async fn limited_space_compacts_its_history_automatically() {
         ..StoreLimits::default()
     };
     let store = &server.fixture.store;
-    let clock = SystemClock::new();
-    while let Err(error) = store.set_limits("admin", limits).await {
-        assert!(matches!(error, StoreError::LevelTooLow { .. }), "{error}");
-        clock.sleep(Duration::from_millis(20)).await;
-    }
+    eventually("the feature level", async || {
+        let set = store.set_limits("admin", limits).await;
+        set.inspect_err(|error| assert!(matches!(error, StoreError::LevelTooLow { .. }), "{error}"))
+    })
+    .await
+    .unwrap();
     let limit = 5 * limits.bytes;
     for n in 0..60 {
-        let written = async {
-            // Writes may be rejected until pruning has caught up.
-            while let Err(status) = server.put("k", vec![b'x'; 4096]).await {
-                assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded");
-                clock.sleep(Duration::from_millis(20)).await;
-            }
-        };
-        with_timeout(&format!("write {n} of 60"), written).await;
+        // Writes may be rejected until pruning has caught up.
+        eventually(&format!("write {n} of 60"), async || {
+            let written = server.put("k", vec![b'x'; 4096]).await;
+            written.inspect_err(|status| assert_eq!(status.message(), "etcdserver: mvcc: database space exceeded"))
+        })
+        .await
+        .unwrap();
         let usage = store.machine().usage(&Access::tenant("admin")).unwrap();
         assert!(usage.bytes <= limit, "{} bytes", usage.bytes);
     }
@@ -414,16 +412,14 @@ async fn unlock_passes_lock_to_next_waiter() {
     assert_eq!(again.key, first.key, "locking again with the same lease succeeds");
     let mut other = locks.clone();
     let waiting = tokio::spawn(async move { other.lock(lock_request(22)).await });
-    let waits = async {
+    let waits = async || {
         let request = pb::RangeRequest {
             key: "lock/16".into(),
             ..Default::default()
         };
-        while server.kv().range(request.clone()).await.unwrap().into_inner().count == 0 {
-            tokio::task::yield_now().await;
-        }
+        server.kv().range(request).await.unwrap().into_inner().count > 0
     };
-    with_timeout("the second in line", waits).await;
+    eventually("the second in line", waits).await.unwrap();
     assert!(!waiting.is_finished());
     locks.unlock(UnlockRequest { key: first.key }).await.unwrap();
     let second = with_timeout("the lock", waiting).await.unwrap().unwrap().into_inner();
@@ -474,16 +470,14 @@ async fn election_has_one_leader_and_notifies_observers() {
     assert_eq!(next().await, "a2");
     let resign = ResignRequest { leader: Some(first) };
     // Wait until the second candidate is queued, so that the election always has a leader.
-    let two = async {
+    let two = async || {
         let request = pb::RangeRequest {
             key: "chair/2".into(),
             ..Default::default()
         };
-        while server.kv().range(request.clone()).await.unwrap().into_inner().count == 0 {
-            tokio::task::yield_now().await;
-        }
+        server.kv().range(request).await.unwrap().into_inner().count > 0
     };
-    with_timeout("the second in line", two).await;
+    eventually("the second in line", two).await.unwrap();
     election.resign(resign.clone()).await.unwrap();
     with_timeout("the second's turn", waiting).await.unwrap().unwrap();
     assert_eq!(next().await, "b");

@@ -5,8 +5,8 @@ use super::{CHART_VERSION, NAME, Vcluster, host, kubectl, on_node};
 use crate::conformance::{Harness, NEW_VERSION, STEP_TIMEOUT, Suite, create_config_map};
 use hanse_api::intent::TenantState::{self, Failed, Sleeping, Starting};
 use hanse_api::intent::{BackingStore, HelmIntent, TenantReport};
+use hanse_testkit::eventually_within;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
 
 impl Suite<'_, Vcluster> {
     fn request_helm(&mut self, change: impl FnOnce(&mut HelmIntent)) {
@@ -25,11 +25,8 @@ impl Suite<'_, Vcluster> {
 }
 
 pub(super) async fn wait_for_release(status: &str) {
-    let start = Instant::now();
-    while !host("helm", "list").contains(status) {
-        assert!(start.elapsed() < STEP_TIMEOUT, "the release is not {status}");
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    let listed = async || host("helm", "list").contains(status);
+    eventually_within(status, STEP_TIMEOUT, listed).await.unwrap();
 }
 
 async fn bad_charts_and_values_create_nothing(suite: &mut Suite<'_, Vcluster>) {

@@ -10,6 +10,7 @@ use hanse_agent::config::HelmConfig as Settings;
 use hanse_agent::{Agent, AgentConfig};
 use hanse_api::intent::{ControlPlaneConfig, HelmConfig, HelmIntent, TenantIntent};
 use hanse_runtime::supervisor::Supervisor;
+use hanse_testkit::Run as _;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -61,14 +62,9 @@ fn host(program: &str, args: &str) -> String {
         .env("KUBECONFIG", cluster_dir().join("kubeconfig"))
         .args(["--namespace", NAME])
         .args(args.split(' '))
-        .output()
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() || std::thread::panicking(),
-        "{program} {args}: {stderr}"
-    );
-    String::from_utf8(output.stdout).unwrap()
+        .run();
+    assert!(output.is_ok() || std::thread::panicking(), "{output:?}");
+    output.unwrap_or_default()
 }
 
 fn kubectl(args: &str) -> String {

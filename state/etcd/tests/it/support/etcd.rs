@@ -1,16 +1,9 @@
 //! Runs a real etcd from the project's pinned tools as a child process.
 
-use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_state::pb::{self, maintenance_client::MaintenanceClient};
-use hanse_testkit::tool;
-use std::net::TcpListener;
+use hanse_testkit::{eventually, lease_port, tool};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
-
-pub(crate) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
 
 pub(crate) struct Etcd {
     child: Child,
@@ -23,7 +16,7 @@ impl Etcd {
     pub(crate) async fn start() -> Self {
         let program = tool("etcd");
         let dir = tempfile::tempdir().unwrap();
-        let (client, peer) = (free_port(), free_port());
+        let (client, peer) = (lease_port(), lease_port());
         let urls = |port: u16| format!("http://127.0.0.1:{port}");
         let child = Command::new(program)
             .args([
@@ -61,19 +54,12 @@ impl Etcd {
 }
 
 pub(crate) async fn wait_until_ready(channel: Channel) {
-    let clock = SystemClock::new();
-    let deadline = clock.mono() + Duration::from_secs(30);
     let mut client = MaintenanceClient::new(channel);
-    loop {
-        match client.status(pb::StatusRequest {}).await {
-            Ok(status) if status.get_ref().leader != 0 => return,
-            other => assert!(
-                clock.mono() < deadline,
-                "the store was not ready within 30 s: {other:?}"
-            ),
-        }
-        clock.sleep(Duration::from_millis(50)).await;
-    }
+    let ready = async || match client.status(pb::StatusRequest {}).await {
+        Ok(status) if status.get_ref().leader != 0 => Ok(()),
+        other => Err(format!("{other:?}")),
+    };
+    eventually("the store to be ready", ready).await.unwrap();
 }
 
 impl Drop for Etcd {

@@ -1,0 +1,3 @@
+//! Tests of the default tier that need root.
+
+mod full_disk;

@@ -1,0 +1,6 @@
+//! Lost agents, partitioned servers, drains and drills.
+
+mod agent_loss;
+mod drills;
+mod server_partition;
+mod staleness;

@@ -1,0 +1,95 @@
+//! Kills servers with `kill -9` while clients write and watch through the load balancer.
+//!
+//! A tenant hosted in `us` and the management API must recover without losing an acknowledged write.
+
+use anyhow::{Context as _, Result};
+use futures::FutureExt as _;
+use futures::future::try_join_all;
+use hanse_chaos_tests::load::{WriteOutcome, check_no_lost_writes};
+use hanse_chaos_tests::writers::{config_map_names, management_writes, project_names, tenant_writes};
+use hanse_chaos_tests::{Watcher, WriteLoad};
+use hanse_e2e::{Installation, MANAGEMENT};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// Number of acknowledgements before and after each fault, for clients with a persistent connection and for the slower
+/// kubectl.
+const CLIENT_ACKS: usize = 30;
+const KUBECTL_ACKS: usize = 4;
+
+/// Starts a workload in which each attempt is a new kubectl process: a new connection, discovery, and a write.
+fn kubectl_writes(installation: &Arc<Installation>, context: &str) -> WriteLoad {
+    let (installation, context) = (installation.clone(), context.to_owned());
+    let write = move |name: String| {
+        let command = installation.kubectl_command(&context, &["create", "configmap", &name]);
+        async move {
+            let output = tokio::process::Command::from(command).kill_on_drop(true).output().await;
+            let output = match output {
+                Ok(output) => output,
+                Err(error) => return WriteOutcome::Failed(error.to_string()),
+            };
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            match output.status.success() {
+                true => WriteOutcome::Acknowledged,
+                false if stderr.contains("already exists") => WriteOutcome::AlreadyExists,
+                false => WriteOutcome::Failed(stderr),
+            }
+        }
+        .boxed()
+    };
+    WriteLoad::start("kubectl", "k", Box::new(write))
+}
+
+/// Kills the server of `region`, checks that all workloads recover, and restarts it.
+async fn kill_and_restart(
+    installation: &Installation,
+    what: &str,
+    region: &str,
+    loads: &mut [(&mut WriteLoad, usize)],
+) -> Result<()> {
+    try_join_all(loads.iter_mut().map(|(load, count)| load.wait_for_acks(*count))).await?;
+    let server = installation.process("server", region)?;
+    let killed_at = Instant::now();
+    server.kill()?;
+    try_join_all(loads.iter_mut().map(|(load, count)| load.wait_for_acks(*count))).await?;
+    for (load, _) in loads {
+        load.print_outage(what, killed_at);
+    }
+    let started = Instant::now();
+    installation.hanse(&["start", region])?;
+    println!("{what}: {region} is back after {:.1?}", started.elapsed());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_recover_when_a_server_is_killed() -> Result<()> {
+    let installation = Arc::new(Installation::up()?);
+    let context = installation.create_tenant("work", "us")?;
+    let (tenant, management) = (
+        installation.client(&context).await?,
+        installation.client(MANAGEMENT).await?,
+    );
+    let watcher = Watcher::start(tenant.clone()).await?;
+    let (mut w, mut m) = (tenant_writes(&tenant, "w"), management_writes(&management, "m"));
+    let mut k = kubectl_writes(&installation, &context);
+    let mut loads = [(&mut w, CLIENT_ACKS), (&mut m, CLIENT_ACKS), (&mut k, KUBECTL_ACKS)];
+    kill_and_restart(&installation, "server eu killed", "eu", &mut loads).await?;
+    for (group, name) in [(0, "management group"), (1, "tenant store")] {
+        let leader = installation.leader(group)?;
+        let what = format!("leader of the {name} ({leader}) killed");
+        kill_and_restart(&installation, &what, &leader, &mut loads).await?;
+    }
+    let (w, m, k) = (w.stop().await?, m.stop().await?, k.stop().await?);
+    watcher.check_seen_once(&[w.clone(), k.clone()].concat()).await?;
+    for region in ["eu", "us", "ap"] {
+        let found = config_map_names(&installation.client(&format!("{context}_{region}")).await?).await?;
+        check_no_lost_writes(&format!("tenant writes through {region}"), &w, &found)?;
+        check_no_lost_writes(&format!("kubectl writes through {region}"), &k, &found)?;
+        let found = project_names(&installation.client(&format!("{MANAGEMENT}_{region}")).await?).await?;
+        check_no_lost_writes(&format!("management writes through {region}"), &m, &found)?;
+    }
+    drop(watcher);
+    Arc::into_inner(installation)
+        .context("the installation is still in use")?
+        .finish()
+}

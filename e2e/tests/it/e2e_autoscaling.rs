@@ -1,0 +1,172 @@
+//! Node pools with slow machines, a quota in two regions, and the loss of their coordinator.
+
+use crate::features::node_pools::{apply, gpu_pod, items, text};
+use anyhow::{Context as _, Result, ensure};
+use hanse_e2e::{Installation, MANAGEMENT, wait_for_text};
+use hanse_testkit::TIMEOUT;
+use hanse_testkit::blocking::{eventually, eventually_within};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+const TRAIN: &str = "hanse_train_default";
+/// A pool of 0 to 5 nodes from the provider `slow`.
+const SLOW_POOL: &str = "
+privateNodes:
+  enabled: true
+  autoNodes:
+    - provider: slow
+      dynamic:
+        - {name: gpu, limits: {nodes: 5}, disruption: {consolidateAfter: 5s}}
+";
+
+fn running_pods(installation: &Installation, context: &str) -> Result<usize> {
+    let names = installation.kubectl(context, "get pods --field-selector=status.phase=Running -o name")?;
+    Ok(names.lines().count())
+}
+
+/// Creates the provider `slow` with these delays in seconds, and the tenant cluster `train` in eu with a pool of it.
+fn create_slow_pool(installation: &Installation, provisioning: u32, gpu_startup: u32) -> Result<()> {
+    let node_type = json!({
+        "name": "l4", "properties": { "hanse.dev/gpu-model": "l4" },
+        "resources": { "cpu": "8", "memory": "32Gi", "nvidia.com/gpu": "1" },
+    });
+    let provider = json!({
+        "apiVersion": "management.loft.sh/v1", "kind": "NodeProvider", "metadata": { "name": "slow" },
+        "spec": { "simulated": {
+            "provisioningSeconds": provisioning, "gpuStartupSeconds": gpu_startup, "nodeTypes": [node_type],
+        } },
+    });
+    apply(installation, MANAGEMENT, &provider)?;
+    let values = installation.write("vcluster.yaml", SLOW_POOL)?;
+    installation.hanse(&["create", "train", "--region", "eu", "--values", &values])?;
+    installation.hanse("connect train").map(drop)
+}
+
+/// The UIDs of all claims of `train` that were seen. Polling misses none, because provisioning takes many seconds.
+#[derive(Default)]
+struct SeenClaims(BTreeSet<String>);
+
+impl SeenClaims {
+    /// Records claims until `condition` succeeds for the current ones.
+    fn until(&mut self, installation: &Installation, condition: impl Fn(&[Value]) -> Result<()>) -> Result<()> {
+        // The longest wait includes 100 seconds of simulated delays.
+        eventually_within("the claims", 2 * TIMEOUT, || {
+            let nodes = installation.json("nodes train")?;
+            let claims = items(&nodes["claims"]);
+            let uids = claims.iter().map(|claim| text(&claim["metadata"]["uid"]).to_owned());
+            self.0.extend(uids);
+            condition(claims).with_context(|| format!("{nodes:#}"))
+        })
+    }
+
+    /// Waits until the pod `job` runs, deletes it, and checks that there was only ever one claim, which is released.
+    fn finish_job(mut self, installation: &Installation) -> Result<()> {
+        self.until(installation, |_| {
+            ensure!(running_pods(installation, TRAIN)? == 1, "the pod is not running");
+            Ok(())
+        })?;
+        installation.kubectl(TRAIN, "delete pod job")?;
+        self.until(installation, |claims| {
+            ensure!(claims.is_empty() && installation.kubectl(TRAIN, "get nodes -o name")?.is_empty());
+            Ok(())
+        })?;
+        ensure!(self.0.len() == 1, "the claims were {:?}", self.0);
+        Ok(())
+    }
+}
+
+fn has_condition(claim: &Value, kind: &str, field: &str, value: &str) -> bool {
+    let conditions = items(&claim["status"]["conditions"]);
+    conditions.iter().any(|c| c["type"] == kind && c[field] == value)
+}
+
+#[test]
+fn node_that_advertises_its_gpu_late_is_the_only_one_requested() -> Result<()> {
+    let installation = Installation::up_with_regions(&["eu"])?;
+    create_slow_pool(&installation, 10, 90)?;
+    apply(&installation, TRAIN, &gpu_pod("job", 1))?;
+    let mut seen = SeenClaims::default();
+    seen.until(&installation, |claims| {
+        let lacks_gpu = |claim: &Value| has_condition(claim, "Initialized", "reason", "ResourceNotRegistered");
+        ensure!(claims.iter().any(lacks_gpu), "no node is ready without its GPU");
+        Ok(())
+    })?;
+    ensure!(running_pods(&installation, TRAIN)? == 0);
+    seen.finish_job(&installation)?;
+    installation.finish()
+}
+
+#[test]
+fn gpu_quota_is_shared_by_two_regions() -> Result<()> {
+    let installation = Installation::up()?;
+    installation.disable_failover()?;
+    installation.hanse("quota set gpu.hanse.dev/l4=3")?;
+    let regions = ["eu", "us"];
+    for region in regions {
+        installation.hanse(&format!("create {region} --region {region} --template gpu"))?;
+        installation.hanse(&format!("connect {region}"))?;
+    }
+    let contexts = regions.map(|region| format!("hanse_{region}_default"));
+    for name in ["a", "b"] {
+        for context in &contexts {
+            apply(&installation, context, &gpu_pod(name, 1))?;
+        }
+    }
+    // Returns the highest allocation on the way to `expected` running pods.
+    let wait_for_pods = |expected: usize| -> Result<u64> {
+        let mut peak = 0;
+        eventually("the pods", || {
+            let running = running_pods(&installation, &contexts[0])? + running_pods(&installation, &contexts[1])?;
+            let allocated = installation.json("gpus l4")?[0]["allocated"].as_u64();
+            peak = u64::max(peak, allocated.context("the report has no allocation")?);
+            ensure!(running >= expected, "{running} pods run");
+            Ok(())
+        })?;
+        Ok(peak)
+    };
+    ensure!(wait_for_pods(3)? == 3);
+    wait_for_text("GpuQuotaExceeded", || {
+        Ok(installation.hanse("nodes eu")? + &installation.hanse("nodes us")?)
+    })?;
+    let report = installation.json("gpus l4")?;
+    let project = &report[0]["projects"][0];
+    ensure!(project["quota"] == 3 && project["allocated"] == 3, "{report:#}");
+    ensure!(items(&project["regions"]).len() == 2, "{report:#}");
+    ensure!(installation.json("quota")?["project"]["used"]["gpu.hanse.dev/l4"] == "3");
+
+    installation.hanse("quota set gpu.hanse.dev/l4=4")?;
+    ensure!(wait_for_pods(4)? == 4);
+    installation.finish()
+}
+
+#[test]
+fn another_region_finishes_the_claim_of_a_killed_coordinator() -> Result<()> {
+    const CALL: &str = "Creating a simulated machine";
+    let installation = Installation::up()?;
+    installation.disable_failover()?;
+    create_slow_pool(&installation, 30, 0)?;
+    apply(&installation, TRAIN, &gpu_pod("job", 1))?;
+    let mut seen = SeenClaims::default();
+    let log = |claims: &[Value]| {
+        let claim = claims.first().context("there is no claim")?;
+        installation.hanse(&format!("node logs {}", text(&claim["metadata"]["name"])))
+    };
+    seen.until(&installation, |claims| {
+        ensure!(log(claims)?.contains(CALL), "the provider has not been called");
+        Ok(())
+    })?;
+
+    installation.hanse("kill eu")?;
+    seen.until(&installation, |claims| {
+        ensure!(
+            claims
+                .iter()
+                .any(|claim| has_condition(claim, "Launched", "status", "True"))
+        );
+        ensure!(log(claims)?.matches(CALL).count() >= 2, "the call was not repeated");
+        Ok(())
+    })?;
+    installation.hanse("start eu")?;
+    seen.finish_job(&installation)?;
+    installation.finish()
+}

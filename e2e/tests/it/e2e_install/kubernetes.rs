@@ -1,0 +1,205 @@
+//! Runs the commands of docs/guides/install-kubernetes.md with the image and the charts of `cargo xtask dist`.
+//!
+//! All contexts of the guide lead to one real cluster, whose node is also the workstation and `host-1`. The name of the
+//! installation has one address per region, without health checks.
+
+use crate::deploy::read;
+use hanse_e2e::guide;
+use hanse_e2e::kube_cluster::KubeCluster;
+use hanse_runtime::clock::SystemClock;
+use hanse_runtime::fault_injection::VERSION_VARIABLE;
+use hanse_runtime::pki::{Ca, LeafSpec};
+use hanse_testkit::blocking::eventually;
+use hanse_testkit::{hanse_binary, tool};
+use std::fs;
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const IMAGE: &str = "registry.example.com/hanse";
+const ZONE: [(&str, &str); 6] = [
+    ("hanse.example.com", "hanse-eu/hanse"),
+    ("hanse.example.com", "hanse-us/hanse"),
+    ("hanse.example.com", "hanse-ap/hanse"),
+    ("eu.hanse.example.com", "hanse-eu/hanse-0"),
+    ("us.hanse.example.com", "hanse-us/hanse-0"),
+    ("ap.hanse.example.com", "hanse-ap/hanse-0"),
+];
+/// Starts the agent of `host-1` in place of systemd. Cgroups are hidden from it, because they would outlive the node.
+const START_AGENT: &str = "setsid --fork unshare --mount sh -c 'mount -t tmpfs -o ro none /sys/fs/cgroup &&
+    exec hanse agent --config /var/lib/hanse-agent/agent.toml' >/var/log/hanse-agent.log 2>&1";
+
+struct Operator(KubeCluster);
+
+impl Operator {
+    /// Provides what the guide lists under "Before you begin".
+    fn new() -> Self {
+        let dist = hanse_binary().with_file_name("dist");
+        assert!(dist.is_dir(), "run this through `cargo xtask e2e install`");
+        let cluster = KubeCluster::start(&ZONE).unwrap();
+        cluster
+            .import_image(&dist.join(format!("hanse-{VERSION}.oci.tar")))
+            .unwrap();
+        let now = SystemClock::shared().wall();
+        let ca = Ca::generate("public CA", 30, now).unwrap();
+        let spec = LeafSpec {
+            common_name: "hanse.example.com".into(),
+            dns: vec!["hanse.example.com".into()],
+            server: true,
+            days: 30,
+            ..LeafSpec::default()
+        };
+        let pair = ca.issue(&spec, now).unwrap();
+        for (name, pem) in [
+            ("public-ca.crt", ca.cert_pem()),
+            ("tls.crt", &pair.cert),
+            ("tls.key", &pair.key),
+        ] {
+            fs::write(cluster.dir().join(name), pem).unwrap();
+        }
+        let operator = Self(cluster);
+        operator.run(&format!(
+            "ln -s '{}'/* .
+            ctr --namespace k8s.io images tag localhost/hanse:{VERSION} {IMAGE}:{VERSION} {IMAGE}:0.0.1
+            mkdir -p /opt/hanse && ln -s '{}' /opt/hanse/kube-tools
+            for context in eu us ap lab; do
+              kubectl config set-context $context --cluster kubernetes --user kubernetes-super-admin
+            done",
+            dist.display(),
+            tool("kube-apiserver").ancestors().nth(2).unwrap().display(),
+        ));
+        operator
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        self.try_run(script).unwrap()
+    }
+
+    fn try_run(&self, script: &str) -> anyhow::Result<String> {
+        self.0.run(&format!("export SSL_CERT_FILE=~/public-ca.crt\n{script}"))
+    }
+
+    /// Runs the commands of a section, and returns their output.
+    #[track_caller]
+    fn follow(&self, heading: &str) -> String {
+        let blocks = guide::section(&read("docs/guides/install-kubernetes.md"), heading).unwrap();
+        let output = self.run(&String::from_iter(blocks.into_iter().map(|block| block.script)));
+        eprintln!("## {heading}\n{output}");
+        output
+    }
+
+    /// Repeats a command until it succeeds.
+    #[track_caller]
+    fn wait_for(&self, command: &str) {
+        eventually(command, || self.try_run(command)).unwrap();
+    }
+
+    fn wait_for_log(&self, namespace: &str, text: &str) {
+        self.wait_for(&format!(
+            "kubectl --context eu -n {namespace} logs hanse-0 | grep '{text}'"
+        ));
+    }
+
+    fn wait_for_voters(&self, online: usize) {
+        self.wait_for(&format!(
+            "hanse server list | grep Voter | grep -c Online | grep -x {online}"
+        ));
+    }
+
+    /// Checks that the tenant has kept its data, and accepts writes.
+    fn check_tenant(&self, step: &str) {
+        self.wait_for(&format!(
+            "kubectl --context tenant --request-timeout 10s label configmap data {step}=done"
+        ));
+    }
+
+    /// Installs the three regions, and creates a tenant with some data.
+    fn install(&self) {
+        self.follow("1. Prepare the clusters");
+        self.follow("Give access to the local clusters");
+        self.follow("2. Install the first region");
+        self.follow("3. Join the other regions");
+        self.wait_for_voters(3);
+        for region in ["eu", "us", "ap"] {
+            self.wait_for(&format!(
+                "hanse connect --cluster local-{region} && kubectl get node local-node"
+            ));
+        }
+        self.follow("4. Add a host for tenant clusters");
+        self.run(START_AGENT);
+        assert!(self.follow("5. Create a tenant cluster").contains("kube-system"));
+        self.run(
+            "kubectl create configmap data; kubectl config rename-context $(kubectl config current-context) tenant",
+        );
+    }
+}
+
+#[test]
+fn guide_installs_three_regions_that_survive_a_restart_and_the_loss_of_one() {
+    let operator = Operator::new();
+    operator.install();
+
+    assert!(operator.follow("Connect another cluster").contains("local-node"));
+    for account in ["hanse-agent:hanse-agent", "hanse-eu:hanse"] {
+        let check = format!(
+            "kubectl --context eu -n hanse-eu --as system:serviceaccount:{account} auth can-i get secret/hanse-tls"
+        );
+        assert_eq!(operator.run(&format!("{check} || true")).trim(), "no");
+    }
+
+    // The platform replaces the image of an agent that is behind.
+    let lab = "kubectl --context lab -n hanse-agent";
+    operator.run(&format!(
+        "helm --kube-context lab -n hanse-agent upgrade hanse-agent hanse-agent-{VERSION}.tgz --reuse-values \
+           --set 'image.tag=0.0.1,env[0].name={VERSION_VARIABLE},env[0].value=0.0.1'"
+    ));
+    operator.wait_for(&format!("{lab} get deployment -o wide | grep -F {IMAGE}:{VERSION}"));
+    operator.run(&format!("{lab} rollout status deployment/hanse-agent"));
+
+    operator.follow("Restart or upgrade the servers");
+    operator.wait_for_voters(3);
+    operator.check_tenant("restart");
+
+    // The first region stops responding, without closing any connection.
+    operator.run(
+        "for ip in $(kubectl --context eu -n hanse-eu get pods -o jsonpath='{.items[*].status.podIP}'); do
+           ip route add blackhole $ip
+         done",
+    );
+    operator.wait_for_voters(2);
+    operator.check_tenant("region-loss");
+    operator.wait_for("hanse agent token create --cluster after-the-loss --region us >/dev/null");
+    operator.run("ip route flush type blackhole");
+    operator.wait_for_voters(3);
+}
+
+#[test]
+fn mistakes_and_lost_volumes_never_create_a_second_installation() {
+    let operator = Operator::new();
+    let eu = "kubectl --context eu -n hanse-eu";
+    operator.follow("1. Prepare the clusters");
+    operator.follow("Give access to the local clusters");
+    operator.follow("2. Install the first region");
+
+    // With one server, the login keeps working only if that server's data is kept.
+    operator.follow("Uninstall");
+    operator.run(&format!("{eu} wait --for delete --timeout 3m pod/hanse-0"));
+    operator.follow("GitOps");
+    operator.wait_for_voters(1);
+
+    operator.run(&format!(
+        "helm -n hanse-us install hanse hanse-{VERSION}.tgz -f values.yaml \
+           --set 'region=us,initialRegion=us,addresses={{us.hanse.example.com}}'"
+    ));
+    operator.wait_for_log("hanse-us", "already has an installation");
+    operator.follow("3. Join the other regions");
+    operator.wait_for_voters(3);
+
+    operator.run(&format!("{eu} delete pvc/data-hanse-0 pod/hanse-0"));
+    operator.wait_for_log("hanse-eu", "refusing to create a second one");
+    operator.follow("Replace a lost volume");
+    operator.wait_for_voters(3);
+    operator.wait_for("hanse connect --cluster local-eu && kubectl get node local-node");
+
+    operator.follow("Run a command on a stopped server");
+    operator.wait_for_voters(3);
+}

@@ -1,0 +1,5 @@
+//! Snapshots, restores and scheduled backups, with a real S3 server and with faults.
+
+mod restore;
+mod snapshots;
+mod storage;

@@ -1,0 +1,50 @@
+//! Restores a real vCluster from a snapshot, and clones it on the same host.
+
+use anyhow::Result;
+use hanse_e2e::Installation;
+use hanse_e2e::connected::{BUSYBOX, CLUSTER};
+use serde_json::json;
+
+#[test]
+fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<()> {
+    let admin = Installation::attach()?;
+    admin.hanse("project create restores")?;
+    admin.defer("hanse project delete restores --yes");
+    let container = json!({
+        "name": "web", "image": BUSYBOX, "command": ["sleep", "3600"],
+        "envFrom": [{ "configMapRef": { "name": "settings" } }],
+    });
+    let pod = json!({ "spec": { "terminationGracePeriodSeconds": 1, "containers": [container] } });
+    admin.run(&format!(
+        "hanse create app -p restores --cluster {CLUSTER} --timeout 10m; hanse connect app -p restores
+         kubectl create configmap settings --from-literal STATE=old
+         kubectl create service clusterip web --tcp 80
+         kubectl run web --image {BUSYBOX} --overrides '{pod}'"
+    ))?;
+    let host = |name: &str| format!("kubectl --context {CLUSTER} -n loft-restores-v-{name}");
+    let has_old_state = |name: &str| {
+        admin.wait_for(&format!(
+            "hanse connect {name} -p restores; kubectl exec web -- env | grep STATE=old
+             address=$({host} get service web-x-default-x-{name} -o jsonpath={{.spec.clusterIP}})
+             kubectl get service web | grep -F \" $address \"
+             test -z \"$({host} get service later-x-default-x-{name} --ignore-not-found)\"",
+            host = host(name)
+        ))
+    };
+    has_old_state("app")?;
+    admin.run(
+        r#"hanse snapshot create app -p restores
+           kubectl patch configmap settings -p '{"data":{"STATE":"new"}}'
+           kubectl delete service web; kubectl create service clusterip later --tcp 80"#,
+    )?;
+    admin.wait_for(&format!(
+        "{} get cm settings-x-default-x-app -o yaml | grep 'STATE: new'",
+        host("app")
+    ))?;
+
+    admin.run("hanse snapshot restore app -p restores --yes --timeout 10m")?;
+    has_old_state("app")?;
+    admin.run("hanse snapshot restore app -p restores --into copy --timeout 10m")?;
+    has_old_state("copy")?;
+    has_old_state("app").map(drop)
+}

@@ -1,0 +1,72 @@
+//! Changes a template that two running tenant clusters follow: first harmlessly, and then in a way that fails.
+
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, ensure_fails};
+use serde_json::json;
+
+const WATCH: &str = "template rollout status web --watch --timeout 3m";
+
+/// Writes the manifest of the template, and returns its path.
+fn manifest(installation: &Installation, plan: &str, values: &str) -> Result<String> {
+    let objects = format!(
+        "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: plan\n  namespace: default\ndata:\n  plan: {plan}\n"
+    );
+    let template = json!({
+        "apiVersion": "management.loft.sh/v1", "kind": "VirtualClusterTemplate", "metadata": { "name": "web" },
+        "spec": { "template": {
+            "instanceTemplate": { "metadata": { "annotations": { "hanse.dev/simulated-nodes": "0" } } },
+            "helmRelease": { "values": values }, "objects": objects,
+        } },
+    });
+    installation.write("web.json", template)
+}
+
+fn plans(installation: &Installation) -> Result<[String; 2]> {
+    let get = ["get", "configmap", "plan", "-o=jsonpath={.data.plan}"];
+    let plan = |name: &str| installation.kubectl(&format!("hanse_{name}_rollouts"), &get);
+    Ok([plan("a")?, plan("b")?])
+}
+
+#[test]
+fn template_change_is_previewed_rolled_out_and_stopped_at_the_first_failure() -> Result<()> {
+    let installation = Installation::shared("rollouts")?;
+    installation.management(&["apply", "-f", &manifest(&installation, "bronze", "")?])?;
+    for name in ["a", "b"] {
+        installation.hanse(&["create", name, "--template", "web", "--template-version", "x.x.x"])?;
+        installation.hanse(&["connect", name])?;
+    }
+    ensure_fails(
+        installation.management("annotate vct web hanse.dev/rollout-batch-size=0"),
+        "from 1 to 100",
+    )?;
+
+    let silver = manifest(&installation, "silver", "")?;
+    let preview = installation.hanse(&["template", "diff", "-f", &silver])?;
+    ensure!(preview.contains("in a rollout: rollouts/a, rollouts/b"), "{preview}");
+    ensure!(preview.contains("-  plan: bronze\n+  plan: silver\n"), "{preview}");
+    installation.hanse("template rollout pause web")?;
+    installation.management(&["apply", "-f", &silver])?;
+    ensure_fails(installation.hanse(WATCH), "0 of 2 processed")?;
+    ensure!(installation.hanse("template diff web")? == preview);
+    installation.hanse("template rollout resume web")?;
+    let status = installation.hanse(WATCH)?;
+    ensure!(status.contains("2 of 2 processed, 2 verified"), "{status}");
+    ensure!(plans(&installation)? == ["silver", "silver"]);
+
+    let broken =
+        "controlPlane:\n  distro:\n    k8s:\n      apiServer:\n        extraArgs: [--kubernetes-service-node-port=1]\n";
+    installation.management(&["apply", "-f", &manifest(&installation, "gold", broken)?])?;
+    let failed = format!("{:?}", installation.hanse(WATCH));
+    ensure!(
+        failed.contains("rollouts/a") && failed.contains("RolledBack"),
+        "{failed}"
+    );
+    ensure!(plans(&installation)?[1] == "silver");
+
+    installation.management(&["apply", "-f", &manifest(&installation, "silver", "")?])?;
+    installation.hanse(WATCH)?;
+    ensure!(plans(&installation)? == ["silver", "silver"]);
+    let audit = installation.hanse("audit list --resource virtualclusterinstances --limit 1000 -o json")?;
+    ensure!(audit.contains("applied template web"), "no audit event for the rollout");
+    installation.finish()
+}

@@ -1,0 +1,97 @@
+//! Puts real tenant clusters to sleep and wakes them, with `hanse`, kubectl and the unmodified `vcluster` CLI.
+
+use super::{control_plane, status, uid};
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, ensure_fails};
+use hanse_testkit::blocking::eventually;
+use serde_json::json;
+
+fn ensure_stopped(installation: &Installation, sleep_type: &str) -> Result<()> {
+    let status = status(installation, "dev")?;
+    let is_asleep = status["phase"] == "Sleeping" && status["sleep"]["sleepType"] == sleep_type;
+    ensure!(is_asleep, "{status:#}");
+    let processes = control_plane(&uid(installation, "dev")?);
+    ensure!(processes.is_empty(), "{processes:?}");
+    Ok(())
+}
+
+/// Creates a pod, and a webhook that makes every deletion of a pod fail.
+fn create_undeletable_pod(installation: &Installation, context: &str) -> Result<()> {
+    let webhook = json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+        "metadata": { "name": "unreachable" },
+        "webhooks": [{
+            "name": "pods.example.com", "failurePolicy": "Fail", "sideEffects": "None",
+            "admissionReviewVersions": ["v1"], "clientConfig": { "url": "https://192.0.2.1/" },
+            "rules": [{ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["pods"] }],
+        }],
+    });
+    installation.apply(context, webhook)?;
+    eventually("a pod", || installation.kubectl(context, "run web --image=nginx")).map(drop)
+}
+
+#[test]
+fn tenant_sleeps_without_processes_and_a_request_wakes_it() -> Result<()> {
+    let installation = Installation::shared("sleep")?;
+    let context = &installation.create_tenant("dev", "eu")?;
+    create_undeletable_pod(&installation, context)?;
+    let token = installation.kubectl(context, "create token default")?;
+
+    ensure!(!control_plane(&uid(&installation, "dev")?).is_empty());
+    installation.hanse("sleep dev")?;
+    let with_token = ["--token", token.trim(), "get", "--raw", "/api"];
+    ensure_fails(
+        installation.kubectl(context, &with_token),
+        "service account tokens never wake it",
+    )?;
+    ensure_fails(installation.hanse("logs dev"), "is asleep")?;
+    installation.hanse("connect dev")?;
+    ensure!(installation.hanse("list")?.contains("Sleeping"));
+    ensure_stopped(&installation, "forcedSleep")?;
+
+    let pods = installation.kubectl(context, "get pods -o name")?;
+    ensure!(pods.trim() == "pod/web", "{pods}");
+    installation.kubectl(context, "run after-wake --image=nginx")?;
+    installation.kubectl(context, "wait --for=condition=Ready pod/after-wake --timeout=3m")?;
+    let shown = installation.hanse("auto-sleep dev --after 3s")?;
+    ensure!(shown.contains("by a request from admin with kubectl/"), "{shown}");
+    eventually("sleep after inactivity", || {
+        installation.kubectl(context, "get --raw /readyz").ok();
+        ensure_stopped(&installation, "inactivitySleep")
+    })?;
+
+    installation.hanse("sleep dev --until-woken")?;
+    ensure_fails(installation.kubectl(context, "get pods"), "hanse wake dev")?;
+    installation.hanse("delete dev --wait")?;
+    installation.finish()
+}
+
+/// Tests that need the `vcluster` CLI, which only `cargo xtask e2e vcluster` installs.
+mod e2e_vcluster {
+    use super::*;
+
+    #[test]
+    fn vcluster_cli_puts_a_tenant_to_sleep_and_wakes_it() -> Result<()> {
+        let installation = Installation::up_with_regions(&["eu"])?;
+        installation.create_tenant("dev", "eu")?;
+        installation.add_tools(&["vcluster"])?;
+        let user = installation.as_user(&installation.hanse("key create")?)?;
+        user.run("vcluster telemetry disable")?;
+        user.run("vcluster platform login $HANSE_URL --access-key $(cat access.key) --insecure --use-driver platform")?;
+        let run = |line: &str| user.run(&format!("LOFT_TIMEOUT=3m vcluster {line} --project default"));
+
+        run("platform sleep vcluster dev --prevent-wakeup 0")?;
+        ensure_stopped(&installation, "forcedDurationSleep")?;
+        ensure_fails(run("connect dev"), "force-sleeping")?;
+        run("platform wakeup vcluster dev")?;
+        ensure!(status(&installation, "dev")?["phase"] == "Ready");
+
+        run("platform sleep vcluster dev")?;
+        ensure_stopped(&installation, "forcedSleep")?;
+        run("connect dev")?;
+        let status = status(&installation, "dev")?;
+        let is_woken = status["phase"] == "Ready" && status["sleep"]["lastWake"]["cause"] == "Manual";
+        ensure!(is_woken, "{status:#}");
+        installation.finish()
+    }
+}

@@ -1,0 +1,55 @@
+//! Deletes a tenant cluster, restores it under another name, and purges it.
+
+use super::{control_plane, uid};
+use anyhow::{Result, ensure};
+use hanse_e2e::Installation;
+use serde_json::{Value, json};
+
+#[test]
+fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged() -> Result<()> {
+    let installation = Installation::shared("undelete")?;
+    let context = installation.create_tenant("work", "eu")?;
+    installation.kubectl(&context, "create configmap kept --from-literal=answer=42")?;
+    installation.kubectl(&context, "create serviceaccount robot")?;
+    let token = installation.kubectl(&context, "create token robot")?;
+
+    let work = uid(&installation, "work")?;
+    let notes = installation.run("hanse delete work -p undelete --wait 2>&1 >/dev/null")?;
+    ensure!(
+        notes.contains("kept until") && notes.contains("hanse undelete work"),
+        "{notes}"
+    );
+    ensure!(control_plane(&work).is_empty());
+    ensure!(installation.hanse("undelete --list")?.contains("work-"));
+    ensure!(installation.management("get dvc -A")?.contains("work-"));
+
+    installation.hanse("undelete work --as again")?;
+    installation.hanse("connect again")?;
+    let context = "hanse_again_undelete";
+    let answer = installation.kubectl(context, "get configmap kept -o=jsonpath={.data.answer}")?;
+    ensure!(answer == "42", "{answer}");
+    installation.kubectl(context, "create configmap new")?;
+    let body =
+        json!({ "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": { "token": token.trim() } });
+    let review = installation.write("review.json", body)?;
+    let result = installation.kubectl(context, &["create", "-o=json", "-f", &review])?;
+    let status = &serde_json::from_str::<Value>(&result)?["status"];
+    ensure!(status["authenticated"] == true, "{status}");
+
+    // The same works with kubectl.
+    installation.management("delete vci again")?;
+    let query = r#"-o=jsonpath={.items[?(@.spec.name=="again")].metadata.name}"#;
+    let id = installation.management(&["get", "dvc", query])?;
+    installation.write("restore.json", r#"{"spec":{"name":"again"}}"#)?;
+    let path =
+        format!("/kubernetes/management/apis/hanse.dev/v1/namespaces/p-undelete/deletedvirtualclusters/{id}/restore");
+    installation.management(&format!(
+        "--server {} create -f restore.json --raw {path}",
+        installation.url()
+    ))?;
+
+    installation.hanse("delete again --purge")?;
+    ensure!(installation.hanse("undelete --list -o json")?.trim() == "[]");
+    ensure!(installation.hanse("undelete again").is_err());
+    installation.finish()
+}

@@ -1,0 +1,30 @@
+//! End-to-end tests with real processes, by subject. Only `cargo xtask e2e` runs the modules named `e2e_<suite>`.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    unreachable_pub,
+    reason = "these are tests"
+)]
+
+mod deploy;
+mod e2e_autoscaling;
+mod e2e_certificates;
+mod e2e_clients;
+mod e2e_install;
+mod e2e_monitoring;
+mod e2e_nodes;
+mod e2e_recovery;
+mod e2e_servers;
+mod e2e_snapshots;
+mod e2e_vcluster;
+mod features;
+mod observability;
+mod readme_tour;
+mod security;
+mod servers;
+mod storage;
+mod store;
+mod tenants;
+#[path = "../../../gateway/tests/it/webhook_receiver.rs"]
+mod webhook_receiver;

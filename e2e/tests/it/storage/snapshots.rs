@@ -1,0 +1,137 @@
+//! Snapshots of a real tenant cluster in the installation's storage, as project users.
+
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, ensure_fails, wait_for_output};
+use hanse_testkit::blocking::eventually;
+use serde_json::{Value, json};
+use std::fs;
+
+/// A schedule that does not fire during a test.
+pub(crate) const LEAP_DAY: &str = "17 3 29 2 *";
+
+/// Makes the schedule of `dev` due, and waits for the reason of its condition.
+pub(crate) fn run_schedule(shop: &Installation, reason: &str) -> Result<()> {
+    wait_for_output(&format!("{LEAP_DAY} (UTC)"), || {
+        shop.management("get vci dev -o=jsonpath={.status.snapshots.schedule}")
+    })?;
+    let condition = || {
+        let query = r#"get vci dev -o=jsonpath={.status.conditions[?(@.type=="ScheduledSnapshots")]}"#;
+        anyhow::Ok(serde_json::from_str::<Value>(&shop.management(query)?)?)
+    };
+    let before = condition()?;
+    let due = json!({ "status": { "snapshots": { "nextTime": "2020-01-01T00:00:00Z" } } });
+    shop.management(&format!("patch vci dev --subresource=status --type=merge -p={due}"))?;
+    eventually(reason, || {
+        let after = condition()?;
+        ensure!(
+            after["message"] != before["message"] && after["reason"] == reason,
+            "{after}"
+        );
+        Ok(())
+    })
+}
+
+fn files(shop: &Installation) -> Result<Vec<Vec<u8>>> {
+    let mut files = Vec::new();
+    for folder in fs::read_dir(shop.home().join("storage/snapshots"))
+        .into_iter()
+        .flatten()
+    {
+        for file in fs::read_dir(folder?.path())? {
+            files.push(fs::read(file?.path())?);
+        }
+    }
+    Ok(files)
+}
+
+#[test]
+fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
+    // The test counts all files in the storage, so it cannot share an installation.
+    let mut shop = Installation::up_with_regions(&["eu"])?;
+    shop.create_project("shop")?;
+    let (ann, bob) = (shop.add_user("ann", "user")?, shop.add_user("bob", "user")?);
+    let patch = |object: &str, change: Value| shop.management(&format!("patch {object} --type=merge -p={change}"));
+    let limit = |value: &str| shop.management(&format!("annotate project shop limits.hanse.dev/{value}"));
+    ann.hanse("create dev --simulated-nodes 0")?;
+    ann.hanse("snapshot create dev first --description manual")?;
+    let first = files(&shop)?;
+    ensure!(first.len() == 1 && first[0].len() > 10_000 && !String::from_utf8_lossy(&first[0]).contains("/registry/"));
+
+    let processes = shop.tenant_processes("eu")?;
+    let values = json!({ "snapshots": { "auto": { "schedule": LEAP_DAY, "retention": { "maxSnapshots": 1 } } } });
+    ann.write("auto.yaml", values)?;
+    ann.hanse("update dev -f auto.yaml")?;
+    run_schedule(&shop, "SnapshotCompleted")?;
+    let running = shop.tenant_processes("eu")?;
+    ensure!(
+        processes.iter().all(|(name, old)| running.get(name) == Some(old)),
+        "the control plane restarted"
+    );
+
+    ann.hanse("sleep dev")?;
+    let sleep = || shop.management("get vci dev -o=jsonpath={.status.phase}{.status.sleep}");
+    let asleep = sleep()?;
+    run_schedule(&shop, "SnapshotCompleted")?;
+    wait_for_output("Schedule Manual", || {
+        shop.management("get vcs -o=jsonpath={.items[*].status.trigger}")
+    })?;
+    ann.hanse("snapshot create dev second")?;
+    ensure!(sleep()? == asleep && files(&shop)?.len() == 3);
+    limit("manual-snapshots-per-tenant=2")?;
+    ensure_fails(ann.hanse("snapshot create dev"), "exceeded quota")?;
+    ann.hanse("snapshot delete dev second")?;
+    limit("snapshot-storage-bytes=1000")?;
+    ensure_fails(ann.hanse("snapshot create dev"), "would exceed 1000 bytes")?;
+    limit("snapshots=1")?;
+    run_schedule(&shop, "QuotaExceeded")?;
+    limit("snapshots-")?;
+    ensure!(files(&shop)?.len() == 2);
+
+    // Every verb on the object is not enough without cluster-admin.
+    ensure!(bob.hanse("snapshot list")?.is_empty());
+    let spec = json!({
+        "access": [{ "users": ["bob"], "verbs": ["*"] }], "extraAccessRules": [{ "users": ["bob"], "clusterRole": "edit" }],
+    });
+    patch("vci dev", json!({ "spec": spec }))?;
+    ensure!(bob.hanse("snapshot list dev")?.contains("first"));
+    bob.write("none.yaml", "{}")?;
+    for line in [
+        "snapshot create dev",
+        "snapshot delete dev first",
+        "update dev -f none.yaml",
+    ] {
+        ensure_fails(bob.hanse(line), "cluster-admin")?;
+    }
+    ensure_fails(
+        patch("vcs first", json!({ "spec": { "owner": { "user": "bob" } } })),
+        "immutable",
+    )?;
+    patch(
+        "vcs first",
+        json!({ "status": { "file": { "path": "forged" } }, "metadata": { "finalizers": null } }),
+    )?;
+    let held = json!({ "metadata": { "finalizers": ["example.com/hold"] } });
+    ensure_fails(patch("vcs first", held), "metadata.finalizers")?;
+    let stored = shop.management("get vcs first -o=json")?;
+    ensure!(
+        !stored.contains("forged") && stored.contains("hanse.dev/snapshot-file"),
+        "{stored}"
+    );
+
+    // The cluster does not exist, so that no control plane starts.
+    ann.hanse("delete dev --purge")?;
+    let successor = json!({
+        "apiVersion": "management.loft.sh/v1", "kind": "VirtualClusterInstance", "metadata": { "name": "dev" },
+        "spec": { "owner": { "user": "bob" }, "clusterRef": { "cluster": "none" } },
+    });
+    shop.management(&["create", "-f", &shop.write("successor.json", successor)?])?;
+    ensure!(bob.hanse("snapshot list")?.is_empty());
+    ensure_fails(bob.hanse("snapshot delete dev first"), "has no snapshot")?;
+    ensure_fails(bob.hanse("snapshot create dev"), "has not started")?;
+    shop.management("wait vcs first --for=jsonpath={.status.expires} --timeout=3m")?;
+    ensure!(ann.hanse("snapshot list dev")?.contains("kept until"));
+    ann.hanse("snapshot delete dev first")?;
+    shop.hanse("project delete shop --yes")?;
+    ensure!(files(&shop)?.is_empty());
+    shop.finish()
+}

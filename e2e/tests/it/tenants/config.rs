@@ -1,0 +1,157 @@
+//! Creates a tenant cluster from a `vcluster.yaml`, and then adds, changes and removes the objects of its definition.
+
+use anyhow::{Result, ensure};
+use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
+use serde_json::{Value, json};
+
+const TENANT: &str = "hanse_team_default";
+
+const VALUES: &str = "
+controlPlane:
+  distro:
+    k8s:
+      apiServer:
+        extraArgs: [--service-node-port-range=20000-20010, --feature-gates=HPAScaleToZero=true]
+      controllerManager:
+        extraArgs: [--concurrent-deployment-syncs=2, --feature-gates=HPAScaleToZero=true]
+      scheduler:
+        extraArgs: [--kube-api-qps=20]
+networking: {serviceCIDR: 10.128.0.0/20}
+sync: {toHost: {ingresses: {enabled: true}}}
+policies:
+  podSecurityStandard: baseline
+  limitRange: {enabled: true, default: {memory: 64Mi}}
+";
+/// The namespace comes last, and nothing defines the kind `Gadget`.
+const OBJECTS: &str = "
+{apiVersion: a.example/v1, kind: Widget, metadata: {name: w, namespace: apps}}
+---
+{apiVersion: a.example/v1, kind: Gadget, metadata: {name: g}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: s, namespace: apps}, stringData: {key: canary-value}}
+---
+{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {key: desired}}
+---
+{apiVersion: v1, kind: Namespace, metadata: {name: apps}}
+";
+
+fn custom_resource(kind: &str) -> Value {
+    let plural = format!("{}s", kind.to_lowercase());
+    let schema = json!({ "openAPIV3Schema": { "type": "object" } });
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": { "name": format!("{plural}.a.example") },
+        "spec": {
+            "group": "a.example", "scope": "Namespaced", "names": { "kind": kind, "plural": plural },
+            "versions": [{ "name": "v1", "served": true, "storage": true, "schema": schema }],
+        },
+    })
+}
+
+fn sync_message(installation: &Installation) -> Result<String> {
+    let line = "get vci team -o=jsonpath={.status.conditions[?(@.type=='ObjectsSynced')].message}";
+    installation.management(line)
+}
+
+fn patch_definition(installation: &Installation, definition: &Value) -> Result<String> {
+    let patch = json!({ "spec": { "template": definition } }).to_string();
+    installation.management(&["patch", "vci", "team", "--type=merge", "-p", &patch])
+}
+
+#[test]
+fn settings_take_effect_and_objects_stay_in_sync() -> Result<()> {
+    let installation = Installation::up_with_regions(&["eu"])?;
+    installation.write("vcluster.yaml", VALUES)?;
+    let notes = installation.run("hanse create team --simulated-nodes=1 -f vcluster.yaml 2>&1 >/dev/null")?;
+    ensure!(notes.contains("sync.toHost.ingresses.enabled"), "{notes}");
+    installation.hanse("connect team")?;
+    check_settings(&installation)?;
+    check_objects(&installation)?;
+    check_pruning(&installation)?;
+    installation.finish()
+}
+
+fn check_settings(installation: &Installation) -> Result<()> {
+    let tenant = |line: &str| installation.kubectl(TENANT, line);
+    let memory = tenant("run a --image=x -o=jsonpath={.spec.containers[0].resources.limits.memory}")?;
+    ensure!(
+        memory == "64Mi",
+        "the LimitRange must exist when `hanse create` returns: {memory:?}"
+    );
+    wait_for_text("Running", || {
+        installation.kubectl(TENANT, "get pod a -o=jsonpath={.status.phase}")
+    })?;
+    ensure_fails(tenant("run b --image=x --privileged"), "PodSecurity")?;
+    ensure_fails(
+        tenant("create service nodeport n --tcp=80 --node-port=30000"),
+        "20000-20010",
+    )?;
+    wait_for_text("10.128.0.1", || {
+        installation.kubectl(TENANT, "get service kubernetes -o=jsonpath={.spec.clusterIP}")
+    })?;
+    tenant("create namespace later")?;
+    wait_for_text("hanse-limit-range", || {
+        installation.kubectl(TENANT, "get limitranges -n later -o=name")
+    })?;
+    let other_range = json!({ "helmRelease": { "values": VALUES.replace("10.128.", "10.129.") } });
+    ensure_fails(patch_definition(installation, &other_range), "immutable").map(drop)
+}
+
+fn check_objects(installation: &Installation) -> Result<()> {
+    let objects = format!("{OBJECTS}---\n{}", custom_resource("Widget"));
+    patch_definition(installation, &json!({ "objects": objects }))?;
+    wait_for_text("kind Gadget of a.example/v1 is missing", || sync_message(installation))?;
+    wait_for_text("/w", || installation.kubectl(TENANT, "get widgets -n apps -o=name"))?;
+    wait_for_text("ObjectsFailed", || installation.management("get events"))?;
+    installation.apply(TENANT, custom_resource("Gadget"))?;
+    wait_for_text("all objects of the definition are applied", || {
+        sync_message(installation)
+    })?;
+    installation.kubectl(TENANT, "get gadgets.a.example g")?;
+
+    installation.kubectl(TENANT, r#"patch configmap c -p {"data":{"key":"edited"}}"#)?;
+    wait_for_text("desired", || {
+        installation.kubectl(TENANT, "get configmap c -o=jsonpath={.data.key}")
+    })?;
+    installation.kubectl(TENANT, "delete secret s -n apps --wait=false")?;
+    wait_for_text("secret/s", || {
+        installation.kubectl(TENANT, "get secrets -n apps -o=name")
+    })?;
+    let found = installation.run("grep -rl canary-value $HANSE_HOME/regions/eu/agent || true")?;
+    ensure!(found.is_empty(), "{found}");
+    Ok(())
+}
+
+/// Removes objects from the definition while no agent runs, so only the inventory in the tenant cluster has them.
+fn check_pruning(installation: &Installation) -> Result<()> {
+    installation.kubectl(TENANT, "create configmap own")?;
+    installation.process("agent", "eu")?.kill()?;
+    let objects = "{apiVersion: v1, kind: Secret, metadata: {name: s, namespace: apps}}";
+    let values = VALUES.replace("limitRange: {enabled: true", "limitRange: {enabled: false");
+    patch_definition(
+        installation,
+        &json!({ "objects": objects, "helmRelease": { "values": values } }),
+    )?;
+    installation.ensure_up()?;
+    for line in [
+        "get configmap c --ignore-not-found",
+        "get crd widgets.a.example --ignore-not-found",
+        "get gadgets.a.example -o=name",
+        "get limitranges -A -o=name",
+    ] {
+        wait_for_output("", || installation.kubectl(TENANT, line))?;
+    }
+    wait_for_text("all objects of the definition are applied", || {
+        sync_message(installation)
+    })?;
+    wait_for_text("Active", || {
+        installation.kubectl(TENANT, "get namespace apps -o=jsonpath={.status.phase}")
+    })?;
+    installation.kubectl(TENANT, "get configmap own")?;
+
+    patch_definition(installation, &json!({ "objects": null }))?;
+    wait_for_output("", || {
+        installation.kubectl(TENANT, "get secrets,configmaps -A -l hanse.dev/applied -o=name")
+    })?;
+    wait_for_output("", || sync_message(installation))
+}
