@@ -1,6 +1,7 @@
 //! Compiles the `.proto` files with `protox`, a pure Rust compiler, so that the build does not need `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    reject_unoptimized_rocksdb();
     let files = [
         "proto/mvcc.proto",
         "proto/etcd.proto",
@@ -16,4 +17,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, ["proto"])?;
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Stops a plain `cargo build --release` from linking the dev profile's library, which `.cargo/local.toml` names.
+fn reject_unoptimized_rocksdb() {
+    println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
+    let variable = |name| std::env::var(name).unwrap_or_default();
+    if variable("PROFILE") == "release" && variable("ROCKSDB_LIB_DIR").ends_with("-O0/lib") {
+        println!("cargo::error=this build would link an unoptimized RocksDB; use `cargo xtask build --release`");
+    }
 }

@@ -6,9 +6,11 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
-use crate::cargo::{self, Profile};
+use crate::build::{self, Profile};
+use crate::cargo;
+use crate::record::Record;
+use crate::step;
 use crate::tools::{self, kubernetes, programs};
-use crate::web;
 
 /// Options of `cargo xtask bench`.
 #[derive(clap::Args)]
@@ -16,6 +18,8 @@ pub(crate) struct Options {
     /// Measure this binary, such as target/dist/hanse [default: a release build of the checkout]
     #[arg(long, value_name = "FILE")]
     hanse: Option<PathBuf>,
+    #[command(flatten)]
+    record: Record,
     /// Benchmark to run
     benchmark: Benchmark,
     /// Arguments for the benchmark; `-- --help` lists them
@@ -52,24 +56,35 @@ pub(crate) enum Benchmark {
 
 /// Builds what the benchmark needs and runs it.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    tools::ensure_build_dependencies()?;
+    ensure!(
+        !options.args.iter().any(|arg| arg == "--record"),
+        "put --record before the arguments of the benchmark"
+    );
+    let name = options
+        .benchmark
+        .to_possible_value()
+        .context("the benchmark has no name")?;
+    let profile = if options.hanse.is_some() {
+        "that of `--hanse`"
+    } else {
+        "release"
+    };
+    let name = format!("bench {}", name.get_name());
+    options
+        .record
+        .run(&name, &options.args, profile, || build_and_run(options))
+}
+
+fn build_and_run(options: &Options) -> Result<()> {
+    tools::packages::install_build_packages()?;
     if options.benchmark == Benchmark::Micro {
-        let mut criterion = cargo::command();
-        criterion.args([
-            "bench",
-            "--package=hanse-bench",
-            "--features=micro",
-            "--bench=micro",
-            "--",
-        ]);
-        return run_to_end(criterion.args(&options.args));
+        let mut criterion = build::command("bench", Profile::Release)?;
+        criterion.args(["--package=hanse-bench", "--features=micro", "--bench=micro", "--"]);
+        return step::run_visibly("the benchmark", criterion.args(&options.args));
     }
     let hanse = match &options.hanse {
         Some(path) => std::path::absolute(path).context("resolve --hanse")?,
-        None => {
-            web::build()?;
-            cargo::build_binary("hanse", Profile::Release)?
-        }
+        None => build::hanse(Profile::Release)?,
     };
     run_against(&hanse, options.benchmark, &options.args)
 }
@@ -85,13 +100,7 @@ pub(crate) fn run_against(hanse: &Path, benchmark: Benchmark, args: &[String]) -
         _ => {}
     }
     let subcommand = benchmark.to_possible_value().context("the benchmark has no name")?;
-    let mut command = Command::new(cargo::build_binary("hanse-bench", Profile::Release)?);
+    let mut command = Command::new(build::binary("hanse-bench", Profile::Release)?);
     command.current_dir(cargo::root()).env("HANSE_BIN", hanse);
-    run_to_end(command.arg(subcommand.get_name()).args(args))
-}
-
-fn run_to_end(command: &mut Command) -> Result<()> {
-    let status = command.status().context("start the benchmark")?;
-    ensure!(status.success(), "the benchmark failed ({status})");
-    Ok(())
+    step::run_visibly("the benchmark", command.arg(subcommand.get_name()).args(args))
 }

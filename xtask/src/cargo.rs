@@ -1,29 +1,22 @@
-//! Runs Cargo in the checkout, and builds the workspace's binaries.
+//! Runs Cargo in the checkout.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value;
 
-use crate::step::Step;
+use crate::step;
 
 /// Selects the package that unifies dependency features. See `xtask/features/lib.rs`.
 pub(crate) const UNIFY_FEATURES: &str = "--package=hanse-features";
 
-/// Cargo profile of a build.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Profile {
-    /// Quick to build, and shared with the tests.
-    Dev,
-    /// Fully optimized.
-    Release,
-}
-
 /// Returns the root of the checkout.
 pub(crate) fn root() -> PathBuf {
-    // The value at run time is preferred, because the checkout may have moved since this program was built.
-    let manifest_dir = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    // `cargo run` sets this variable. Without it, the working directory is taken for the checkout.
+    let Some(manifest_dir) = std::env::var_os("CARGO_MANIFEST_DIR") else {
+        return std::env::current_dir().unwrap_or_default();
+    };
     Path::new(&manifest_dir).parent().unwrap_or(Path::new(".")).to_owned()
 }
 
@@ -49,38 +42,12 @@ pub(crate) fn locked() -> Option<&'static str> {
 
 /// Returns the output of `cargo metadata` for the workspace members, without their dependency graph.
 pub(crate) fn metadata() -> Result<Value> {
-    let output = command().args(["metadata", "--no-deps", "--format-version=1"]).output();
-    let output = output.context("run cargo metadata")?;
-    ensure!(
-        output.status.success(),
-        "cargo metadata failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    serde_json::from_slice(&output.stdout).context("parse the output of cargo metadata")
+    let output = step::stdout(command().args(["metadata", "--no-deps", "--format-version=1"]))?;
+    serde_json::from_str(&output).context("parse the output of cargo metadata")
 }
 
 /// Returns Cargo's target directory.
 pub(crate) fn target_dir() -> Result<PathBuf> {
     let dir = metadata()?["target_directory"].as_str().map(PathBuf::from);
     dir.context("cargo metadata reports no target directory")
-}
-
-/// Builds the binary that has the same name as `package`, and returns its path.
-pub(crate) fn build_binary(package: &'static str, profile: Profile) -> Result<PathBuf> {
-    let (description, flag, dir) = match profile {
-        Profile::Dev => ("building (up to 12 minutes on two cores)", UNIFY_FEATURES, "debug"),
-        Profile::Release => (
-            "building with optimization (up to 20 minutes on two cores)",
-            "--release",
-            "release",
-        ),
-    };
-    let step = Step::start(package, description);
-    step.run(
-        command()
-            .args(["build", "--package", package, "--bin", package, flag])
-            .args(locked()),
-    )?;
-    step.finish("built");
-    Ok(target_dir()?.join(dir).join(package))
 }

@@ -5,9 +5,10 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo::{self, Profile};
+use crate::build::{self, Profile};
+use crate::cargo;
+use crate::record::Record;
 use crate::tools::{self, packages};
-use crate::web;
 
 #[path = "../../chaos-tests/src/scenario.rs"]
 #[allow(unreachable_pub, dead_code, reason = "the file is shared with hanse-chaos-tests")]
@@ -18,19 +19,33 @@ pub(crate) use scenario::Arguments;
 /// Exit code of a run that could not be made. The code 1 means that a checker found a violation.
 const COULD_NOT_RUN: u8 = 2;
 
-/// Lists the scenarios, or replaces this process with the chaos runner. Returns the exit code if it does not.
-pub(crate) fn run(arguments: &Arguments) -> ExitCode {
+/// Lists the scenarios, or runs one, and returns the exit code.
+pub(crate) fn run(arguments: &Arguments, record: &Record) -> ExitCode {
     if arguments.list {
         print!("{}", scenario::Scenario::list());
         return ExitCode::SUCCESS;
     }
-    // With exec, signals reach the runner, which cleans up before it exits.
-    let error = match prepare(arguments) {
-        Ok(mut runner) => anyhow::Error::new(runner.exec()).context("start the chaos runner"),
-        Err(error) => error,
+    run_scenario(arguments, record).unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        ExitCode::from(COULD_NOT_RUN)
+    })
+}
+
+fn run_scenario(arguments: &Arguments, record: &Record) -> Result<ExitCode> {
+    let name = format!("chaos {}", arguments.scenario.name());
+    let run = record.begin(&name, &arguments.schedule_args()[1..], "dev")?;
+    let mut runner = prepare(arguments)?;
+    let Some(run) = run else {
+        // With exec, every signal reaches the runner, which cleans up before it exits.
+        return Err(runner.exec()).context("start the chaos runner");
     };
-    eprintln!("error: {error:#}");
-    ExitCode::from(COULD_NOT_RUN)
+    let status = runner.status().context("start the chaos runner")?;
+    ensure!(
+        matches!(status.code(), Some(0 | 1)),
+        "the run has no verdict ({status}), so it is not recorded"
+    );
+    run.finish(status.success())?;
+    Ok(ExitCode::from(u8::from(!status.success())))
 }
 
 /// Fails unless this process can create network namespaces, which requires root.
@@ -50,12 +65,10 @@ fn prepare(arguments: &Arguments) -> Result<Command> {
     let out = arguments.out.as_deref().map(std::path::absolute).transpose();
     let out = out.context("resolve --out")?;
     packages::install_chaos_packages()?;
-    tools::ensure_build_dependencies()?;
     tools::kubernetes::ensure_all()?;
-    web::build()?;
     // Only the dev profile has the switches for clock skew and slow disks.
-    cargo::build_binary("hanse", Profile::Dev)?;
-    let mut runner = Command::new(cargo::build_binary("hanse-chaos-tests", Profile::Dev)?);
+    build::hanse(Profile::Dev)?;
+    let mut runner = Command::new(build::binary("hanse-chaos-tests", Profile::Dev)?);
     runner.current_dir(cargo::root()).args(arguments.schedule_args());
     runner.args(arguments.keep_logs.then_some("--keep-logs"));
     if let Some(out) = out {

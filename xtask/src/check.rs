@@ -4,22 +4,27 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
+use crate::stages::Stage;
 use crate::step::Step;
 use crate::{cargo, tidy, tools, web};
 
-/// Runs rustfmt, the project rules, the web UI's checks, clippy and cargo-deny.
-pub(crate) fn run() -> Result<()> {
+/// Returns rustfmt, the project rules, the web UI's checks, cargo-deny and clippy.
+pub(crate) fn stages() -> Vec<Stage<'static>> {
+    vec![
+        Stage::new("Formatting", format),
+        Stage::new("Project rules", tidy),
+        Stage::new("Web types and lints", web::check),
+        Stage::new("Dependencies", deny),
+        Stage::new("Clippy", clippy),
+    ]
+}
+
+fn format() -> Result<()> {
     let step = Step::start("format", "");
     step.run(cargo::command().args(["fmt", "--all", "--check"]))
         .context("the code is not formatted; run `cargo fmt --all`")?;
     step.finish("ok");
-    tidy()?;
-    web::check()?;
-    // Before clippy, or it would check the binary again once a later command has built the UI.
-    web::build()?;
-    tools::ensure_build_dependencies()?;
-    clippy()?;
-    deny()
+    Ok(())
 }
 
 /// Checks the project rules and prints every violation.
@@ -38,9 +43,12 @@ pub(crate) fn tidy() -> Result<()> {
 }
 
 fn clippy() -> Result<()> {
+    // First, or clippy would check the binary again once a later command has built the UI.
+    web::build()?;
+    tools::ensure_build_dependencies()?;
     let step = Step::start("clippy", "");
     let mut clippy = cargo::command();
-    clippy.args(["clippy", "--workspace", "--all-targets"]);
+    clippy.args(["clippy", "--workspace", "--all-targets", "--keep-going"]);
     step.run(clippy.args(cargo::locked()).args(["--", "-D", "warnings"]))?;
     step.finish("ok");
     Ok(())

@@ -1,7 +1,7 @@
 //! Real Kubernetes clusters beside a local installation, for `up --with-kubernetes`, `down` and `e2e vcluster`.
 //!
 //! The directory `kubernetes` in the installation's home has `images`, `charts`, and one directory per cluster in
-//! `clusters`. The fixture in `chaos-tests/src/connected.rs` relies on this layout.
+//! `clusters`. The fixture in `e2e/src/installation/connected.rs` relies on this layout.
 
 use std::ffi::OsStr;
 use std::fs;

@@ -7,19 +7,25 @@ use clap::{Parser, Subcommand};
 
 mod api_docs;
 mod bench;
+mod build;
 mod cargo;
 mod chaos;
 mod check;
+mod deflake;
 mod dist;
 mod down;
 mod e2e;
 mod local_clusters;
+mod prerequisites;
+mod record;
+mod stages;
 mod step;
 mod test;
 mod tidy;
 mod tools;
 mod up;
 mod web;
+mod web_runner;
 
 #[derive(Parser)]
 #[command(
@@ -39,12 +45,25 @@ enum Task {
     Up(up::Options),
     /// Stop Hanse, and remove the clusters of `up --with-kubernetes`
     Down(down::Options),
+    /// Build Hanse without starting it, and print the path of the binary
+    Build {
+        /// Build the optimized binary of `up --release` and `bench`
+        #[arg(long)]
+        release: bool,
+    },
     /// Run all checks and tests, or only the selected tests
     Test(test::Options),
-    /// Run the slow suites that use third-party programs
+    /// Repeat the selected tests under CPU load, until one fails
+    Deflake(deflake::Options),
+    /// Run the slow end-to-end suites
     E2e(e2e::Options),
     /// Inject faults into three regions under load, check the history, and write a report. Needs root
-    Chaos(chaos::Arguments),
+    Chaos {
+        #[command(flatten)]
+        arguments: chaos::Arguments,
+        #[command(flatten)]
+        record: record::Record,
+    },
     /// Check formatting, project rules, lints and dependency licences
     Check,
     /// Check only the project rules: layers, import cycles, size limits and vocabulary (takes seconds)
@@ -56,7 +75,7 @@ enum Task {
     /// Build the web UI into web/dist, which the next build of the binary embeds
     Web,
     /// Regenerate the screenshots of the web UI in docs/images
-    Screenshots(web::ScreenshotOptions),
+    Screenshots(web_runner::ScreenshotOptions),
     /// Generate the reference of the management API in docs/api, and the API types of the web UI
     ApiDocs,
     /// Build the RocksDB library into the cache and configure Cargo to use it
@@ -83,17 +102,21 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<ExitCode> {
     match task {
-        Task::Chaos(arguments) => return Ok(chaos::run(&arguments)),
+        Task::Chaos { arguments, record } => return Ok(chaos::run(&arguments, &record)),
         Task::Up(options) => up::run(&options),
         Task::Down(options) => down::run(&options),
         Task::Test(options) => test::run(&options),
+        Task::Deflake(options) => deflake::run(&options),
+        Task::Build { release } => {
+            build::hanse(build::Profile::from_flag(release)).map(|path| println!("{}", path.display()))
+        }
         Task::E2e(options) => e2e::run(&options),
-        Task::Check => check::run(),
+        Task::Check => stages::run(check::stages()),
         Task::Tidy => check::tidy(),
         Task::Bench(options) => bench::run(&options),
         Task::Dist(options) => dist::run(&options),
         Task::Web => web::build(),
-        Task::Screenshots(options) => web::screenshots(&options),
+        Task::Screenshots(options) => web_runner::screenshots(&options),
         Task::ApiDocs => api_docs::write(),
         Task::Rocksdb => tools::ensure_build_dependencies(),
         Task::KubeTools { kubernetes } => {
@@ -133,6 +156,8 @@ mod tests {
             &["e2e", "vclutser"],
             &["chaos", "region-los"],
             &["chaos", "--duration", "10"],
+            &["e2e", "nodes", "one_test", "--record"],
+            &["deflake", "--runs=0", "mvcc"],
             &["bench"],
             &["bench", "stor"],
         ] {

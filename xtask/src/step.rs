@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 /// Number of output lines shown when a command fails.
 const TAIL_LINES: usize = 200;
@@ -20,20 +20,22 @@ const PROGRESS_PREFIXES: &[&str] = &["Compiling ", "Checking ", "Downloading ", 
 /// Interval between progress lines when there is no terminal.
 const PLAIN_INTERVAL: Duration = Duration::from_secs(30);
 
-static PLAIN: AtomicBool = AtomicBool::new(false);
+/// Position of the current stage in its task, such as `[2/6] `. It starts every progress line.
+static POSITION: Mutex<String> = Mutex::new(String::new());
 
-/// Switches to plain lines. Steps that run in parallel would overwrite each other's spinner.
-pub(crate) fn disable_spinner() {
-    PLAIN.store(true, Ordering::Relaxed);
+/// Announces stage `number` of `total`. The steps that follow belong to it.
+pub(crate) fn begin_stage(number: usize, total: usize, title: &str) {
+    *lock(&POSITION) = format!("[{number}/{total}] ");
+    eprintln!("[{number}/{total}] {title}");
 }
 
 fn use_spinner() -> bool {
-    !PLAIN.load(Ordering::Relaxed) && std::io::stderr().is_terminal() && std::env::var_os("CI").is_none()
+    std::io::stderr().is_terminal() && std::env::var_os("CI").is_none()
 }
 
 /// One step of a task. Dropping it without calling [`Step::finish`] reports it as failed.
 pub(crate) struct Step {
-    name: &'static str,
+    name: String,
     started: Instant,
     log: RefCell<Option<PathBuf>>,
     status: Arc<Mutex<String>>,
@@ -43,7 +45,8 @@ pub(crate) struct Step {
 
 impl Step {
     /// Starts a step. `description` tells the user what happens and how long it may take, and may be empty.
-    pub(crate) fn start(name: &'static str, description: &str) -> Self {
+    pub(crate) fn start(name: &str, description: &str) -> Self {
+        let name = format!("{}{name}", lock(&POSITION));
         let status = Arc::new(Mutex::new(description.to_owned()));
         let done = Arc::new(AtomicBool::new(false));
         if !use_spinner() && !description.is_empty() {
@@ -51,8 +54,8 @@ impl Step {
         }
         let started = Instant::now();
         let painter = {
-            let (status, done) = (Arc::clone(&status), Arc::clone(&done));
-            thread::spawn(move || paint(name, started, &status, &done))
+            let (name, status, done) = (name.clone(), Arc::clone(&status), Arc::clone(&done));
+            thread::spawn(move || paint(&name, started, &status, &done))
         };
         Self {
             name,
@@ -81,7 +84,7 @@ impl Step {
 
     /// Runs a command and shows its latest line as the status. If it fails, the error contains its last lines.
     pub(crate) fn run(&self, command: &mut Command) -> Result<()> {
-        let command_line = format!("{command:?}").replace('"', "");
+        let command_line = command_line(command);
         let (reader, writer) = std::io::pipe().context("create a pipe")?;
         let mut child = command
             .stdin(Stdio::null())
@@ -165,6 +168,27 @@ impl Drop for Step {
     }
 }
 
+/// Runs a command whose output the user follows. `what` names it in the error.
+pub(crate) fn run_visibly(what: &str, command: &mut Command) -> Result<()> {
+    let status = command.status().with_context(|| format!("start {what}"))?;
+    ensure!(status.success(), "{what} failed ({status}); see the output above");
+    Ok(())
+}
+
+/// Runs a command, and returns its standard output.
+pub(crate) fn stdout(command: &mut Command) -> Result<String> {
+    let command_line = command_line(command);
+    let output = command.output().with_context(|| format!("start `{command_line}`"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "`{command_line}` failed: {errors}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn command_line(command: &Command) -> String {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    Vec::from_iter(words.map(|word| word.to_string_lossy())).join(" ")
+}
+
 fn open_log(path: &Path) -> Result<File> {
     File::options()
         .create(true)
@@ -220,7 +244,7 @@ fn lock(text: &Mutex<String>) -> std::sync::MutexGuard<'_, String> {
 }
 
 /// Formats a duration, such as `0.4 s`, `12 s`, `5 min 41 s`.
-fn elapsed(time: Duration) -> String {
+pub(crate) fn elapsed(time: Duration) -> String {
     match time.as_secs() {
         0..10 => format!("{:.1} s", time.as_secs_f64()),
         s @ 10..60 => format!("{s} s"),

@@ -1,20 +1,22 @@
 //! `cargo xtask test`: runs the tests with cargo-nextest, which `.config/nextest.toml` configures, and the tests of
 //! the web UI.
 
-use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-use crate::cargo::{self, Profile};
-use crate::step::Step;
+use crate::build::{self, Profile};
+use crate::cargo;
+use crate::stages::{self, Stage};
+use crate::step::{self, Step};
+use crate::web_runner::Set;
 use crate::{check, tools, web};
 
 /// Crate through which tests find external programs. A package that does not depend on it needs none.
 const TESTKIT: &str = "hanse-testkit";
 /// Packages whose tests run the `hanse` binary, although Cargo does not know that they depend on it.
-const RUN_HANSE: [&str; 2] = ["hanse-chaos-tests", "hanse-bench"];
+const RUN_HANSE: [&str; 3] = ["hanse-e2e", "hanse-chaos-tests", "hanse-bench"];
 /// Names that select the tests of the web UI, which are not written in Rust.
 const WEB: [&str; 2] = ["web", "hanse-web"];
 
@@ -55,7 +57,8 @@ impl Options {
         args
     }
 
-    fn selects_everything(&self) -> bool {
+    /// Returns true if the selection is empty.
+    pub(crate) fn selects_everything(&self) -> bool {
         self.package.is_empty() && !self.lib && self.name.is_none()
     }
 
@@ -81,53 +84,103 @@ impl Options {
 
 /// Runs the selected tests, and builds and installs only what they need.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if options.selects_any(&WEB) {
-        ensure!(options.package.len() == 1, "select `web` without other packages");
-        return web::test(options.name.as_deref(), options.lib, &options.harness_args);
+    if !options.selects_everything() {
+        return commands(options)?.iter_mut().try_for_each(run_tests);
     }
-    let needs_tools = options.needs_tools(&cargo::metadata()?)?;
-    if options.selects_everything() {
-        check::run()?;
-    } else {
-        tools::ensure_build_dependencies()?;
-        if options.package.is_empty() || options.selects_any(&["hanse"]) || options.selects_any(&RUN_HANSE) {
-            web::build()?;
+    let mut all = check::stages();
+    all.extend([
+        Stage::new("Rust tests", || run_tests(&mut rust_command(options)?)),
+        Stage::new("Documentation tests", documentation_tests),
+        Stage::new("Web unit tests", || run_tests(&mut Set::Unit.command()?)),
+        Stage::new("Browser journeys", || run_tests(&mut Set::Journeys.command()?)),
+    ]);
+    stages::run(all)
+}
+
+/// Builds and installs what the selected tests need, and returns the commands that run them.
+pub(crate) fn commands(options: &Options) -> Result<Vec<Command>> {
+    if !options.selects_any(&WEB) {
+        return Ok(vec![rust_command(options)?]);
+    }
+    ensure!(options.package.len() == 1, "select `web` without other packages");
+    let mut commands = Vec::new();
+    for set in [Set::Unit].into_iter().chain((!options.lib).then_some(Set::Journeys)) {
+        if set.has_file(options.name.as_deref().unwrap_or_default())? {
+            let mut command = set.command()?;
+            command.args(&options.name).args(&options.harness_args);
+            commands.push(command);
         }
+    }
+    ensure!(!commands.is_empty(), "no test file in web/ has this text in its path");
+    Ok(commands)
+}
+
+/// Runs a test runner, and fails if any test fails.
+pub(crate) fn run_tests(runner: &mut Command) -> Result<()> {
+    step::run_visibly("the tests", runner)
+}
+
+fn rust_command(options: &Options) -> Result<Command> {
+    let needs_tools = options.needs_tools(&cargo::metadata()?)?;
+    tools::ensure_build_dependencies()?;
+    if options.package.is_empty() || options.selects_any(&["hanse"]) {
+        web::build()?;
     }
     if needs_tools {
         tools::ensure_test_tools()?;
         if options.selects_any(&RUN_HANSE) {
-            cargo::build_binary("hanse", Profile::Dev)?;
+            build::hanse(Profile::Dev)?;
         }
     }
-    nextest(&options.nextest_args(), &[])?;
-    if options.selects_everything() {
-        // nextest does not run documentation tests.
-        let step = Step::start("documentation tests", "");
-        step.run(
-            cargo::command()
-                .args(["test", "--doc", "--workspace"])
-                .args(cargo::locked()),
-        )?;
-        step.finish("ok");
-        web::test(None, false, &[])?;
+    let args = options.nextest_args();
+    let selection = args.iter().take_while(|arg| *arg != "--");
+    let step = Step::start("tests", "building");
+    step.run(nextest("run")?.arg("--no-run").args(selection.clone()))?;
+    step.finish("built");
+    let mut run = nextest("run")?;
+    if let Some((modules, reason)) = skipped_modules()? {
+        let filter = format!("test(/(^|::)({modules})::/)");
+        let mut list = nextest("list")?;
+        list.args(["--message-format=oneline", "--filterset", &filter]);
+        for test in step::stdout(list.args(selection))?.lines() {
+            eprintln!("        SKIP [{reason}] {test}");
+        }
+        run.arg(format!("--filterset=not {filter}"));
     }
+    run.args(args);
+    Ok(run)
+}
+
+/// Returns a pattern of the test modules that cannot run here, and the reason.
+fn skipped_modules() -> Result<Option<(&'static str, &'static str)>> {
+    if !tools::packages::is_root()? {
+        return Ok(Some(("as_root|with_memory_cgroup", "needs root")));
+    }
+    let cgroup = std::fs::File::options().write(true).open("/sys/fs/cgroup/memory/tasks");
+    Ok(cgroup.is_err().then_some(("with_memory_cgroup", "needs cgroup v1")))
+}
+
+/// Runs the examples in doc comments, which nextest does not.
+fn documentation_tests() -> Result<()> {
+    let step = Step::start("documentation tests", "");
+    step.run(
+        cargo::command()
+            .args(["test", "--doc", "--workspace"])
+            .args(cargo::locked()),
+    )?;
+    step.finish("ok");
     Ok(())
 }
 
-/// Runs `cargo nextest run` with `args`, and fails if any test fails.
-pub(crate) fn nextest(args: &[String], env: &[(&str, &Path)]) -> Result<()> {
+/// Returns the command `cargo nextest SUBCOMMAND`.
+pub(crate) fn nextest(subcommand: &str) -> Result<Command> {
     let mut nextest = Command::new(tools::programs::cargo_nextest()?);
     nextest.current_dir(cargo::root()).env("RUST_BACKTRACE", "1");
     for (name, _removed) in cargo::command().get_envs() {
         nextest.env_remove(name);
     }
-    nextest.envs(env.iter().copied());
-    nextest.args(["nextest", "run"]).args(cargo::locked()).args(args);
-    eprintln!("tests: cargo nextest run {}", args.join(" "));
-    let status = nextest.status().context("run cargo-nextest")?;
-    ensure!(status.success(), "the tests failed ({status}); see the output above");
-    Ok(())
+    nextest.args(["nextest", subcommand]).args(cargo::locked());
+    Ok(nextest)
 }
 
 #[cfg(test)]

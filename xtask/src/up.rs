@@ -3,18 +3,14 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::cargo::{self, Profile};
+use crate::build::{self, Profile};
 use crate::local_clusters::{self, LocalClusters};
-use crate::tools::packages::{self, on_path};
-use crate::tools::{cache, kubernetes, programs, rocksdb};
-use crate::{chaos, step, web};
-
-/// Number of cores from which the builds run in parallel. Each build alone keeps two cores busy.
-const MIN_CORES_FOR_PARALLEL: usize = 4;
+use crate::tools::packages::on_path;
+use crate::tools::{cache, kubernetes, programs};
+use crate::{chaos, prerequisites, step, web};
 
 /// Options of `cargo xtask up`. Those of `hanse up` are repeated here so that mistakes are reported before the build.
 #[derive(clap::Args)]
@@ -38,7 +34,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = local_clusters::parse_name)]
     #[arg(num_args = 0..=1, default_missing_value = "prod-us,prod-eu")]
     with_kubernetes: Vec<String>,
-    /// Run an optimized binary. It is several times faster, but takes about 20 minutes to build
+    /// Run an optimized binary. It is several times faster, but takes about 30 minutes to build
     #[arg(long)]
     release: bool,
 }
@@ -66,28 +62,20 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if !options.with_kubernetes.is_empty() {
         chaos::require_root()?;
     }
-    packages::install_build_packages()?;
+    let profile = Profile::from_flag(options.release);
+    let stage = |number, title| step::begin_stage(number, 6, title);
+    stage(1, "Checking prerequisites");
+    prerequisites::ensure(options.address_block.unwrap_or(0))?;
+    stage(2, "Installing Kubernetes and helm");
+    // The agents find helm in the cache, and install apps with it.
+    let (helm, tools) = (programs::helm()?, kubernetes::ensure_all()?);
+    stage(3, "Building the web UI");
     web::build()?;
-    let profile = if options.release {
-        Profile::Release
-    } else {
-        Profile::Dev
-    };
-    let build = || rocksdb::ensure().and_then(|()| cargo::build_binary("hanse", profile));
-    let cores = thread::available_parallelism().map_or(1, usize::from);
-    let (tools, binary) = if cores >= MIN_CORES_FOR_PARALLEL {
-        step::disable_spinner();
-        thread::scope(|scope| {
-            let tools = scope.spawn(kubernetes::ensure_all);
-            let binary = build();
-            let tools = tools
-                .join()
-                .map_err(|_| anyhow!("the installation of Kubernetes panicked"))?;
-            anyhow::Ok((tools?, binary?))
-        })?
-    } else {
-        (kubernetes::ensure_all()?, build()?)
-    };
+    stage(4, "Building RocksDB");
+    build::command("build", profile)?;
+    stage(5, "Building Hanse");
+    let binary = build::binary("hanse", profile)?;
+    stage(6, "Starting Hanse");
     match link_into_path("hanse", &binary) {
         Ok(link) => eprintln!("hanse: {} (linked as {})", binary.display(), link.display()),
         Err(error) => eprintln!("hanse: {} (not linked into PATH: {error:#})", binary.display()),
@@ -95,8 +83,6 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     if let Some(dir) = tools {
         link_if_missing("kubectl", &dir.join("bin/kubectl"));
     }
-    // The agents find it in the cache, and install apps with it.
-    let helm = programs::helm()?;
     let mut up = Command::new(&binary);
     up.arg("up").args(options.hanse_args());
     let Some(first) = options.with_kubernetes.first() else {

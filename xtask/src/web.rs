@@ -1,28 +1,21 @@
-//! `cargo xtask web` and `cargo xtask screenshots`, and the other steps that run npm in `web/`.
+//! `cargo xtask web`, and the other steps that run npm in `web/`.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::cargo::{self, Profile};
+use crate::cargo;
 use crate::step::Step;
-use crate::tools::{self, node};
+use crate::tools::node;
 
 /// Files and directories of `web/` from which `dist` is built, besides the configuration of Vite and TypeScript.
 const BUILD_INPUTS: &[&str] = &["src", "public", "index.html", "package.json", "package-lock.json"];
 
-/// Options of `cargo xtask screenshots`.
-#[derive(clap::Args)]
-pub(crate) struct ScreenshotOptions {
-    /// Write every page, in both themes and at two widths, to target/screenshots instead
-    #[arg(long)]
-    all: bool,
-}
-
-fn dir() -> PathBuf {
+/// Returns the directory of the web UI.
+pub(crate) fn dir() -> PathBuf {
     cargo::root().join("web")
 }
 
@@ -64,63 +57,8 @@ pub(crate) fn generate_types(documents: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs the unit tests, and then the journeys unless `unit_only` is set. `name` selects test files by their path.
-pub(crate) fn test(name: Option<&str>, unit_only: bool, args: &[String]) -> Result<()> {
-    let web = dir();
-    let has_tests = |subdir: &str, infix: &str| {
-        let files = list_files(&web.join(subdir))?;
-        let mut paths = files.iter().filter_map(|file| file.strip_prefix(&web).ok()?.to_str());
-        anyhow::Ok(paths.any(|path| path.contains(infix) && path.contains(name.unwrap_or_default())))
-    };
-    let (unit, journeys) = (has_tests("src", ".test.")?, !unit_only && has_tests("e2e", ".spec.")?);
-    ensure!(unit || journeys, "no test file in web/ has this text in its path");
-    if unit {
-        run_visibly("web unit tests", script(&web, "test")?.args(name).args(args))?;
-    }
-    if journeys {
-        run_visibly("web journeys", browser_script("e2e")?.args(name).args(args))?;
-    }
-    Ok(())
-}
-
-/// Takes screenshots of a temporary installation with demo data.
-pub(crate) fn screenshots(options: &ScreenshotOptions) -> Result<()> {
-    let mut command = browser_script("screenshots")?;
-    let output = if options.all {
-        let output = cargo::target_dir()?.join("screenshots");
-        command.env("HANSE_SCREENSHOTS", &output);
-        output
-    } else {
-        command.env_remove("HANSE_SCREENSHOTS");
-        cargo::root().join("docs/images")
-    };
-    run_visibly("screenshots", &mut command)?;
-    eprintln!("screenshots: written to {}", output.display());
-    Ok(())
-}
-
-/// Builds the binary, and returns a command for a script that starts an installation and opens it in a browser.
-fn browser_script(name: &str) -> Result<Command> {
-    tools::ensure_build_dependencies()?;
-    tools::ensure_browser_test_tools()?;
-    build()?;
-    let binary = cargo::build_binary("hanse", Profile::Dev)?;
-    let mut command = script(&dir(), name)?;
-    command.env("HANSE_BIN", binary);
-    // With these, the script would use another installation or another build of the UI than the one just built.
-    command.env_remove("HANSE_URL").env_remove("HANSE_UI_DIST");
-    Ok(command)
-}
-
-fn run_visibly(title: &str, command: &mut Command) -> Result<()> {
-    eprintln!("{title}: running");
-    let status = command.status().context("run npm")?;
-    ensure!(status.success(), "the {title} failed ({status}); see the output above");
-    Ok(())
-}
-
 /// Installs the packages of the npm project in `dir`, and returns a command that runs its script `name`.
-fn script(dir: &Path, name: &str) -> Result<Command> {
+pub(crate) fn script(dir: &Path, name: &str) -> Result<Command> {
     install_packages(dir)?;
     let mut command = node::npm(dir)?;
     command.args(["run", name, "--"]);
@@ -164,7 +102,7 @@ fn build_inputs(web: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Returns the files at or below `path` in a fixed order, or none if it does not exist.
-fn list_files(path: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn list_files(path: &Path) -> Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(Vec::from_iter(path.is_file().then(|| path.to_owned())));
     }

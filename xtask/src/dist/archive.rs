@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+
+use crate::step::stdout;
 
 /// Returns a command that archives entries of `dir`. The result does not depend on the user, the umask or the time.
 pub(super) fn tar(dir: &Path, archive: &Path) -> Command {
@@ -18,15 +20,4 @@ pub(super) fn tar(dir: &Path, archive: &Path) -> Command {
 pub(super) fn sha256(file: &Path) -> Result<String> {
     let line = stdout(Command::new("sha256sum").arg("--zero").arg(file))?;
     Ok(line.get(..64).context("sha256sum printed no checksum")?.to_owned())
-}
-
-/// Runs a command, and returns its standard output.
-pub(super) fn stdout(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("run {command:?}"))?;
-    ensure!(
-        output.status.success(),
-        "{command:?} failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8(output.stdout)?)
 }

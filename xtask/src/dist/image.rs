@@ -9,7 +9,8 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::archive::{sha256, stdout, tar};
+use super::archive::{sha256, tar};
+use crate::step::stdout;
 
 const PROGRAM: &str = "/usr/local/bin/hanse";
 /// The agent installs vClusters and apps with it. It is statically linked.

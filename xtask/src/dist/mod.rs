@@ -6,11 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::bench::{self, Benchmark};
-use crate::cargo::{self, Profile};
-use crate::step::Step;
+use crate::build::{self, Profile};
+use crate::cargo;
+use crate::step::{self, Step};
 use crate::{tools, web};
 
 mod archive;
@@ -37,10 +38,10 @@ const WORKLOADS: [(Benchmark, &[&str], u32); 3] = [
 /// Options of `cargo xtask dist`.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Record a profile under load and optimize with it. This takes about an hour on two cores
+    /// Record a profile under load and optimize with it. This takes about two hours on two cores
     #[arg(long)]
     pgo: bool,
-    /// Package this build of the checkout, such as target/debug/hanse, instead of building one
+    /// Package this build of the checkout, such as target/release/hanse, instead of building one
     #[arg(long, value_name = "FILE", conflicts_with = "pgo")]
     binary: Option<PathBuf>,
 }
@@ -51,12 +52,12 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let binary = if let Some(binary) = &options.binary {
         binary.clone()
     } else {
-        tools::ensure_build_dependencies()?;
+        tools::packages::install_build_packages()?;
         web::build()?;
         if options.pgo {
             build_with_pgo(&target.join("pgo"))?
         } else {
-            cargo::build_binary("hanse", Profile::Release)?
+            build::binary("hanse", Profile::Dist)?
         }
     };
     let dist = target.join("dist");
@@ -68,7 +69,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 
 /// Packages the unoptimized binary into the directory `dist` next to it, where the end-to-end tests look.
 pub(crate) fn package_dev() -> Result<()> {
-    let binary = cargo::build_binary("hanse", Profile::Dev)?;
+    let binary = build::binary("hanse", Profile::Dev)?;
     package(&binary, &tools::programs::helm()?, &binary.with_file_name("dist")).map(drop)
 }
 
@@ -85,6 +86,7 @@ pub(crate) fn write_image(binary: &Path, archive: &Path) -> Result<()> {
 
 /// Replaces `dist` with the binary, the image, the charts, the systemd units and their checksums. Returns their names.
 fn package(binary: &Path, helm: &Path, dist: &Path) -> Result<Vec<String>> {
+    reject_planted_bugs(binary)?;
     let step = Step::start("packages", "writing the image and the charts");
     let (out, deploy) = (dist.with_extension("part"), cargo::root().join("deploy"));
     let scratch = out.join("scratch");
@@ -104,13 +106,29 @@ fn package(binary: &Path, helm: &Path, dist: &Path) -> Result<Vec<String>> {
         fs::copy(deploy.join("systemd").join(unit), out.join(unit)).with_context(|| format!("copy {unit}"))?;
         files.push(unit.to_owned());
     }
-    let checksums = archive::stdout(Command::new("sha256sum").args(&files).current_dir(&out))?;
+    let checksums = step::stdout(Command::new("sha256sum").args(&files).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), checksums).context("write the checksums")?;
     files.push("SHA256SUMS".to_owned());
     tools::cache::remove_dir(dist)?;
     fs::rename(&out, dist).with_context(|| format!("create {}", dist.display()))?;
     step.finish("written");
     Ok(files)
+}
+
+/// Fails for the binary of `e2e checkers`, which alone contains the name of the variable that plants bugs.
+fn reject_planted_bugs(binary: &Path) -> Result<()> {
+    let grep = Command::new("grep")
+        .args(["-qF", "HANSE_PLANTED_BUG"])
+        .arg(binary)
+        .status();
+    match grep.context("run grep")?.code() {
+        Some(1) => Ok(()),
+        Some(0) => bail!(
+            "{} has bugs that are planted for tests; omit --binary",
+            binary.display()
+        ),
+        _ => bail!("cannot read {}", binary.display()),
+    }
 }
 
 fn build_with_pgo(work_dir: &Path) -> Result<PathBuf> {
@@ -151,13 +169,13 @@ fn build_with_pgo(work_dir: &Path) -> Result<PathBuf> {
 }
 
 fn build_with_flags(name: &'static str, target_dir: &Path, flags: &[String]) -> Result<PathBuf> {
-    let step = Step::start(name, "building (about 20 minutes on two cores)");
-    let mut build = cargo::command();
-    build.args(["build", "--release", "--package=hanse", "--bin=hanse", "--target-dir"]);
+    let mut build = build::command("build", Profile::Dist)?;
+    let step = Step::start(name, "building (about an hour on two cores)");
+    build.args(["--package=hanse", "--bin=hanse", "--target-dir"]);
     // This variable takes precedence over RUSTFLAGS and allows spaces in paths.
     step.run(build.arg(target_dir).env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))?;
     step.finish("built");
-    Ok(target_dir.join("release/hanse"))
+    Ok(target_dir.join("release-lto/hanse"))
 }
 
 /// Returns the toolchain's `llvm-profdata`, which rustup installs if it is missing.
@@ -189,6 +207,14 @@ fn llvm_profdata() -> Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn binary_with_planted_bugs_is_not_packaged() {
+        // This program contains the name too.
+        let (program, unused) = (std::env::current_exe().unwrap(), Path::new("/dev/null/unused"));
+        let error = package(&program, unused, unused).unwrap_err().to_string();
+        assert!(error.contains("planted for tests"), "{error}");
+    }
 
     #[test]
     fn packages_are_reproducible() {

@@ -8,7 +8,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cargo::{self, Profile};
+use crate::build::{self, Profile};
+use crate::cargo;
 use crate::tools::{cache, go, programs};
 
 /// `go test -run` pattern of the tests that must pass.
@@ -17,7 +18,7 @@ const REQUIRED_TESTS: &str = "^Test(Alarm.*|Compact|DefragOnline|Endpoint.*|Veri
 /// Runs the tests that match `pattern`, or the required tests.
 pub(super) fn run(pattern: Option<&str>) -> Result<()> {
     let suite = programs::etcd_suite()?;
-    let hanse = cargo::build_binary("hanse", Profile::Dev)?;
+    let hanse = build::binary("hanse", Profile::Dev)?;
     let work_dir = cargo::target_dir()?.join("e2e-etcd");
     let bin = work_dir.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("create {}", bin.display()))?;

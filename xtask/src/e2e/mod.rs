@@ -3,12 +3,14 @@
 //! A Rust test belongs to a suite if it is in a module named `e2e_<suite>`. `cargo xtask test` compiles such tests but
 //! does not run them.
 
-use std::path::Path;
-
 use anyhow::Result;
 use clap::ValueEnum;
 
-use crate::{chaos, test, tools, web};
+use crate::record::Record;
+use crate::stages::{self, Stage};
+use crate::tools::{self, packages};
+use crate::web_runner::Set;
+use crate::{build, chaos, test, web};
 
 mod etcd;
 mod vcluster;
@@ -19,10 +21,13 @@ pub(crate) struct Options {
     /// Suite to run [default: all]
     suite: Option<Suite>,
     /// Run only tests whose names contain this text. For the etcd suite, this is a `go test -run` pattern
+    #[arg(conflicts_with = "record")]
     name: Option<String>,
+    #[command(flatten)]
+    record: Record,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, Debug, ValueEnum)]
 enum Suite {
     /// vClusters, spaces and apps on real Kubernetes clusters, and the unmodified vcluster CLI. Needs root
     Vcluster,
@@ -38,75 +43,111 @@ enum Suite {
     Checkers,
     /// The commands of the installation guides, and upgrades under load. Needs root
     Install,
-    /// Losses of servers and agents, backups, membership changes, key rotation and node pools
-    Operations,
-    /// Snapshots, monitoring with a real Prometheus, usage, notifications and GitOps
-    Services,
+    /// Losses of agents, partitions, stale reads, region drains and drills
+    Failover,
+    /// Recovery from the loss of a majority, and restores of backups
+    Recovery,
+    /// Servers that are discovered, removed, replaced and relayed through
+    Servers,
+    /// Certificate renewal and key rotation
+    Certificates,
+    /// Node pools under quotas, and through the loss of their coordinator
+    Autoscaling,
+    /// Snapshots and backups on a real S3 server, and interrupted restores
+    Snapshots,
+    /// Dashboards and alerts with a real Prometheus, usage, and webhooks
+    Monitoring,
+    /// Tenant clusters respond through the gateway as they do directly, and get Argo CD's cluster Secrets
+    Clients,
+    /// The accessibility scan of every page, and the slow browser journeys
+    Web,
 }
 
-/// Runs the selected suites in order, and stops at the first that fails.
+impl Suite {
+    fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    fn needs_root(self) -> bool {
+        matches!(
+            self,
+            Self::Vcluster | Self::Nodes | Self::Chaos | Self::Checkers | Self::Install
+        )
+    }
+}
+
+/// Runs the selected suite, or all suites. Without root, all suites means those that do not need it.
 pub(crate) fn run(options: &Options) -> Result<()> {
-    if matches!(
-        options.suite,
-        None | Some(Suite::Vcluster | Suite::Chaos | Suite::Checkers | Suite::Install)
-    ) {
+    if options.suite.is_some_and(Suite::needs_root) {
         chaos::require_root()?;
     }
+    let suites = options
+        .suite
+        .as_ref()
+        .map_or(Suite::value_variants(), std::slice::from_ref);
+    let mut all = Vec::new();
+    for &suite in suites {
+        let title = format!("e2e {}", suite.name());
+        if suite.needs_root() && !packages::is_root()? {
+            eprintln!("SKIP [needs root] {title}");
+            continue;
+        }
+        all.push(Stage::new(&title.clone(), move || {
+            options
+                .record
+                .run(&title, &[], "dev", || run_suite(suite, options.name.as_deref()))
+        }));
+    }
+    stages::run(all)
+}
+
+fn run_suite(suite: Suite, name: Option<&str>) -> Result<()> {
     tools::ensure_build_dependencies()?;
     tools::ensure_test_tools()?;
     web::build()?;
-    let name = options.name.as_deref();
-    for suite in options
-        .suite
-        .as_ref()
-        .map_or(Suite::value_variants(), std::slice::from_ref)
-    {
-        match suite {
-            Suite::Vcluster => {
-                vcluster::with_installation(|home| {
-                    run_module_with("e2e_vcluster", name, &[(vcluster::HOME_VARIABLE, home)])
-                })?;
-            }
-            Suite::Operations => run_module("e2e_operations", name)?,
-            Suite::Services => {
-                tools::programs::seaweedfs()?;
-                run_module("e2e_services", name)?;
-            }
-            Suite::Etcd => etcd::run(name)?,
-            Suite::Soak => {
-                tools::programs::informer()?;
-                run_module("e2e_soak", name)?;
-            }
-            Suite::Nodes => {
-                tools::local_node::ensure()?;
-                run_module("e2e_nodes", name)?;
-            }
-            Suite::Chaos => run_chaos_module("e2e_chaos", name)?,
-            Suite::Checkers => run_chaos_module("e2e_checkers", name)?,
-            Suite::Install => {
-                tools::packages::install_machine_packages()?;
-                tools::local_node::ensure()?;
-                crate::dist::package_dev()?;
-                run_chaos_module("e2e_install", name)?;
-            }
+    if suite.needs_root() {
+        packages::install_chaos_packages()?;
+    }
+    let mut tests = test::nextest("run")?;
+    tests.args(["--workspace", "--ignore-default-filter"]).args(name);
+    tests.arg(format!("--filterset=test(/(^|::)e2e_{}::/)", suite.name()));
+    match suite {
+        Suite::Etcd => return etcd::run(name),
+        Suite::Web => return test::run_tests(Set::Slow.command()?.args(name)),
+        Suite::Vcluster => {
+            return vcluster::with_installation(|home| test::run_tests(tests.env(vcluster::HOME_VARIABLE, home)));
+        }
+        Suite::Snapshots => drop(tools::programs::seaweedfs()?),
+        Suite::Soak => drop(tools::programs::informer()?),
+        Suite::Nodes => drop(tools::local_node::ensure()?),
+        Suite::Checkers => {
+            tests.env("HANSE_BIN", build::hanse_with_planted_bugs()?);
+        }
+        Suite::Install => {
+            packages::install_machine_packages()?;
+            tools::local_node::ensure()?;
+            crate::dist::package_dev()?;
+        }
+        _ => {}
+    }
+    test::run_tests(&mut tests)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::{cargo, step};
+
+    /// Nothing would run the tests of such a module.
+    #[test]
+    fn no_module_is_named_after_a_missing_suite() {
+        let mut grep = Command::new("git");
+        grep.args(["grep", "--untracked", "-hoE", "mod e2e_[a-z_]+", "--", "*.rs"]);
+        for module in step::stdout(grep.current_dir(cargo::root())).unwrap().lines() {
+            let (_, suite) = module.split_once('_').unwrap();
+            assert!(Suite::from_str(suite, false).is_ok(), "{module}");
         }
     }
-    Ok(())
-}
-
-fn run_chaos_module(module: &str, name: Option<&str>) -> Result<()> {
-    tools::packages::install_chaos_packages()?;
-    run_module(module, name)
-}
-
-fn run_module(module: &str, name: Option<&str>) -> Result<()> {
-    run_module_with(module, name, &[])
-}
-
-fn run_module_with(module: &str, name: Option<&str>, env: &[(&str, &Path)]) -> Result<()> {
-    let filter = format!("--filterset=test(/(^|::){module}::/)");
-    let args = ["--workspace", "--ignore-default-filter", &filter]
-        .into_iter()
-        .chain(name);
-    test::nextest(&Vec::from_iter(args.map(str::to_owned)), env)
 }

@@ -5,20 +5,27 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::cargo::{self, Profile};
+use crate::build::{self, Profile};
 use crate::local_clusters::LocalClusters;
 use crate::step::Step;
 use crate::tools::{cache, programs};
 
+#[path = "../../../runtime/testkit/src/lease.rs"]
+#[allow(
+    unreachable_pub,
+    dead_code,
+    reason = "the file is shared with hanse-testkit, which is slower to compile"
+)]
+mod lease;
+
 /// Environment variable that tells the tests the home directory of the installation.
 pub(super) const HOME_VARIABLE: &str = "HANSE_TEST_HOME";
-const LAYOUT: [&str; 2] = ["--regions=us", "--address-block=238"];
 const CLUSTER: &str = "prod-us";
 
 /// Calls `tests` with the home of a temporary installation, or of the one that the user has named in the environment.
 pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     programs::vcluster()?;
-    let hanse = cargo::build_binary("hanse", Profile::Dev)?;
+    let hanse = build::binary("hanse", Profile::Dev)?;
     if let Some(home) = std::env::var_os(HOME_VARIABLE).map(PathBuf::from) {
         return tests(&std::path::absolute(home)?);
     }
@@ -43,8 +50,10 @@ pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Resu
     }
     let home = clusters.home().display();
     eprintln!("if you interrupt this suite, clean up with `HANSE_HOME={home} cargo xtask down --delete`");
+    let block = lease::AddressBlock::lease()?;
+    let layout = ["--regions=us".to_owned(), format!("--address-block={}", block.number())];
     let outcome = clusters
-        .start(&hanse, &LAYOUT.map(str::to_owned), &[CLUSTER.to_owned()])
+        .start(&hanse, &layout, &[CLUSTER.to_owned()])
         .and_then(|()| run_hanse(&["up", "--no-tenant"], "running"))
         .and_then(|()| tests(clusters.home()));
     if outcome.is_ok() {

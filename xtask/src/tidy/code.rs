@@ -51,6 +51,16 @@ pub(super) fn check_length(file: &Path, text: &str) -> Option<Finding> {
     (length > MAX_FILE_LINES).then(|| Finding::new(file, MAX_FILE_LINES, "file-length", message))
 }
 
+/// Checks that a Rust file has no path that is fixed at compile time. A cached binary may run in another checkout.
+pub(super) fn check_paths(file: &Path, text: &str) -> Option<Finding> {
+    let macros = ["MANIFEST_DIR", "BIN_EXE"].map(|name| format!("env!(\"CARGO_{name}"));
+    let index = text
+        .lines()
+        .position(|line| macros.iter().any(|name| line.contains(name)))?;
+    let remedy = "use repo_path or hanse_binary of hanse-testkit";
+    Some(Finding::new(file, index + 1, "compile-time-path", remedy))
+}
+
 /// Checks one Rust file. `code` is its content after [`source::code_only`].
 pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_length(file, code));
@@ -156,6 +166,13 @@ mod tests {
     fn unfinished_code_and_ignored_tests_are_rejected() {
         let text = "fn a() { todo!() }\n#[ignore = \"slow\"]\nfn b() {}\n";
         assert_eq!(rules("runtime/src/a.rs", text), [(1, "banned"), (2, "banned")]);
+    }
+
+    #[test]
+    fn compile_time_paths_are_rejected() {
+        let line = |text| check_paths(Path::new("a.rs"), text).map(|finding| finding.line);
+        assert_eq!(line("\nenv!(\"CARGO_MANIFEST_DIR\")"), Some(2));
+        assert_eq!(line("env!(\"CARGO_PKG_VERSION\")"), None);
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<Finding>> {
         if file.extension().is_some_and(|extension| extension == "rs") {
             let code = source::code_only(&text);
             findings.extend(code::check(&file, &code));
+            findings.extend(code::check_paths(&file, &text));
             rust_files.push((file, code));
         } else if source::is_typescript(&file) {
             findings.extend(code::check_length(&file, &text));

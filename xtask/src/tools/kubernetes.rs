@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::go::Optimization;
 use super::packages::on_path;
 use super::versions::Versions;
 use super::{cache, conda, go};
@@ -123,20 +124,24 @@ fn install(versions: &Versions, version: &str) -> Result<PathBuf> {
     let key = format!("kubernetes-{version}-kwok-{}-r{}", versions.go.kwok, versions.go.recipe);
     let parent = cache::root()?.join("kube-tools");
     cache::ensure("Kubernetes", &parent, &key, &required_files(), |step, out| {
-        if version == versions.go.kubernetes {
+        let optimization = if version == versions.go.kubernetes {
             build_kubernetes(step, version, &out.join("bin"))?;
+            // Most of kwok's packages have just been compiled that way.
+            Optimization::On
         } else {
             let packages = ["server", "client"].map(|part| format!("kubernetes-{part}={version}"));
             conda::install(step, out, &packages, &KUBERNETES_PROGRAMS)?;
-        }
+            Optimization::Off
+        };
         // kwok is not available prebuilt. Go's build cache makes this quick for every further Kubernetes version.
         step.report("building kwok (about 2 minutes on two cores)");
         step.run(&mut go::build(
             "kube",
             "sigs.k8s.io/kwok/cmd/kwok",
+            optimization,
             "",
             &out.join("bin/kwok"),
-        ))?;
+        )?)?;
         copy_kwok_stages(&out.join("kwok-stages"))
     })
 }
@@ -146,9 +151,10 @@ fn build_kubernetes(step: &Step, version: &str, bin: &Path) -> Result<()> {
     step.run(&mut go::build(
         "kube",
         ".",
+        Optimization::On,
         &version_flags(version)?,
         &bin.join(MULTICALL_BINARY),
-    ))?;
+    )?)?;
     for name in KUBERNETES_PROGRAMS {
         cache::relink(&bin.join(name), Path::new(MULTICALL_BINARY))?;
     }

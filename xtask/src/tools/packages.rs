@@ -45,12 +45,13 @@ const BUILD_PACKAGES: &[Requirement] = &[
         package: "git",
         present: || on_path("git").is_some(),
     },
-    Requirement {
-        name: "go",
-        package: "golang-go",
-        present: has_go,
-    },
 ];
+
+const GO: Requirement = Requirement {
+    name: "Go 1.21 or newer",
+    package: "golang-go",
+    present: has_go,
+};
 
 /// Packages that only the tests need.
 const TEST_PACKAGES: &[Requirement] = &[
@@ -127,6 +128,11 @@ pub(crate) fn install_machine_packages() -> Result<()> {
     install_all("machine packages", MACHINE_PACKAGES)
 }
 
+/// Installs the system's Go if there is no recent one.
+pub(super) fn install_go() -> Result<()> {
+    install_all("Go", &[GO]).context("install Go from https://go.dev/dl, or micromamba so that xtask can install it")
+}
+
 /// Installs the system's npm if there is none.
 pub(super) fn install_npm() -> Result<()> {
     install_all("npm", &[NPM])
@@ -170,14 +176,9 @@ fn install_all(title: &'static str, requirements: &[Requirement]) -> Result<()> 
     step.run(&mut apt(&prefix, &args)).context("install packages")?;
     if let Some(need) = missing.iter().find(|n| !(n.present)()) {
         bail!(
-            "{} is still missing after the package {} was installed{}",
+            "{} is still missing after the package {} was installed",
             need.name,
             need.package,
-            if need.name == "go" {
-                ": install Go 1.26 or newer from https://go.dev/dl"
-            } else {
-                ""
-            }
         );
     }
     step.finish(&format!("installed {packages}"));
@@ -246,7 +247,7 @@ fn is_libclang(file: &str) -> bool {
 }
 
 /// Returns true if Go 1.21 or newer is installed. Those versions download the toolchain that a module requires.
-fn has_go() -> bool {
+pub(super) fn has_go() -> bool {
     let Ok(output) = Command::new("go").arg("version").output() else {
         return false;
     };

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
+use super::go::Optimization;
 use super::versions::Versions;
 use super::{cache, conda, go, packages};
 use crate::cargo;
@@ -43,7 +44,7 @@ pub(crate) fn etcd_benchmark() -> Result<PathBuf> {
 /// Installs the test binary of etcd's end-to-end suite.
 pub(crate) fn etcd_suite() -> Result<PathBuf> {
     ensure("etcd-suite", &Versions::read()?.go.etcd, |step, out| {
-        let mut build = go::command("etcd-suite");
+        let mut build = go::command("etcd-suite")?;
         build
             .args(["test", "-tags=e2e", "-c", "-o"])
             .arg(out.join("bin/etcd-suite"));
@@ -186,14 +187,18 @@ fn prebuilt_or(
 
 fn from_go(name: &'static str, version: &str, module: &str, package: &str, linker_flags: &str) -> Result<PathBuf> {
     let version = format!("{version}-r{}", Versions::read()?.go.recipe);
+    // etcd is the peer of benchmarks, and the vCluster control plane is under load in tests.
+    let is_hot = module.starts_with("etcd") || module == "vcluster";
+    let optimization = if is_hot { Optimization::On } else { Optimization::Off };
     ensure(name, &version, |step, out| {
         step.report(&format!("building from {package}"));
         step.run(&mut go::build(
             module,
             package,
+            optimization,
             linker_flags,
             &out.join("bin").join(name),
-        ))
+        )?)
     })
 }
 

@@ -1,8 +1,8 @@
 //! Builds the static RocksDB library once per machine.
 //!
 //! The `librocksdb-sys` crate compiles 343 C++ files one by one, for each profile of each target directory. A unity
-//! build of the same sources takes a third of the time, and one archive serves every profile and checkout.
-//! `.cargo/local.toml` points Cargo at the archive. Without that file, the crate builds its own.
+//! build of the same sources takes a third of the time, and its archive serves every checkout. The dev profile has an
+//! unoptimized archive, at which `.cargo/local.toml` points Cargo. Without that file, the crate builds its own.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,11 +40,11 @@ struct Sources {
     lz4: Option<PathBuf>,
 }
 
-/// Makes the library available to every Cargo command in this checkout.
+/// Makes the unoptimized library available to every Cargo command in this checkout.
 ///
 /// If the unity build fails, this prints a warning and leaves the build to the crate.
 pub(crate) fn ensure() -> Result<()> {
-    match locate_or_build() {
+    match locate_or_build(0) {
         Ok(dir) => write_cargo_config(Some(&dir)),
         // For example, a manifest is being edited. The library that worked before still works.
         Err(error) if configured_library().is_some_and(|dir| is_complete(&dir)) => {
@@ -58,22 +58,38 @@ pub(crate) fn ensure() -> Result<()> {
     }
 }
 
-fn locate_or_build() -> Result<PathBuf> {
+/// Builds the optimized library, and returns the environment variables that make Cargo use it.
+pub(crate) fn optimized() -> Result<[(&'static str, String); 3]> {
+    Ok(variables(&locate_or_build(2)?))
+}
+
+fn variables(dir: &Path) -> [(&'static str, String); 3] {
+    [
+        ("ROCKSDB_LIB_DIR", dir.join("lib").display().to_string()),
+        ("ROCKSDB_INCLUDE_DIR", dir.join("include").display().to_string()),
+        ("ROCKSDB_STATIC", "1".to_owned()),
+    ]
+}
+
+/// Returns the directory of the library that is compiled with `-O<opt_level>`.
+fn locate_or_build(opt_level: u8) -> Result<PathBuf> {
     if cfg!(not(target_os = "linux")) {
         bail!("it is supported only on Linux");
     }
     let sources = sources()?;
     let cpu = cpu_baseline(std::env::consts::ARCH, &cpu_flags());
     let compression = if sources.lz4.is_some() { "lz4" } else { "plain" };
+    // state/build.rs recognizes the unoptimized library by the end of this name.
     let key = format!(
-        "{}-{}-{cpu}-{compression}-r{BUILD_FLAGS_VERSION}",
+        "{}-{}-{cpu}-{compression}-r{BUILD_FLAGS_VERSION}-O{opt_level}",
         sources.version,
         compiler()?
     );
     let parent = cache::root()?.join("rocksdb");
     cache::ensure("RocksDB", &parent, &key, &REQUIRED_FILES, |step, out| {
-        step.report("building (about 8 minutes on two cores)");
-        build(step, &sources, cpu, out)
+        let minutes = if opt_level == 0 { 3 } else { 8 };
+        step.report(&format!("building (about {minutes} minutes on two cores)"));
+        build(step, &sources, cpu, opt_level, out)
     })
 }
 
@@ -169,14 +185,14 @@ fn cpu_baseline(arch: &str, cpuinfo: &str) -> &'static str {
     }
 }
 
-fn build(step: &Step, sources: &Sources, cpu: &str, out: &Path) -> Result<()> {
+fn build(step: &Step, sources: &Sources, cpu: &str, opt_level: u8, out: &Path) -> Result<()> {
     let scratch = out.join("scratch");
     fs::create_dir(&scratch).context("create the build directory")?;
     // The build writes next to its sources, so it works on a copy and leaves Cargo's registry untouched.
     let source = scratch.join("src");
     let copy = |from: &Path, to: &Path| step.run(Command::new("cp").arg("-r").arg(from).arg(to));
     copy(&sources.dir, &source)?;
-    let mut flags = "-O2 -DNDEBUG -ffunction-sections -fdata-sections".to_owned();
+    let mut flags = format!("-O{opt_level} -w -DNDEBUG -ffunction-sections -fdata-sections");
     if let Some(headers) = &sources.lz4 {
         // Only the headers are needed. The library itself comes from the `lz4-sys` crate.
         let lz4 = scratch.join("lz4");
@@ -211,7 +227,9 @@ fn build(step: &Step, sources: &Sources, cpu: &str, out: &Path) -> Result<()> {
         cmake.arg(format!("-DWITH_{part}=0"));
     }
     step.run(&mut cmake)?;
-    step.run(Command::new("ninja").arg("-C").arg(&build).arg("rocksdb"))?;
+    // By default, ninja runs two more compilers than there are cores, and each needs up to 2 GiB.
+    let jobs = format!("-j{}", std::thread::available_parallelism().map_or(1, usize::from));
+    step.run(Command::new("ninja").args([&jobs, "-C"]).arg(&build).arg("rocksdb"))?;
     fs::create_dir_all(out.join("lib")).context("create the library directory")?;
     fs::rename(build.join("librocksdb.a"), out.join("lib/librocksdb.a")).context("the build left no librocksdb.a")?;
     fs::rename(source.join("include"), out.join("include")).context("keep the headers")?;
@@ -240,12 +258,10 @@ fn write_cargo_config(dir: Option<&Path>) -> Result<()> {
             _ => Ok(()),
         };
     };
-    let quoted = |p: PathBuf| toml::Value::String(p.display().to_string()).to_string();
+    let settings = variables(dir).map(|(name, value)| format!("{name} = {}\n", toml::Value::String(value)));
     let text = format!(
-        "# Written by `cargo xtask rocksdb`. Delete it and cargo builds the library from source.\n\
-         [env]\nROCKSDB_LIB_DIR = {}\nROCKSDB_INCLUDE_DIR = {}\nROCKSDB_STATIC = \"1\"\n",
-        quoted(dir.join("lib")),
-        quoted(dir.join("include")),
+        "# Written by `cargo xtask rocksdb`. Delete it and cargo builds the library from source.\n[env]\n{}",
+        settings.concat()
     );
     if fs::read_to_string(&path).is_ok_and(|old| old == text) {
         return Ok(());

@@ -25,6 +25,8 @@ pub(super) struct PrebuiltVersions {
     /// Kubernetes versions, newest first.
     pub(super) kubernetes: Vec<String>,
     pub(super) helm: String,
+    /// The Go toolchain, for machines without a recent one.
+    pub(super) go: String,
     pub(super) seaweedfs: String,
     pub(super) opentofu: String,
 }

@@ -1,0 +1,109 @@
+//! Writes `docs/VERIFICATION.md`: the last recorded run of each suite, chaos scenario and benchmark.
+
+use std::fs;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+
+use crate::{cargo, step};
+
+const FILE: &str = "docs/VERIFICATION.md";
+const HEADER: &str = "\
+# Verification
+
+This page lists the last recorded run of each [slow suite](TESTING.md), [chaos scenario](guides/chaos.md) and
+[benchmark](bench/README.md). `cargo xtask e2e`, `chaos` and `bench` write it when they are given `--record`. Do not
+edit it by hand. What is not listed has no recorded run.
+
+A benchmark has passed if it ran to its end, whether or not it met its targets. \"Modified\" means that the checkout
+differed from the commit in more than its documentation. Times include builds.
+
+| Run | Arguments | Date (UTC) | Commit | Profile | Time | Result |
+|---|---|---|---|---|---|---|
+";
+
+/// The flag that the commands share.
+#[derive(clap::Args)]
+pub(crate) struct Record {
+    /// Write the date, commit, profile and result to docs/VERIFICATION.md
+    #[arg(long)]
+    record: bool,
+}
+
+/// A run that has begun.
+pub(crate) struct Run {
+    /// The cells of its row that are known from the start.
+    cells: String,
+    started: Instant,
+}
+
+impl Record {
+    /// Notes the date and the commit, if the user has asked for a record. `name` identifies the row.
+    pub(crate) fn begin(&self, name: &str, args: &[String], profile: &str) -> Result<Option<Run>> {
+        if !self.record {
+            return Ok(None);
+        }
+        let git = |args: &[&str]| step::stdout(Command::new("git").args(args).current_dir(cargo::root()));
+        let commit = git(&["rev-parse", "--short=8", "HEAD"])?;
+        // Earlier runs have written their records and results to docs.
+        let is_clean = git(&["status", "--porcelain", "--", ":!docs", ":!*.md"])?.is_empty();
+        let commit = format!("{}{}", commit.trim(), if is_clean { "" } else { ", modified" });
+        let date = step::stdout(Command::new("date").args(["-u", "+%F"]))?;
+        let args = args.join(" ").replace('|', "\\|");
+        Ok(Some(Run {
+            cells: format!("| `{name}` | {args} | {} | {commit} | {profile} |", date.trim()),
+            started: Instant::now(),
+        }))
+    }
+
+    /// Calls `action`, records its result if the user has asked for that, and returns it.
+    pub(crate) fn run(
+        &self,
+        name: &str,
+        args: &[String],
+        profile: &str,
+        action: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let run = self.begin(name, args, profile)?;
+        let outcome = action();
+        run.map_or(Ok(()), |run| run.finish(outcome.is_ok()))?;
+        outcome
+    }
+}
+
+impl Run {
+    /// Writes the row.
+    pub(crate) fn finish(self, passed: bool) -> Result<()> {
+        let result = if passed { "Passed" } else { "**Failed**" };
+        let row = format!("{} {} | {result} |", self.cells, step::elapsed(self.started.elapsed()));
+        let path = cargo::root().join(FILE);
+        let page = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+            page => page.with_context(|| format!("read {FILE}"))?,
+        };
+        fs::write(path, with_row(&page, &row)).with_context(|| format!("write {FILE}"))?;
+        eprintln!("recorded in {FILE}");
+        Ok(())
+    }
+}
+
+/// Returns `page` with `row` in place of an earlier row of the same name.
+fn with_row(page: &str, row: &str) -> String {
+    let is_other_row = |line: &&str| line.starts_with("| `") && line.split('`').nth(1) != row.split('`').nth(1);
+    let mut rows = Vec::from_iter(page.lines().filter(is_other_row).chain([row]));
+    rows.sort_unstable();
+    format!("{HEADER}{}\n", rows.join("\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_run_of_each_name_is_kept() {
+        let rows = ["| `e2e b` | Passed |", "| `e2e a` | Passed |", "| `e2e b` | Failed |"];
+        let page = rows.iter().fold(String::new(), |page, row| with_row(&page, row));
+        assert_eq!(page, format!("{HEADER}{}\n{}\n", rows[1], rows[2]));
+    }
+}
