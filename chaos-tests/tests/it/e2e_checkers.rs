@@ -6,6 +6,16 @@ use hanse_chaos_tests::runner::{self, RunOptions};
 use hanse_chaos_tests::schedule::{HOST, Round, SECOND, Schedule, Step, THIRD};
 use hanse_chaos_tests::workloads::Selection;
 use hanse_runtime::fault_injection::{Bug, PLANTED_BUG_VARIABLE};
+use hanse_testkit::tool;
+use std::process::Stdio;
+
+/// Script that keeps writing with the etcdctl in `$0` to the store socket of each API server of this test's agents.
+const WRITE_THROUGH_EVERY_HOST: &str = r#"
+    while sleep 1 && kill -0 $PPID; do
+        for socket in $(pgrep -a -P "$(pgrep -d, -P $PPID)" | sed -n 's/.*--etcd-servers=\([^ ]*\).*/\1/p'); do
+            "$0" --endpoints="$socket" put /fencing-probe x
+        done
+    done"#;
 
 const NOTHING: Selection = Selection {
     management: false,
@@ -74,7 +84,14 @@ async fn write_of_the_previous_host_is_caught() -> Result<()> {
         ..NOTHING
     };
     let region = HOST.to_owned();
-    // The previous API server renews its lease every 10 seconds.
+    // No client reaches the previous API server, and an idle one writes nothing.
+    let mut writer = tokio::process::Command::new("sh");
+    writer.args(["-c", WRITE_THROUGH_EVERY_HOST]).arg(tool("etcdctl"));
+    let _writer = writer
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
     let steps = vec![Step::until_failover(Fault::PauseAgent { region }), Step::pause(25)];
     catches("fencing", "after epoch", Bug::NoFence, selection, steps).await
 }
