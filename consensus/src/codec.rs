@@ -375,20 +375,28 @@ pub fn vote_request_to_pb(group: u32, request: &VoteRequest<TypeConfig>) -> pb::
         group,
         vote: Some(vote_to_pb(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_pb),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
 /// Converts a vote request from protobuf.
 ///
+/// The message does not name the leader that authorized a transfer. It is the leader of the preceding term, so the
+/// transfer overrides the receiver's leader lease only if `own_vote` is for that term.
+///
 /// # Errors
 ///
 /// Returns an error if the vote is missing.
-pub fn vote_request_from_pb(message: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, CodecError> {
+pub fn vote_request_from_pb(
+    message: pb::VoteRequest,
+    own_vote: Option<Vote>,
+) -> Result<VoteRequest<TypeConfig>, CodecError> {
+    let vote = required_vote(message.vote)?;
+    let previous_leader = own_vote.filter(|own| own.leader_id.term + 1 == vote.leader_id.term);
     Ok(VoteRequest {
-        vote: required_vote(message.vote)?,
+        vote,
         last_log_id: message.last.map(log_id_from_pb),
-        leadership_transfer: message.leadership_transfer,
+        leadership_transfer_from: previous_leader.filter(|_| message.leadership_transfer),
     })
 }
 
@@ -711,10 +719,14 @@ mod tests {
         }
 
         #[test]
-        fn vote_messages_round_trip(term in 0u64..9, index in 0u64..9, node in any::<u64>(), committed in any::<bool>()) {
+        fn vote_messages_round_trip(term in 1u64..9, index in 0u64..9, node in any::<u64>(), committed in any::<bool>()) {
             let vote = if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) };
-            let request = VoteRequest { vote, last_log_id: Some(log_id(term, index)), leadership_transfer: committed };
-            prop_assert_eq!(&vote_request_from_pb(vote_request_to_pb(1, &request)).unwrap(), &request);
+            let previous = Vote::new_committed(term - 1, 7);
+            let leadership_transfer_from = committed.then_some(previous);
+            let request = VoteRequest { vote, last_log_id: Some(log_id(term, index)), leadership_transfer_from };
+            let received = |own_vote| vote_request_from_pb(vote_request_to_pb(1, &request), Some(own_vote)).unwrap();
+            prop_assert_eq!(&received(previous), &request);
+            prop_assert_eq!(received(Vote::new_committed(term, 7)).leadership_transfer_from, None);
             let reply = VoteResponse::<TypeConfig>::new(vote, None, committed);
             prop_assert_eq!(&vote_reply_from_pb(vote_reply_to_pb(&reply)).unwrap(), &reply);
         }

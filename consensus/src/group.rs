@@ -85,16 +85,20 @@ impl Group {
     /// Returns the time since the last contact with a leader. On the leader, returns the time since a quorum last
     /// responded.
     pub(crate) fn time_since_contact(&self) -> Duration {
+        let now = millis(self.clock().mono());
+        let since_recorded =
+            Duration::from_millis(now.saturating_sub(self.last_contact_millis.load(Ordering::Relaxed)));
         if !self.leadership.borrow().is_local {
-            let now = millis(self.clock().mono());
-            return Duration::from_millis(now.saturating_sub(self.last_contact_millis.load(Ordering::Relaxed)));
+            return since_recorded;
         }
         let metrics = self.raft.metrics();
         let observed = metrics.borrow_watched();
         // With a single voter, openraft updates this time only on writes.
-        let alone = observed.membership_config.voter_ids().all(|id| id == self.me);
-        let acked = observed.last_quorum_acked.filter(|_| !alone);
-        acked.map_or(Duration::ZERO, |at| at.elapsed())
+        if observed.membership_config.voter_ids().all(|id| id == self.me) {
+            return Duration::ZERO;
+        }
+        // A leader that is cut off right after its election never gets an acknowledgement.
+        observed.last_quorum_acked.map_or(since_recorded, |at| at.elapsed())
     }
 
     /// Returns true if a leader is known and has been in contact recently. The leader may be this server.
@@ -159,6 +163,10 @@ impl Group {
             if changed {
                 let (term, leader) = (latest.term, latest.leader);
                 tracing::info!(group = %self.id, term, ?leader, is_local, "leadership changed");
+                if is_local && !published.is_local {
+                    // A quorum has just voted for this server.
+                    self.record_contact();
+                }
                 *published = latest;
             }
             changed

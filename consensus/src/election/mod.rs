@@ -3,11 +3,9 @@
 //! - `preconnect` opens the connections between voters before an election needs them.
 //! - `failure_detector` starts an election as soon as the leader's process has died.
 //! - `pre_vote` keeps this server from campaigning against a candidate that it has just supported.
-//! - `progress_hints` saves the new leader from probing its followers' logs.
 //! - `transfer` moves the leadership before the leader stops or is removed.
 
 pub(crate) mod failure_detector;
 pub(crate) mod pre_vote;
 pub(crate) mod preconnect;
-pub(crate) mod progress_hints;
 pub(crate) mod transfer;

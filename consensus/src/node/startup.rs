@@ -200,7 +200,7 @@ impl StartupContext<'_> {
         let log_reader = log.clone();
         let network = NetworkFactory::new(self.peers.clone(), id, log.watermark(), snapshots);
         spool.metrics().log_bytes.get_or_init(|| log.bytes());
-        let (applied_membership, progress_hints) = (state_machine.applied_membership(), network.progress_hints());
+        let applied_membership = state_machine.applied_membership();
         let raft = GroupRaft::new(self.config.id, config, network, log, state_machine).await;
         let raft = raft.map_err(raft_error(id, "start"))?;
         let group = Arc::new(Group {
@@ -223,7 +223,7 @@ impl StartupContext<'_> {
 
         let stop = self.supervisor.shutdown_token().phase(Phase::Consensus);
         let forwarder = Forwarder::new(id, self.peers.clone(), self.supervisor.clone(), stop.clone());
-        let (confirmer, confirmations) = LeadershipConfirmer::new(Arc::clone(&group), progress_hints);
+        let (confirmer, confirmations) = LeadershipConfirmer::new(Arc::clone(&group));
         let (reader, reads) = Reader::new(Arc::clone(&group), Arc::clone(&confirmer), log_reader.watermark());
         self.start_task("reads", id, Arc::clone(&reader).run_reads(reads, stop.clone()));
         self.start_task(

@@ -5,7 +5,6 @@
 //! next round starts when the previous one ends. On a slow network rounds overlap, so a request waits at most
 //! [`ROUND_INTERVAL`] for its round to start.
 
-use crate::election::progress_hints::ProgressHints;
 use crate::group::Group;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -50,25 +49,13 @@ async fn collect_batch(
 pub(crate) struct LeadershipConfirmer {
     group: Arc<Group>,
     confirmations: mpsc::Sender<ConfirmationRequest>,
-    /// Log positions that voters reported when they elected this server.
-    progress_hints: Arc<ProgressHints>,
 }
 
 impl LeadershipConfirmer {
     /// Creates the confirmer, and the queue that the caller passes to [`Self::run_confirmations`].
-    pub(crate) fn new(
-        group: Arc<Group>,
-        progress_hints: Arc<ProgressHints>,
-    ) -> (Arc<Self>, mpsc::Receiver<ConfirmationRequest>) {
+    pub(crate) fn new(group: Arc<Group>) -> (Arc<Self>, mpsc::Receiver<ConfirmationRequest>) {
         let (confirmations, queue) = mpsc::channel(MAX_QUEUED_CONFIRMATIONS);
-        (
-            Arc::new(Self {
-                group,
-                confirmations,
-                progress_hints,
-            }),
-            queue,
-        )
+        (Arc::new(Self { group, confirmations }), queue)
     }
 
     /// Returns the read index if a quorum confirms this server's leadership during the call.
@@ -82,8 +69,7 @@ impl LeadershipConfirmer {
     }
 
     async fn confirm_leadership(&self) -> Option<u64> {
-        let read_index = || self.group.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        match self.progress_hints.without_hints(read_index).await {
+        match self.group.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Some(linearizer.read_log_id().index()),
             Err(error) => {
                 tracing::debug!(group = %self.group.id, %error, "cannot confirm leadership for a read");

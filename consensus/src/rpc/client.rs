@@ -4,7 +4,6 @@
 //! request per round trip, so it is not used, and [`crate::transport::peers`] shares the connections instead.
 
 use crate::codec::{self, pb};
-use crate::election::progress_hints::ProgressHints;
 use crate::log::watermark::LogWatermark;
 use crate::snapshot::sender::{SnapshotContext, SnapshotSender, wait_for_stall};
 use crate::snapshot::view::{Pacer, SnapshotData, SnapshotTransfer};
@@ -22,7 +21,7 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use std::sync::Arc;
@@ -36,7 +35,6 @@ pub(crate) struct NetworkFactory {
     peers: Peers,
     group: GroupId,
     watermark: Arc<LogWatermark>,
-    progress_hints: Arc<ProgressHints>,
     snapshot_context: SnapshotContext,
 }
 
@@ -52,14 +50,8 @@ impl NetworkFactory {
             peers,
             group,
             watermark,
-            progress_hints: Arc::default(),
             snapshot_context,
         }
-    }
-
-    /// Returns the log positions that the clients have learned from vote responses.
-    pub(crate) fn progress_hints(&self) -> Arc<ProgressHints> {
-        Arc::clone(&self.progress_hints)
     }
 
     fn network(&self, target: NodeId, member: &Member, class: TrafficClass) -> PeerNetwork {
@@ -70,7 +62,6 @@ impl NetworkFactory {
             member: member.clone(),
             class,
             watermark: Arc::clone(&self.watermark),
-            progress_hints: Arc::clone(&self.progress_hints),
             heartbeat_stream: Arc::default(),
             snapshot_context: self.snapshot_context.clone(),
         }
@@ -98,7 +89,6 @@ pub(crate) struct PeerNetwork {
     member: Member,
     class: TrafficClass,
     watermark: Arc<LogWatermark>,
-    progress_hints: Arc<ProgressHints>,
     /// Shared stream for heartbeats. openraft would otherwise open a new stream for each one.
     heartbeat_stream: Arc<ReusableStream<pb::AppendRequest, tonic::Streaming<pb::AppendReply>>>,
     snapshot_context: SnapshotContext,
@@ -199,9 +189,7 @@ impl NetVote<TypeConfig> for PeerNetwork {
         let reply = self
             .call(RPCTypes::Vote, option.hard_ttl(), client.vote(request))
             .await?;
-        let reply = codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))?;
-        self.progress_hints.record_vote(self.target, &rpc, &reply);
-        Ok(reply)
+        codec::vote_reply_from_pb(reply).map_err(|error| unreachable(&error))
     }
 
     async fn pre_vote(
@@ -288,7 +276,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RaftRpcError>>, RaftRpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RaftRpcError>>, RaftRpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -307,9 +295,6 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 let reply = network.send_heartbeat(first, limit).await?;
                 let response: BoxStream<'s, _> = Box::pin(futures::stream::iter([append_result(reply)]));
                 return Ok(response);
-            }
-            if let Some(matched) = network.progress_hints.respond_locally(network.target, &first) {
-                return Ok(futures::stream::iter([Ok(Ok(Some(matched)))]).boxed());
             }
             let input = futures::stream::iter([first]).chain(input);
             let mut client = network.client(network.class)?;
@@ -351,7 +336,7 @@ struct ReplicationStream {
 impl ReplicationStream {
     /// Returns the next response, or `None` if the stream has ended. Fails if a request times out, so that a connection
     /// that drops responses cannot stall replication forever.
-    async fn next(&mut self) -> Option<Result<StreamAppendResult<TypeConfig>, RaftRpcError>> {
+    async fn next(&mut self) -> Option<Result<AppendResult<TypeConfig>, RaftRpcError>> {
         let clock = self.network.peers.clock();
         let action = RPCTypes::AppendEntries;
         loop {
@@ -375,12 +360,17 @@ impl ReplicationStream {
     }
 }
 
-fn append_result(reply: pb::AppendReply) -> Result<StreamAppendResult<TypeConfig>, RaftRpcError> {
+fn append_result(reply: pb::AppendReply) -> Result<AppendResult<TypeConfig>, RaftRpcError> {
     use pb::append_reply::Result as R;
     match reply.result {
         Some(R::Matched(matched)) => Ok(Ok(matched.log_id.map(codec::log_id_from_pb))),
-        Some(R::Conflict(at)) => Ok(Err(StreamAppendError::Conflict(codec::log_id_from_pb(at)))),
-        Some(R::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(codec::vote_from_pb(vote)))),
+        Some(R::Conflict(at)) => Ok(Err(AppendError::Conflict {
+            log_id: codec::log_id_from_pb(at),
+            hint: reply
+                .conflict_hint
+                .map(|hint| ConflictHint::new(hint.log_ids.into_iter().map(codec::log_id_from_pb).collect())),
+        })),
+        Some(R::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(codec::vote_from_pb(vote)))),
         None => Err(RPCError::Unreachable(Unreachable::from_string(
             "an append reply without a result",
         ))),
@@ -399,7 +389,6 @@ mod tests {
     /// network, or a dead follower is dialed in a busy loop.
     #[tokio::test]
     async fn dead_peer_is_not_dialed_while_there_is_nothing_to_send() {
-        // Bind and release a port to get an address without a listener.
         // Nothing listens on this port. A freed ephemeral port could be taken by another test.
         let address = "127.0.0.1:1".to_owned();
         let member = Member {

@@ -17,7 +17,8 @@ use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::{Supervisor, TaskKind, error_chain};
-use openraft::raft::StreamAppendError;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{AppendError, AppendResult};
 use pb::consensus_server::{Consensus, ConsensusServer};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,18 +56,25 @@ fn raft_stopped<E: std::fmt::Display>(error: E) -> Status {
     Status::unavailable(format!("Raft is not running on this server: {error}"))
 }
 
-fn append_reply(
-    result: Result<Option<crate::types::LogId>, StreamAppendError<crate::types::TypeConfig>>,
-) -> pb::AppendReply {
-    use pb::append_reply::{Matched, Result as R};
+fn append_reply(result: AppendResult<crate::types::TypeConfig>) -> pb::AppendReply {
+    use pb::append_reply::{ConflictHint, Matched, Result as R};
+    let mut conflict_hint = None;
     let result = match result {
         Ok(matched) => R::Matched(Matched {
             log_id: matched.as_ref().map(codec::log_id_to_pb),
         }),
-        Err(StreamAppendError::Conflict(at)) => R::Conflict(codec::log_id_to_pb(&at)),
-        Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(codec::vote_to_pb(&vote)),
+        Err(AppendError::Conflict { log_id, hint }) => {
+            conflict_hint = hint.map(|hint| ConflictHint {
+                log_ids: hint.log_ids.iter().map(codec::log_id_to_pb).collect(),
+            });
+            R::Conflict(codec::log_id_to_pb(&log_id))
+        }
+        Err(AppendError::HigherVote(vote)) => R::HigherVote(codec::vote_to_pb(&vote)),
     };
-    pb::AppendReply { result: Some(result) }
+    pb::AppendReply {
+        result: Some(result),
+        conflict_hint,
+    }
 }
 
 type AppendResponses = BoxStream<'static, Result<pb::AppendReply, Status>>;
@@ -242,10 +250,10 @@ impl Consensus for Service {
         self.check_target(&request)?;
         let request = request.into_inner();
         let replica = self.participating_replica(request.group).await?;
-        let reply = replica
-            .group
-            .raft
-            .vote(codec::vote_request_from_pb(request)?)
+        let raft = &replica.group.raft;
+        let own_vote = raft.metrics().borrow_watched().vote;
+        let reply = raft
+            .vote(codec::vote_request_from_pb(request, Some(own_vote))?)
             .await
             .map_err(raft_stopped)?;
         Ok(Response::new(codec::vote_reply_to_pb(&reply)))
@@ -255,7 +263,7 @@ impl Consensus for Service {
         self.check_target(&request)?;
         let request = request.into_inner();
         let replica = self.participating_replica(request.group).await?;
-        let request = codec::vote_request_from_pb(request)?;
+        let request = codec::vote_request_from_pb(request, None)?;
         let term = request.vote.leader_id.term;
         let reply = replica.group.raft.pre_vote(request).await.map_err(raft_stopped)?;
         if reply.vote_granted {

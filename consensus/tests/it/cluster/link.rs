@@ -28,6 +28,7 @@ pub struct Link {
     pub mutes_at: Arc<AtomicU64>,
     cut: watch::Sender<bool>,
     mute: watch::Sender<bool>,
+    hold: watch::Sender<bool>,
     delay: watch::Sender<Duration>,
     /// Incremented to close all current connections.
     broken: watch::Sender<u32>,
@@ -45,6 +46,7 @@ impl Link {
         let (cuts_at, mute) = (Arc::new(AtomicU64::new(u64::MAX)), watch::Sender::new(false));
         let (mutes_at, muted) = (Arc::new(AtomicU64::new(u64::MAX)), mute.subscribe());
         let (delay, delayed) = watch::channel(Duration::ZERO);
+        let (hold, held) = watch::channel(false);
         let counter = ByteCounter {
             bytes: Arc::clone(&bytes),
             breaks_after: Arc::clone(&breaks_after),
@@ -58,7 +60,7 @@ impl Link {
             while let Ok((near, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::SeqCst);
                 let (state, muted, mut broken) = (state.clone(), muted.clone(), breaks.subscribe());
-                let (counter, delayed) = (counter.clone(), delayed.clone());
+                let (counter, delayed, held) = (counter.clone(), delayed.clone(), held.clone());
                 tokio::spawn(async move {
                     wait_until_open(&state).await?;
                     let far = TcpStream::connect(target).await.ok()?;
@@ -69,7 +71,7 @@ impl Link {
                         // A closed connection must not deliver what it was holding back.
                         biased;
                         _ = broken.changed() => {}
-                        _ = pump(near_in, far_out, vec![state.clone()], Some(counter), &delayed) => {}
+                        _ = pump(near_in, far_out, vec![state.clone(), held], Some(counter), &delayed) => {}
                         _ = pump(far_in, near_out, vec![state, muted], None, &delayed) => {}
                     }
                     Some(())
@@ -85,6 +87,7 @@ impl Link {
             mutes_at,
             cut,
             mute,
+            hold,
             delay,
             broken,
             listening: listening.abort_handle(),
@@ -108,6 +111,11 @@ impl Link {
     /// Delays the bytes in each direction by `one_way`.
     pub fn delay(&self, one_way: Duration) {
         self.delay.send_replace(one_way);
+    }
+
+    /// Holds back the bytes to the target while `hold` is true.
+    pub fn hold(&self, hold: bool) {
+        self.hold.send_replace(hold);
     }
 
     /// Holds back the bytes from the target while `mute` is true.

@@ -1,13 +1,14 @@
 //! Tests of the messages that a linearizable read needs.
 
 use super::TENANTS;
-use super::harness::{Cluster, leaf, patient};
+use super::harness::{Cluster, leaf, others, patient, wait_until_idle};
 use hanse_consensus::codec::pb::{self, consensus_client::ConsensusClient};
 use hanse_consensus::transport::tls::Tls;
 use hanse_consensus::{NodeId, Settings};
 use hanse_state::Store;
 use hanse_testkit::eventually;
 use std::time::Duration;
+use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
 /// Returns a client for a server's Raft port.
@@ -85,4 +86,49 @@ async fn read_index_request_counts_toward_the_quorum() {
         is_confirmed(77, term),
     );
     assert_eq!(responses, (true, false, false, false, false, false));
+}
+
+/// Regression test. The late response to an entry was taken for the response to the next request, which carried only
+/// the commit index and had been sent after the read.
+#[tokio::test]
+async fn responses_to_earlier_requests_do_not_confirm_a_read() {
+    /// Time in which a wrong confirmation would arrive. A correct leader passes with any value.
+    const CHANCE: Duration = Duration::from_millis(500);
+    let cluster = Cluster::start_linked(3, patient()).await;
+    wait_until_idle(&cluster).await;
+    let leader = cluster.leader(TENANTS).await;
+    let followers = others(&cluster, leader);
+    let links = [0, 1].map(|n| &cluster.links[&(leader, followers[n])]);
+    let last_index = |id| cluster.store(id, TENANTS).status().last_index;
+    let before = last_index(leader);
+
+    for link in links {
+        link.mute(true);
+    }
+    let hold_back = async {
+        eventually("the entry", async || {
+            followers.iter().all(|id| last_index(*id) > before)
+        })
+        .await
+        .unwrap();
+        // No follower receives anything that the leader sends from now on.
+        for link in links {
+            link.hold(true);
+        }
+        let held_since = Instant::now();
+        let mut read = std::pin::pin!(cluster.get(leader, "k"));
+        timeout(CHANCE, &mut read).await.expect_err("no follower has responded");
+        // The first response commits the entry, and the leader announces that to the second follower.
+        for link in links {
+            link.mute(false);
+            timeout(CHANCE, &mut read)
+                .await
+                .expect_err("no follower has received a request since the read");
+        }
+        assert!(held_since.elapsed() <= cluster.store(leader, TENANTS).staleness());
+        links[0].hold(false);
+        read.await.unwrap();
+    };
+    let (written, ()) = tokio::join!(cluster.put(leader, "k", "new"), hold_back);
+    written.unwrap();
 }
