@@ -215,6 +215,16 @@ async fn invalid_input_is_rejected_and_names_the_field() {
         .post("/kubernetes/management/api/v1/namespaces", &named("x"))
         .await
         .fails(405);
+    // These paths are authorized by the rights in one project.
+    let own = "/kubernetes/management/api/v1/namespaces/p-own/namespaces";
+    for rest in [
+        "",
+        "?watch=true",
+        "/p-default",
+        "?fieldSelector=metadata.name%3Dp-default",
+    ] {
+        admin.get(&format!("{own}{rest}")).await.fails(404);
+    }
     let tenants = "/kubernetes/management/apis/hanse.dev/v1/namespaces/p-default/tenantstores";
     admin.get(tenants).await.fails(404);
     admin.get(&format!("{API}/accesskeys")).await.fails(404);

@@ -254,7 +254,8 @@ pub fn check_resource_path(request: &ApiRequest<'_>) -> Result<(), Box<Status>> 
 /// Fails with 404 if the path has a namespace that the kind does not allow, or lacks one that the verb needs.
 fn check_scope(kind: &dyn Kind, info: &RequestInfo) -> Result<(), Box<Status>> {
     let names = kind.names();
-    let is_namespace = names.group.is_empty() && names.plural == "namespaces";
+    // A request for a namespace is authorized within that namespace, so it must not reach any other.
+    let is_namespace = names.group.is_empty() && names.plural == "namespaces" && info.name == info.namespace;
     let unexpected_namespace = !names.namespaced && !info.namespace.is_empty() && !is_namespace;
     let needs_namespace = !matches!(info.verb.as_str(), "list" | "watch");
     let namespace_missing = names.namespaced && info.namespace.is_empty() && needs_namespace;
