@@ -2,6 +2,7 @@
 //! [`KindCache`] as a building block for typed caches.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -283,11 +284,16 @@ where
 
     /// Inserts an object like [`Self::put`], after `transform` has changed it.
     pub fn put_with(&mut self, kind: KindName, raw: &RawObject, transform: impl FnOnce(&mut Object<Spec, Stat>)) {
-        match hanse_api::json::from_slice::<Object<Spec, Stat>>(&raw.value) {
-            Ok(mut object) => {
-                object.metadata.name.clone_from(&raw.object_ref.name);
-                object.metadata.namespace = Some(raw.object_ref.namespace.clone()).filter(|n| !n.is_empty());
-                transform(&mut object);
+        let decode = || {
+            let mut object: Object<Spec, Stat> =
+                hanse_api::json::from_slice(&raw.value).map_err(|error| error.to_string())?;
+            object.metadata.name.clone_from(&raw.object_ref.name);
+            object.metadata.namespace = Some(raw.object_ref.namespace.clone()).filter(|n| !n.is_empty());
+            transform(&mut object);
+            Ok(object)
+        };
+        match catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_| Err("panicked".to_owned())) {
+            Ok(object) => {
                 self.unreadable.remove(&raw.object_ref);
                 self.items.insert(
                     raw.object_ref.clone(),

@@ -4,12 +4,16 @@
 //! There is one task per controller and scope. Runs are futures inside that task, so they end with it. At shutdown,
 //! steps in flight are allowed to finish. After losing the lease there is no need to wait, because the store rejects
 //! late writes.
+//!
+//! A panic fails only the key that caused it. Stopping the server would not help, because the next holder of the lease
+//! reads the same object.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use hanse_api::Timestamp;
 use hanse_runtime::backoff::Backoff;
@@ -157,10 +161,7 @@ impl<R: Reconciler> Controller<R> {
                     }
                 }
                 change = changes.recv() => match change {
-                    Ok(change) => {
-                        let keys = self.cache.read(|cache| self.reconciler.affected_keys(cache, &change));
-                        self.wake(keys);
-                    }
+                    Ok(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
                     // Changes were dropped from the channel, so resync all keys.
                     Err(RecvError::Lagged(_)) => self.resync_at = Duration::ZERO,
                     Err(RecvError::Closed) => return ExitReason::Cancelled,
@@ -176,8 +177,7 @@ impl<R: Reconciler> Controller<R> {
             return;
         }
         if now >= self.resync_at {
-            let keys = self.cache.read(|cache| self.reconciler.keys(cache));
-            self.wake(keys);
+            self.wake(R::keys);
             // Add jitter so that controllers on different servers do not resync at the same time.
             self.resync_at = now + R::RESYNC_INTERVAL.mul_f64(0.8 + 0.4 * self.ctx.rng.unit());
         }
@@ -185,14 +185,20 @@ impl<R: Reconciler> Controller<R> {
             let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
             runs.push(Box::pin(async move {
                 let now = ctx.clock.wall();
-                let plan = cache.read(|cache| reconciler.plan(cache, &key, now));
+                let plan = || cache.read(|cache| reconciler.plan(cache, &key, now));
                 let outcome = execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await;
                 (key, outcome)
             }));
         }
     }
 
-    fn wake(&mut self, keys: Vec<R::Key>) {
+    fn wake(&mut self, select: impl FnOnce(&R, &R::Cache) -> Vec<R::Key>) {
+        let select = || self.cache.read(|cache| select(&self.reconciler, cache));
+        let Ok(keys) = catch_unwind(AssertUnwindSafe(select)) else {
+            tracing::error!(controller = R::NAME, "panicked while selecting the keys to reconcile");
+            self.stats.lock().errors += 1;
+            return;
+        };
         let now = self.ctx.clock.mono();
         for key in keys {
             self.queue.wake(key, now);
@@ -269,7 +275,7 @@ impl<R: Reconciler> Controller<R> {
         let (reconciler, cache, ctx) = (Arc::clone(&self.reconciler), Arc::clone(&self.cache), self.ctx.clone());
         Box::pin(async move {
             let now = ctx.clock.wall();
-            let plan = cache.read(|cache| reconciler.on_give_up(cache, &key, now, &failure));
+            let plan = || cache.read(|cache| reconciler.on_give_up(cache, &key, now, &failure));
             let outcome = match execute(reconciler.as_ref(), &cache, &ctx, &key, plan).await {
                 RunOutcome::Failed(fenced @ StepError::Fenced(_)) => RunOutcome::Failed(fenced),
                 RunOutcome::Failed(error) => {
@@ -325,7 +331,20 @@ impl<R: Reconciler> Controller<R> {
     }
 }
 
+/// Makes a plan and executes it. A panic in either is a failure.
 async fn execute<R: Reconciler>(
+    reconciler: &R,
+    cache: &SharedCache<R::Cache>,
+    ctx: &StepCtx,
+    key: &R::Key,
+    plan: impl FnOnce() -> Plan<R::Step>,
+) -> RunOutcome {
+    let run = async { execute_steps(reconciler, cache, ctx, key, plan()).await };
+    let outcome = AssertUnwindSafe(run).catch_unwind().await;
+    outcome.unwrap_or(RunOutcome::Failed(StepError::Panicked))
+}
+
+async fn execute_steps<R: Reconciler>(
     reconciler: &R,
     cache: &SharedCache<R::Cache>,
     ctx: &StepCtx,
@@ -417,6 +436,7 @@ mod tests {
         const CONCURRENCY: usize = 3;
 
         fn affected_keys(&self, _cache: &Keys, change: &String) -> Vec<String> {
+            assert_ne!(change, "panic in change");
             vec![change.clone()]
         }
 
@@ -425,6 +445,7 @@ mod tests {
         }
 
         fn plan(&self, _cache: &Keys, key: &String, _now: Timestamp) -> Plan<String> {
+            assert_ne!(key, "panic in plan");
             let done = self.log.lock().done.contains(key);
             if done {
                 Plan::converged()
@@ -444,6 +465,7 @@ mod tests {
             let mut log = self.log.lock();
             log.in_flight -= 1;
             match step.as_str() {
+                "panic in step" => panic!("{step}"),
                 "check" => return Ok(StepOutcome::Converged),
                 "fenced" => return Err(StepError::Fenced(ctx.fence.scope.clone())),
                 bad if bad.starts_with("bad") => return Err(StepError::Timeout("trying")),
@@ -589,6 +611,19 @@ mod tests {
                 .unwrap()
                 .contains("bad: timed out")
         );
+    }
+
+    #[tokio::test]
+    async fn panic_fails_only_its_key() {
+        let (harness, run) = start(&["panic in plan", "panic in step"]);
+        let watch = async {
+            harness.until(|log| log.gave_up.len() == 2).await;
+            harness.cache.update(|_| vec!["panic in change".into(), "a".into()]);
+            harness.until(|log| log.done.contains("a")).await;
+            harness.cancel.cancel();
+        };
+        let (exit, ()) = tokio::join!(harness.drive(run), watch);
+        assert_eq!(exit, ExitReason::Cancelled);
     }
 
     #[tokio::test]

@@ -30,6 +30,9 @@ pub enum StepError {
     /// The operation timed out. The change may have been applied.
     #[error("timed out while {0}; retrying")]
     Timeout(&'static str),
+    /// The reconciler panicked. The panic's message is only in the log, because it may quote any data.
+    #[error("internal error in Hanse; ask an administrator to look for \"panicked\" in the server's log")]
+    Panicked,
     /// A tenant's keys and certificates could not be generated.
     #[error("cannot generate the tenant's keys")]
     Pki(#[from] PkiError),
@@ -61,7 +64,7 @@ impl StepError {
             Self::Conflict(_) | Self::Rejected(_) | Self::Timeout(_) => true,
             Self::Management(error) => error.retryable(),
             Self::TenantStore(error) => error.retryable(),
-            Self::Fenced(_) | Self::Pki(_) | Self::Seal(_) | Self::Json { .. } => false,
+            Self::Fenced(_) | Self::Panicked | Self::Pki(_) | Self::Seal(_) | Self::Json { .. } => false,
         }
     }
 }
