@@ -316,6 +316,11 @@ impl Cluster {
         for joined in futures::future::join_all(joins).await {
             joined.unwrap();
         }
+        // An empty follower can learn of its leader before it has any entry.
+        for process in self.processes.values() {
+            let has_members = async || !process.node.membership().members.is_empty();
+            eventually("the members", has_members).await.unwrap();
+        }
     }
 
     pub fn kill(&mut self, id: NodeId) {
