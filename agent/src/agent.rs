@@ -432,7 +432,7 @@ impl Agent {
             loop {
                 let (intent_epoch, intent_revision) = *position.borrow_and_update();
                 changes.mark_unchanged();
-                let report = AgentReport {
+                let mut report = AgentReport {
                     cluster: cluster.clone(),
                     version: version.clone(),
                     can_upgrade: host.self_upgrade.is_enabled(),
@@ -448,6 +448,7 @@ impl Agent {
                     spaces: host.status_cache.spaces(),
                     registrations: external.registrations(),
                 };
+                report.truncate_messages();
                 uplink.report(Bytes::from(serde_json::to_vec(&report)?));
                 host.clock.sleep(MIN_REPORT_INTERVAL).await;
                 tokio::select! {

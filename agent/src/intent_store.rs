@@ -9,7 +9,7 @@ use hanse_api::intent::Intent;
 use std::path::PathBuf;
 
 /// Maximum size of an intent, in bytes.
-pub const MAX_INTENT_BYTES: usize = 64 << 20;
+pub const MAX_INTENT_BYTES: usize = hanse_tunnel::frame::INTENT_MAX;
 
 /// Outcome of [`IntentStore::accept`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

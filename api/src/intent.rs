@@ -234,6 +234,36 @@ pub struct AgentReport {
     pub spaces: Option<Vec<SpaceReport>>,
 }
 
+impl AgentReport {
+    /// Cuts the texts that a tenant or a space can influence, so that none of them can make the report too large.
+    pub fn truncate_messages(&mut self) {
+        let tenants = self.tenants.iter_mut().flat_map(|tenant| {
+            let results = tenant.objects.iter_mut().chain(&mut tenant.failed_config);
+            results
+                .map(|result| &mut result.error)
+                .chain([&mut tenant.message, &mut tenant.kubernetes_version])
+        });
+        let spaces = self.spaces.iter_mut().flatten().flat_map(|space| {
+            space
+                .objects
+                .iter_mut()
+                .map(|result| &mut result.error)
+                .chain([&mut space.message])
+        });
+        for text in tenants.chain(spaces) {
+            *text = printable_prefix(text, MAX_MESSAGE_BYTES);
+        }
+    }
+}
+
+/// Maximum length of a text in a report, in bytes.
+pub const MAX_MESSAGE_BYTES: usize = 256;
+
+/// Returns at most `max` bytes of `text`, with spaces for control characters, which would reach users' terminals.
+pub fn printable_prefix(text: &str, max: usize) -> String {
+    text[..text.floor_char_boundary(max)].replace(char::is_control, " ")
+}
+
 /// Lifecycle state of a tenant control plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TenantState {

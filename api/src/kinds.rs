@@ -132,6 +132,8 @@ pub const SNAPSHOTS: KindName = hanse("VirtualClusterSnapshot", "virtualclusters
 pub const RETAINED_STORES: KindName = hanse("RetainedStore", "retainedstores", true);
 /// Desired state for the agent of each connected cluster. Never served.
 pub const INTENTS: KindName = hanse("Intent", "intents", false);
+/// One tenant, space or role of an intent. The namespace is the name of the connected cluster. Never served.
+pub const INTENT_RECORDS: KindName = hanse("IntentRecord", "intentrecords", true);
 /// One-time enrolment tokens of agents, hashed. Never served.
 pub const ENROLMENT_TOKENS: KindName = hanse("EnrolmentToken", "enrolmenttokens", false);
 /// Hash of the key that identifies the agent of each connected cluster. Never served.

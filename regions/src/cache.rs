@@ -10,26 +10,27 @@ use std::sync::LazyLock;
 
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
-    AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, INTENTS,
-    KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS, SPACE_INSTANCES,
-    SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
+    INTENT_RECORDS, INTENTS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
+    SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{
-    AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, IntentObject, PlacementPolicy, Project, Region, RegionLease,
-    RevokedKey, Server, TenantStore, VirtualClusterInstance,
+    AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, PlacementPolicy, Project, Region, RegionLease, RevokedKey,
+    Server, TenantStore, VirtualClusterInstance,
 };
 use hanse_api::tenant_config::TenantConfig;
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
 use crate::app_cache::{AppCache, AppChange};
+use crate::intent_records::IntentCache;
 use crate::observation::{MAX_TENANTS, OBSERVATIONS, Observation};
 use crate::space_cache::SpaceCache;
 use crate::template_cache::TemplateCache;
 
 /// All kinds that are cached.
-const CACHED_KINDS: [KindName; 19] = [
+const CACHED_KINDS: [KindName; 20] = [
     PROJECTS,
     CLUSTERS,
     VIRTUAL_CLUSTER_INSTANCES,
@@ -37,6 +38,7 @@ const CACHED_KINDS: [KindName; 19] = [
     REGIONS,
     SERVERS,
     TENANT_STORES,
+    INTENT_RECORDS,
     INTENTS,
     REGION_LEASES,
     OBSERVATIONS,
@@ -129,7 +131,7 @@ pub struct ManagementCache {
     /// Host assignments and sealed keys of tenants.
     pub stores: KindCache<TenantStore>,
     /// Intents of clusters.
-    pub intents: KindCache<IntentObject>,
+    pub intents: IntentCache,
     /// Leases and their renewals.
     pub leases: KindCache<RegionLease>,
     /// Agents' observations.
@@ -194,7 +196,10 @@ impl ManagementCache {
             }
             p if p == REGIONS.plural => self.regions.put(kind, raw),
             p if p == SERVERS.plural => self.servers.put(kind, raw),
-            p if p == INTENTS.plural => self.intents.put(kind, raw),
+            p if p == INTENTS.plural => self.intents.put(raw),
+            p if p == INTENT_RECORDS.plural => {
+                return self.intents.set_record(&raw.object_ref, Some(raw)).map(Change::Intent);
+            }
             p if p == REGION_LEASES.plural => self.leases.put(kind, raw),
             p if p == OBSERVATIONS.plural => self.observations.put(kind, raw),
             p if p == AGENT_KEYS.plural => self.agent_keys.put(kind, raw),
@@ -263,6 +268,7 @@ impl ManagementCache {
             p if p == REGIONS.plural => self.regions.delete(object_ref),
             p if p == SERVERS.plural => self.servers.delete(object_ref),
             p if p == INTENTS.plural => self.intents.delete(object_ref),
+            p if p == INTENT_RECORDS.plural => return self.intents.set_record(object_ref, None).map(Change::Intent),
             p if p == REGION_LEASES.plural => self.leases.delete(object_ref),
             p if p == OBSERVATIONS.plural => self.observations.delete(object_ref),
             p if p == AGENT_KEYS.plural => self.agent_keys.delete(object_ref),
@@ -308,6 +314,7 @@ impl ManagementCache {
             p if p == REGIONS.plural => self.regions.object_refs(),
             p if p == SERVERS.plural => self.servers.object_refs(),
             p if p == INTENTS.plural => self.intents.object_refs(),
+            p if p == INTENT_RECORDS.plural => self.intents.record_refs(),
             p if p == REGION_LEASES.plural => self.leases.object_refs(),
             p if p == OBSERVATIONS.plural => self.observations.object_refs(),
             p if p == AGENT_KEYS.plural => self.agent_keys.object_refs(),

@@ -1,6 +1,6 @@
 //! Tests of tenant clusters under the `helm` runtime, across the plans of several controllers.
 
-use hanse_api::intent::{ApplyResult, HelmIntent, Runtime, TenantIntent, TenantReport, TenantState};
+use hanse_api::intent::{ApplyResult, HelmIntent, Runtime, TenantReport, TenantState};
 use hanse_api::kinds::{ANNOTATION_CHART_VERSION, INTENTS, PLACEMENT_POLICIES, PROJECTS};
 use hanse_api::placement::{Rules, check_target};
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
@@ -236,23 +236,4 @@ fn state_in_the_cluster_excludes_quotas_and_moves() {
             .unwrap_err()
             .contains("state is stored in its host")
     );
-}
-
-#[test]
-fn full_intent_admits_no_more_values_and_drops_no_release() {
-    let tenant = |name: &str, kibibytes: usize| {
-        let mut release = HelmIntent::default();
-        release
-            .config
-            .values
-            .insert("a".into(), "x".repeat(kibibytes << 10).into());
-        TenantIntent {
-            tenant: name.into(),
-            helm: Some(Box::new(release)),
-            ..TenantIntent::default()
-        }
-    };
-    let mut tenants = vec![tenant("a", 100), tenant("b", 700), tenant("c", 100), tenant("d", 1)];
-    crate::tenant_helm::limit_size(&mut tenants, &[tenant("a", 1), tenant("b", 700)]);
-    assert!(tenants == [tenant("a", 1), tenant("b", 700), tenant("d", 1)]);
 }

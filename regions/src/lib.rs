@@ -17,6 +17,7 @@
 //! - [`upgrades`]: the Kubernetes version in a tenant's intent, and the status of its upgrades.
 //! - [`agent_reports`], [`observation`]: agents' reports, stored only when they change. [`report_limits`] bounds
 //!   their content and rate.
+//! - [`intent_records`]: the stored form of intents. `intent_limits` bounds the part of each tenant.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
 //! - [`tenant_hosts`]: authorization of agents' access to key spaces. [`host_epochs`] renews it after a recovery.
 //! - [`tenant_pki`]: keys and certificates of tenant control planes.
@@ -37,6 +38,8 @@ pub mod controllers;
 pub mod coordinator;
 mod external_tenants;
 pub mod host_epochs;
+mod intent_limits;
+pub mod intent_records;
 pub mod intent_sender;
 pub mod key_audit;
 pub mod metrics;
@@ -63,6 +66,8 @@ pub mod upgrades;
 mod deletion_tests;
 #[cfg(test)]
 mod helm_tests;
+#[cfg(test)]
+mod intent_tests;
 #[cfg(test)]
 mod node_tests;
 #[cfg(test)]

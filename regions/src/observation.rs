@@ -22,7 +22,7 @@ pub const OBSERVATIONS: KindName = KindName {
 };
 
 /// Maximum stored length of one tenant's message, in bytes.
-pub const MAX_MESSAGE_BYTES: usize = 256;
+pub const MAX_MESSAGE_BYTES: usize = hanse_api::intent::MAX_MESSAGE_BYTES;
 /// Maximum number of tenants per report and per cluster. It keeps the largest observation and intent below the
 /// transaction limit of 1.5 MiB.
 pub const MAX_TENANTS: usize = 2_000;

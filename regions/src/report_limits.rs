@@ -4,22 +4,27 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use hanse_api::intent::{AgentReport, SpaceReport, TenantReport};
+use hanse_api::intent::{AgentReport, printable_prefix};
 use hanse_api::resources::internal::IntentSpec;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::observation::{MAX_MESSAGE_BYTES, MAX_TENANTS, ObservationSpec};
 
 /// Maximum number of entries in a report. An agent also reports the tenants that it is still removing.
 const MAX_REPORTED_TENANTS: usize = 2 * MAX_TENANTS;
-/// Maximum size of an observation in bytes, so that it fits a transaction.
+/// Maximum size in bytes of the tenants and spaces of an observation, so that it fits a transaction. Each has an equal
+/// share.
 const MAX_OBSERVATION_BYTES: usize = 1280 << 10;
-/// Maximum size of an observation in bytes per tenant, and for its own fields.
+/// Maximum share of one tenant or space, in bytes.
 const MAX_BYTES_PER_TENANT: usize = 2048;
-/// Length to which strings are cut if the observation is too large otherwise.
-const SHORT_STRING_BYTES: usize = 64;
+/// Lengths to which the texts of an entry are cut, in this order, until it fits its share.
+const TEXT_BYTES: [usize; 4] = [MAX_MESSAGE_BYTES, 64, 16, 0];
+/// Fields with text that a tenant can influence.
+const TEXT_FIELDS: [&str; 3] = ["message", "error", "kubernetesVersion"];
+/// Length below which no other string is cut, so that IDs, states and digests stay intact.
+const IDENTIFIER_BYTES: usize = 64;
 /// Maximum number of items in a list of a tenant's report.
 const MAX_LIST_ITEMS: usize = 16;
 
@@ -52,10 +57,8 @@ impl Assignment {
     /// Adds the stored intent of the cluster.
     pub(crate) fn add_intent(&mut self, intent: &IntentSpec, revision: i64) {
         (self.epoch, self.revision) = (intent.epoch, revision);
-        self.spaces
-            .extend(intent.spaces.iter().map(|space| space.space.clone()));
-        self.tenants
-            .extend(intent.tenants.iter().map(|tenant| tenant.tenant.clone()));
+        self.spaces.extend(intent.space_ids().cloned());
+        self.tenants.extend(intent.tenant_ids().cloned());
     }
 
     /// Returns true if the position is not beyond the issued intent.
@@ -106,61 +109,53 @@ pub(crate) fn admit(mut report: AgentReport, assignment: &Assignment) -> Result<
         spaces.retain(|space| unreported.remove(&space.space));
     }
     let mut spec = ObservationSpec::compact(&report);
-    let limit = MAX_OBSERVATION_BYTES
-        .min((spec.tenants.len() + assignment.spaces.len() + spec.registrations.len() + 1) * MAX_BYTES_PER_TENANT);
-    for max in [MAX_MESSAGE_BYTES, SHORT_STRING_BYTES] {
-        spec.version = printable_prefix(&spec.version, max);
-        spec.upgrade_error = printable_prefix(&spec.upgrade_error, max);
-        spec.spaces
-            .iter_mut()
-            .flatten()
-            .for_each(|space| shorten_space(space, max));
-        for tenant in &mut spec.tenants {
-            *tenant = shortened(tenant, max).map_err(|_| InvalidReport::TooLarge)?;
-        }
-        if serde_json::to_vec(&spec).is_ok_and(|json| json.len() <= limit) {
-            return Ok(spec);
+    spec.version = printable_prefix(&spec.version, MAX_MESSAGE_BYTES);
+    spec.upgrade_error = printable_prefix(&spec.upgrade_error, MAX_MESSAGE_BYTES);
+    let entries = spec.tenants.len() + assignment.spaces.len();
+    let share = MAX_BYTES_PER_TENANT.min(MAX_OBSERVATION_BYTES / entries.max(1));
+    for tenant in &mut spec.tenants {
+        fit(tenant, share)?;
+    }
+    for space in spec.spaces.iter_mut().flatten() {
+        fit(space, share)?;
+    }
+    for registration in &mut spec.registrations {
+        fit(registration, MAX_BYTES_PER_TENANT)?;
+    }
+    Ok(spec)
+}
+
+/// Shortens the strings and lists of one entry to `share` bytes. It works on the JSON form, so it covers future fields
+/// too. Only a faulty agent sends an entry that does not fit without its texts.
+fn fit<T: Serialize + DeserializeOwned>(entry: &mut T, share: usize) -> Result<(), InvalidReport> {
+    let mut value = serde_json::to_value(&*entry).map_err(|_| InvalidReport::TooLarge)?;
+    for max in TEXT_BYTES {
+        shorten(&mut value, max, false);
+        if value.to_string().len() < share {
+            *entry = serde_json::from_value(value).map_err(|_| InvalidReport::TooLarge)?;
+            return Ok(());
         }
     }
     Err(InvalidReport::TooLarge)
 }
 
-/// Shortens every string and list of a tenant's report. It works on the JSON form, so it covers future fields too.
-fn shortened(report: &TenantReport, max: usize) -> Result<TenantReport, serde_json::Error> {
-    let mut value = serde_json::to_value(report)?;
-    shorten(&mut value, max);
-    Ok(TenantReport {
-        tenant: report.tenant.clone(),
-        ..serde_json::from_value(value)?
-    })
-}
-
-fn shorten_space(report: &mut SpaceReport, max: usize) {
-    let objects = report
-        .objects
-        .iter_mut()
-        .flat_map(|result| [&mut result.digest, &mut result.error]);
-    for text in objects.chain([&mut report.digest, &mut report.message]) {
-        *text = printable_prefix(text, max);
-    }
-}
-
-fn shorten(value: &mut Value, max: usize) {
+fn shorten(value: &mut Value, max: usize, is_text: bool) {
     match value {
-        Value::String(text) => *text = printable_prefix(text, max),
+        // An empty error would mean success.
+        Value::String(text) if is_text && max == 0 && !text.is_empty() => "...".clone_into(text),
+        Value::String(text) if is_text => *text = printable_prefix(text, max),
+        Value::String(text) => *text = printable_prefix(text, max.max(IDENTIFIER_BYTES)),
         Value::Array(items) => {
             items.truncate(MAX_LIST_ITEMS);
-            items.iter_mut().for_each(|item| shorten(item, max));
+            items.iter_mut().for_each(|item| shorten(item, max, is_text));
         }
-        Value::Object(fields) => fields.values_mut().for_each(|field| shorten(field, max)),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                shorten(field, max, TEXT_FIELDS.contains(&name.as_str()));
+            }
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
-}
-
-/// Returns at most `max` bytes of `text`, with spaces for control characters, which would reach users' terminals.
-fn printable_prefix(text: &str, max: usize) -> String {
-    let fitting = text.char_indices().take_while(|(at, c)| at + c.len_utf8() <= max);
-    fitting.map(|(_, c)| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// A rate of operations and bytes.
@@ -209,6 +204,7 @@ impl Allowance {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hanse_api::intent::{ApplyResult, TenantReport};
 
     fn assignment(tenants: usize) -> Assignment {
         Assignment {
@@ -299,9 +295,12 @@ mod tests {
 
     #[test]
     fn every_string_and_list_is_shortened() {
-        let mut value = serde_json::json!({ "new": { "field": vec!["abcdef"; 100] } });
-        shorten(&mut value, 2);
-        assert_eq!(value["new"]["field"], serde_json::json!(vec!["ab"; MAX_LIST_ITEMS]));
+        let mut value = serde_json::json!({ "new": { "field": vec!["a".repeat(99); 100] } });
+        shorten(&mut value, 70, false);
+        assert_eq!(
+            value["new"]["field"],
+            serde_json::json!(vec!["a".repeat(70); MAX_LIST_ITEMS])
+        );
     }
 
     #[test]
@@ -309,5 +308,25 @@ mod tests {
         let report = |entries| format!(r#"{{"tenants":[{}{{}}]}}"#, "{},".repeat(entries));
         assert!(!has_too_many_tenants(report(MAX_TENANTS).as_bytes()).unwrap());
         assert!(has_too_many_tenants(report(MAX_REPORTED_TENANTS).as_bytes()).unwrap());
+    }
+
+    #[test]
+    fn long_messages_cost_only_their_own_tenant() {
+        let (assignment, text) = (assignment(MAX_TENANTS), "\"".repeat(2000));
+        let mut report = report(assignment.tenants.clone(), &text);
+        let failure = |digits| ApplyResult {
+            digest: "0".repeat(digits),
+            error: text.clone(),
+        };
+        for tenant in &mut report.tenants[1..] {
+            (tenant.objects, tenant.failed_config) = (Some(failure(64)), Some(failure(16)));
+        }
+        (report.tenants[0].message, report.tenants[0].kubernetes_version) = ("x".repeat(200), String::new());
+        report.truncate_messages();
+        assert!(serde_json::to_vec(&report).unwrap().len() < 5 << 20);
+        let spec = admit(report, &assignment).unwrap();
+        assert_eq!(spec.tenants[0].message.len(), 200);
+        let objects = spec.tenants[1].objects.as_ref().unwrap();
+        assert!(objects.digest.len() == 64 && !objects.error.is_empty());
     }
 }

@@ -3,7 +3,7 @@
 //! An agent uninstalls a release that its intent does not list, which deletes the tenant's volumes. A tenant that must
 //! not run, because it sleeps, is being restored or has no acceptable configuration, is listed as sleeping.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use hanse_api::intent::{BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage};
 use hanse_api::resources::helm_status::{HelmStatus, host_namespace, release_name};
@@ -16,14 +16,46 @@ use crate::cache::ManagementCache;
 use crate::conditions::{ObservedCondition, SYNCED};
 use crate::upgrades::{APPLIED, CONFIGURATION_APPLIED, PENDING, UPGRADING, desired_version};
 
-/// Maximum size in bytes of all releases in one intent, which must fit a transaction.
-const MAX_RELEASES_BYTES: usize = 768 << 10;
 const REMEDY: &str = "correct the chart version or the values, for example with `hanse upgrade`";
 
 /// Returns true if the agent of `cluster` has the `helm` runtime.
 pub(crate) fn is_helm_host(cache: &ManagementCache, cluster: &str) -> bool {
     let host = cache.clusters.get_by_name(cluster);
     host.is_some_and(|host| host.object.status.runtime == Some(Runtime::Helm))
+}
+
+/// Returns the release of the tenant with the UID `id`, if the intent of `cluster` lists it.
+pub(crate) fn listed_release<'a>(cache: &'a ManagementCache, cluster: &str, id: &str) -> Option<&'a HelmIntent> {
+    let tenants = &cache.intents.get_by_name(cluster)?.object.spec.tenants;
+    tenants.iter().find(|tenant| tenant.tenant == id)?.helm.as_deref()
+}
+
+/// Returns the sleeping entry that keeps the volumes of a release that `cluster` should no longer run.
+///
+/// A release is given up only if it has moved, or was deleted before it ever ran. A missing object proves nothing,
+/// because the cache may show only half of a deletion or a restore. The `retention` controller removes the entry.
+pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantIntent) -> Option<TenantIntent> {
+    let host = cache
+        .host_of(&old.tenant)
+        .map_or("", |store| store.object.spec.cluster.as_str());
+    let tenant = cache.tenant_ref(&old.tenant).and_then(|key| cache.tenants.get(key));
+    let is_unused = tenant.is_some_and(|tenant| {
+        let meta = &tenant.object.metadata;
+        meta.uid == old.tenant && meta.deletion_timestamp.is_some() && !has_run(&tenant.object)
+    });
+    if is_unused || !host.is_empty() && host != cluster {
+        return None;
+    }
+    let mut kept = old.clone();
+    // Its record is missing, which is no reason to give up its volumes.
+    if old.name.is_empty() && is_helm_host(cache, cluster) {
+        return Some(kept);
+    }
+    let release = kept.helm.as_mut()?;
+    (release.sleeping, release.config, release.previous) = (true, HelmConfig::default(), None);
+    // It has no account any more. Its namespace keeps the limits that it had.
+    release.has_quota = false;
+    Some(kept)
 }
 
 /// Records the runtime of a tenant cluster that is being placed on `host`, and names its release.
@@ -125,56 +157,6 @@ pub(crate) fn intent(
     })
 }
 
-fn release_bytes(tenant: &TenantIntent) -> usize {
-    let json = tenant
-        .helm
-        .as_ref()
-        .and_then(|release| serde_json::to_vec(release).ok());
-    json.map_or(0, |json| json.len())
-}
-
-/// Keeps the releases within [`MAX_RELEASES_BYTES`]. One that does not fit stays as it is in the intent `before`.
-pub(crate) fn limit_size(tenants: &mut Vec<TenantIntent>, before: &[TenantIntent]) {
-    let before: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
-    let old = |tenant: &TenantIntent| before.get(tenant.tenant.as_str()).copied();
-    let mut total: usize = tenants.iter().filter_map(old).map(release_bytes).sum();
-    tenants.retain_mut(|tenant| {
-        let old = old(tenant);
-        let changed = total - old.map_or(0, release_bytes) + release_bytes(tenant);
-        if changed <= MAX_RELEASES_BYTES {
-            total = changed;
-            return true;
-        }
-        tenant.helm = old.and_then(|old| old.helm.clone());
-        old.is_some()
-    });
-}
-
-/// Returns the reason and the message if the release of a tenant cluster is not changed as it requests.
-fn obstacle(
-    cache: &ManagementCache,
-    key: &ObjectRef,
-    tenant: &VirtualClusterInstance,
-    store: &TenantStore,
-) -> Option<(&'static str, String)> {
-    let desired = intent(cache, key, tenant, store)?;
-    if let Err(rejection) = requested(cache, key, tenant, store) {
-        return Some(rejection);
-    }
-    let cluster = &store.spec.cluster;
-    let written = &cache.intents.get_by_name(cluster)?.object.spec.tenants;
-    let others = written.iter().filter(|other| other.tenant != desired.tenant);
-    let fits =
-        written.contains(&desired) || others.chain([&desired]).map(release_bytes).sum::<usize>() <= MAX_RELEASES_BYTES;
-    (!fits).then(|| {
-        let message = format!(
-            "the values of all tenant clusters on cluster {cluster} would exceed {MAX_RELEASES_BYTES} bytes; put some \
-             to sleep, or move common values from templates to the agent's defaults"
-        );
-        ("ClusterFull", message)
-    })
-}
-
 /// Returns the `VirtualClusterSynced` condition of a release that cannot be installed for the first time.
 pub(crate) fn install_blocker(
     cache: &ManagementCache,
@@ -185,7 +167,9 @@ pub(crate) fn install_blocker(
     if tenant.status.helm.as_ref()?.applied.is_some() {
         return None;
     }
-    obstacle(cache, key, tenant, store).map(|(reason, message)| ObservedCondition::no(SYNCED, reason, message))
+    requested(cache, key, tenant, store)
+        .err()
+        .map(|(reason, message)| ObservedCondition::no(SYNCED, reason, message))
 }
 
 /// Records the chart and the values that are in effect in the status of `tenant`. Returns the `ConfigurationApplied`
@@ -196,10 +180,7 @@ pub(crate) fn observe(
     (tenant, store): (&mut VirtualClusterInstance, &TenantStore),
     report: Option<&TenantReport>,
 ) -> Option<ObservedCondition> {
-    let (obstacle, desired) = (
-        obstacle(cache, key, tenant, store),
-        requested(cache, key, tenant, store),
-    );
+    let desired = requested(cache, key, tenant, store);
     let kubernetes = desired_version(cache, key, tenant, store).version;
     crate::upgrades::set_target_version(&mut tenant.status, kubernetes);
     let status = tenant.status.helm.as_mut()?;
@@ -212,9 +193,9 @@ pub(crate) fn observe(
             status.target_chart_version.clone_from(&desired.chart.version);
         }
     }
-    match obstacle {
-        Some((reason, message)) => Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message)),
-        None => condition(status, &desired.ok()?, report),
+    match desired {
+        Err((reason, message)) => Some(ObservedCondition::no(CONFIGURATION_APPLIED, reason, message)),
+        Ok(desired) => condition(status, &desired, report),
     }
 }
 

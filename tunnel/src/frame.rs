@@ -17,7 +17,9 @@ const STORE_HEAD_MAX: usize = 16 << 10;
 pub const DATA_MAX: usize = 64 << 10;
 /// Maximum size of trailers.
 pub const TRAILERS_MAX: usize = 64 << 10;
-/// Maximum size of an intent, report or server list. It fits a few thousand tenants with their keys.
+/// Maximum size of an intent. It fits a full host whose tenants all have the maximum size. Only servers may send one.
+pub const INTENT_MAX: usize = 128 << 20;
+/// Maximum size of a report or server list.
 pub const STATE_MAX: usize = 16 << 20;
 /// Maximum size of an enrolment request or a certificate.
 pub const ENROL_MAX: usize = 64 << 10;
@@ -106,7 +108,8 @@ impl Kind {
             Self::StoreHead => STORE_HEAD_MAX,
             Self::Data => DATA_MAX,
             Self::Trailers => TRAILERS_MAX,
-            Self::Intent | Self::Report | Self::Members => STATE_MAX,
+            Self::Intent => INTENT_MAX,
+            Self::Report | Self::Members => STATE_MAX,
             Self::EnrolRequest | Self::Certificate => ENROL_MAX,
             Self::CaGeneration => SESSION_MESSAGE_MAX,
             Self::Hello
@@ -154,6 +157,8 @@ pub enum Grammar {
     Exchange,
     /// The control stream of a session.
     Control,
+    /// What an agent sends on its control stream.
+    AgentHello,
     /// One report and its acknowledgement, or a request for a relayed connection.
     Report,
     /// One enrolment.
@@ -188,6 +193,7 @@ impl Grammar {
             Self::Report => matches!(kind, Kind::Report | Kind::Ack | Kind::Dial),
             Self::Dial => matches!(kind, Kind::Dial | Kind::Dialed),
             Self::Peer => matches!(kind, Kind::Route) || Self::Exchange.allows(kind),
+            Self::AgentHello => matches!(kind, Kind::Hello | Kind::Ping | Kind::CaGeneration),
             Self::NodeHello => matches!(kind, Kind::Hello | Kind::CaGeneration),
             Self::Enrol => matches!(kind, Kind::EnrolRequest | Kind::EnrolResponse),
         }

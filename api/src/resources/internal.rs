@@ -78,6 +78,42 @@ pub struct IntentSpec {
     /// Version that the agent is asked to upgrade itself to, if any.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent_version: String,
+    /// In the store, the records that replace `tenants`, `spaces` and `roles`. Earlier versions stored those inline.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub records: IntentIndex,
+}
+
+impl IntentSpec {
+    /// Iterates over the IDs of the tenants, whether they are inline or in records.
+    pub fn tenant_ids(&self) -> impl Iterator<Item = &String> {
+        let inline = self.tenants.iter().map(|tenant| &tenant.tenant);
+        inline.chain(self.records.tenants.iter().map(|(id, _)| id))
+    }
+
+    /// Iterates over the UIDs of the spaces, whether they are inline or in records.
+    pub fn space_ids(&self) -> impl Iterator<Item = &String> {
+        let inline = self.spaces.iter().map(|space| &space.space);
+        inline.chain(self.records.spaces.iter().map(|(id, _)| id))
+    }
+}
+
+/// The records of a stored intent. Every entry has a fixed size.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IntentIndex {
+    /// ID of each tenant, and the name of its record.
+    pub tenants: Vec<(String, String)>,
+    /// UID of each space, and the name of its record.
+    pub spaces: Vec<(String, String)>,
+    /// Names of the records of the roles.
+    pub roles: Vec<String>,
+}
+
+impl IntentIndex {
+    /// Iterates over the names of all records.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        let owned = self.tenants.iter().chain(&self.spaces);
+        owned.map(|(_, name)| name).chain(&self.roles)
+    }
 }
 
 /// A one-time token that an agent exchanges for its certificate. The object's name is the token's public ID.

@@ -2,7 +2,7 @@
 //!
 //! **Flow.** A cluster's intent lists every tenant whose `TenantStore` names that cluster and that is not being
 //! deleted. It contains no secrets: [`crate::intent_sender`] adds the keys when sending it. A cluster without tenants
-//! has an empty intent, because its agent must learn that it should run nothing.
+//! has an empty intent, because its agent must learn that it should run nothing. [`intent_records`] stores it.
 //!
 //! Each tenant lists the roles that its access rules name, and the cluster lists those that `ClusterAccess` objects
 //! grant on it. The rules of these roles come from the `ClusterRoleTemplate` objects of the same names, except for
@@ -31,14 +31,13 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::internal::IntentSpec;
 use hanse_api::resources::virtual_cluster_instance::{DEFAULT_SIMULATED_NODES, simulated_gpus, simulated_nodes};
 use hanse_api::resources::{ClusterRoleTemplate, IntentObject, TenantStore, VirtualClusterInstance};
-use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
-use hanse_state::objects::Op;
+use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::{Change, ManagementCache};
 use crate::controllers::key_rotation::{key_version, set_key_version, total_key_version};
 use crate::template_conditions::awaits_template;
-use crate::tenant_helm;
+use crate::{intent_limits, intent_records, tenant_helm};
 
 /// Reconciler that compiles the intents of one scope's clusters.
 #[derive(Debug)]
@@ -58,6 +57,8 @@ pub enum Step {
         intent: Box<IntentObject>,
         /// Revision of the intent being replaced, or 0 if there is none.
         revision: i64,
+        /// Records of that intent that the cache lacks.
+        missing: BTreeSet<String>,
     },
     /// Deletes the intent of a removed cluster.
     Remove {
@@ -110,9 +111,8 @@ impl Reconciler for IntentCompiler {
         let mut names: Vec<String> = cache
             .clusters
             .iter()
-            .map(|(a, _)| a)
-            .chain(cache.intents.iter().map(|(a, _)| a))
-            .map(|a| a.name.clone())
+            .map(|(a, _)| a.name.clone())
+            .chain(cache.intents.object_refs().into_iter().map(|a| a.name))
             .collect();
         names.sort();
         names.dedup();
@@ -124,7 +124,8 @@ impl Reconciler for IntentCompiler {
         if cache.scope_of_cluster(key) != self.scope || cache.intents.is_unreadable(&ObjectRef::cluster_scoped(key)) {
             return Plan::converged();
         }
-        let stored = cache.intents.get_by_name(key);
+        let assembly = cache.intents.assemble(key);
+        let stored = assembly.as_ref().map(|assembly| &assembly.intent);
         if cache.clusters.get_by_name(key).is_none() {
             return match stored {
                 Some(old)
@@ -141,78 +142,69 @@ impl Reconciler for IntentCompiler {
                 Some(_) | None => Plan::converged(),
             };
         }
-        let empty = IntentSpec::default();
-        let before = stored.map_or(&empty, |item| &item.object.spec);
-        let mut spec = compile(cache, key, before);
-        let keys = total_key_version(cache, &spec.tenants);
-        let Some(old) = stored else {
+        let missing = assembly.as_ref().map(|a| a.missing.clone()).unwrap_or_default();
+        let mut intent = stored.map(|old| old.object.as_ref().clone()).unwrap_or_else(|| {
             // The agent may still have an intent of an earlier cluster with this name, from a newer lease.
-            spec.epoch = cache.clusters.get_by_name(key).map_or(0, |cluster| cluster.revision);
-            let mut intent = Box::new(new_intent(key, spec, now));
-            set_key_version(&mut intent.metadata, keys);
-            return Plan::one(
-                "its cluster has no intent yet",
-                Step::Write {
-                    cluster: key.clone(),
-                    intent,
-                    revision: 0,
+            let epoch = cache.clusters.get_by_name(key).map_or(0, |cluster| cluster.revision);
+            new_intent(
+                key,
+                IntentSpec {
+                    epoch,
+                    ..IntentSpec::default()
                 },
-            );
-        };
+                now,
+            )
+        });
+        let spec = compile(cache, key, &intent.spec);
+        let keys = total_key_version(cache, &spec.tenants);
         let lease = cache.leases.get_by_name(self.scope.lease_name());
-        let has_current_epoch = lease.is_none_or(|lease| lease.revision <= before.epoch);
-        if has_current_epoch && key_version(&old.object.metadata) == keys && *before == spec {
+        let has_current_epoch = stored.is_some() && lease.is_none_or(|lease| lease.revision <= spec.epoch);
+        let is_unchanged = missing.is_empty() && key_version(&intent.metadata) == keys && intent.spec == spec;
+        // Neither its record nor its object describes such a tenant, and an intent without it would remove it.
+        let has_unknown_tenant = spec.tenants.iter().any(|tenant| tenant.name.is_empty());
+        if has_current_epoch && is_unchanged || has_unknown_tenant {
             return Plan::converged();
         }
-        let mut intent = old.object.as_ref().clone();
-        let reason = format!("{} tenants instead of {}", spec.tenants.len(), before.tenants.len());
+        let reason = format!(
+            "{} tenants instead of {}",
+            spec.tenants.len(),
+            intent.spec.tenants.len()
+        );
         intent.spec = spec;
-        intent.metadata.generation += 1;
+        intent.metadata.generation += i64::from(stored.is_some());
         set_key_version(&mut intent.metadata, keys);
-        Plan::one(
-            reason,
-            Step::Write {
-                cluster: key.clone(),
-                intent: Box::new(intent),
-                revision: old.revision,
-            },
-        )
+        let step = Step::Write {
+            cluster: key.clone(),
+            intent: Box::new(intent),
+            revision: stored.map_or(0, |old| old.revision),
+            missing,
+        };
+        Plan::one(reason, step)
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
-        let key = |cluster: &str| ObjectRef::cluster_scoped(cluster).key(INTENTS);
         match step {
             Step::Write {
                 cluster,
                 intent,
                 revision,
+                missing,
             } => {
                 let mut intent = intent.as_ref().clone();
                 intent.spec.epoch = intent.spec.epoch.max(ctx.fence.token);
                 if *revision == 0 {
                     intent.metadata.uid = ctx.rng.uuid();
-                    return ctx
-                        .commit(vec![Op::Create {
-                            key: key(cluster),
-                            value: encode(&intent)?,
-                        }])
-                        .await;
                 }
-                ctx.update(key(cluster), &intent, *revision).await
+                intent_records::write(ctx, cluster, intent, *revision, missing).await
             }
-            Step::Remove { cluster, revision } => {
-                ctx.commit(vec![Op::Delete {
-                    key: key(cluster),
-                    expected: *revision,
-                }])
-                .await
-            }
+            Step::Remove { cluster, revision } => intent_records::remove(ctx, cluster, *revision).await,
         }
     }
 }
 
 /// Returns the tenants that `cluster` should run, sorted by ID. `before` is the previous intent's list.
 fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantIntent]) -> Vec<TenantIntent> {
+    let running: BTreeMap<&str, &TenantIntent> = before.iter().map(|old| (old.tenant.as_str(), old)).collect();
     // A sleeping release stays in the intent.
     let has_releases = tenant_helm::is_helm_host(cache, cluster) || before.iter().any(|old| old.helm.is_some());
     let hosted: Vec<_> = match has_releases {
@@ -227,6 +219,9 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
             let is_stale = has_releases && tenant.object.status.placement.cluster.is_empty();
             (!is_stale && should_run(&tenant.object, &store.object))
                 .then(|| tenant_intent(cache, object_ref, &tenant.object, &store.object))
+                .and_then(|desired| {
+                    intent_limits::fit(desired, running.get(store.object.spec.tenant.as_str()).copied())
+                })
         })
         .collect();
     if cache.tenants.has_unreadable() || cache.stores.has_unreadable() {
@@ -238,12 +233,10 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
     }
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     // Waking a tenant does not involve placement, so the capacity is also enforced here. No running tenant is stopped.
-    let running: BTreeSet<&str> = before.iter().map(|old| old.tenant.as_str()).collect();
-    let is_running = |tenant: &TenantIntent| running.contains(tenant.tenant.as_str());
+    let is_running = |tenant: &TenantIntent| running.contains_key(tenant.tenant.as_str());
     let (mut tenants, starting): (Vec<_>, Vec<_>) = tenants.into_iter().partition(is_running);
     let free = cache.capacity_of(cluster).saturating_sub(tenants.len());
     tenants.extend(starting.into_iter().take(free));
-    tenant_helm::limit_size(&mut tenants, before);
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants
 }
@@ -364,6 +357,7 @@ fn compile(cache: &ManagementCache, cluster: &str, before: &IntentSpec) -> Inten
         tenants,
         cluster_roles,
         agent_version: upgrade.map(|upgrade| upgrade.version.clone()).unwrap_or_default(),
+        records: Default::default(),
     }
 }
 

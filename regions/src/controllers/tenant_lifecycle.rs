@@ -378,6 +378,9 @@ fn synced_condition(
         return blocker;
     }
     let desired = tenant_intent(cache, object_ref, tenant, store);
+    if let Some(too_large) = crate::intent_limits::condition(&desired) {
+        return too_large;
+    }
     let written = cache.intents.get_by_name(&store.spec.cluster).is_some_and(|i| {
         i.object
             .spec

@@ -155,7 +155,7 @@ async fn exchange_hello(hub: &Inner, conn: &Conn) -> Result<(Hello, ControlStrea
     // The control stream does not count towards stream usage.
     drop(guard);
     send.set_stream_priority(PRIORITY_CONTROL);
-    let mut reader = FrameReader::new(recv, Grammar::Control, conn.peer(), Code::None);
+    let mut reader = FrameReader::new(recv, Grammar::AgentHello, conn.peer(), Code::None);
     let mut writer = FrameWriter::new(send, conn.peer());
     let (_, bytes) = reader.message(&[Kind::Hello]).await?;
     let hello: Hello = wire::read(Kind::Hello, bytes)?;

@@ -73,7 +73,7 @@ impl Inventory {
     pub(super) async fn read_for_target(backend: &Backend, cluster: &str) -> Result<Self, Box<Status>> {
         let mut inventory = Self::read(backend, &[]).await?;
         let intent = find::<IntentObject>(backend, &INTENTS, "", cluster).await?;
-        let awake = intent.map_or(0, |(intent, _)| intent.spec.tenants.len());
+        let awake = intent.map_or(0, |(intent, _)| intent.spec.tenant_ids().count());
         inventory.loads.insert(cluster.to_owned(), Load { all: awake, awake });
         Ok(inventory)
     }
