@@ -15,6 +15,7 @@ const MAX_EXPRESSION_BYTES: usize = 256;
 const SEARCHED_YEARS: i16 = 8;
 /// Time from which validation searches, so that its result does not depend on the clock.
 const VALIDATION_START: Timestamp = from_unix_seconds(1_767_225_600);
+const NEVER_FIRES: &str = "the schedule never fires";
 
 /// A cron expression with its time zone.
 pub(crate) struct Schedule<'a> {
@@ -27,7 +28,7 @@ impl Schedule<'_> {
     pub(crate) fn next_after(&self, time: Timestamp) -> Result<Timestamp, String> {
         let (cron, start) = self.parse(time)?;
         let next = cron.find_next_occurrence(&start, false);
-        let next = next.map_err(|_| "the schedule never fires".to_owned())?;
+        let next = next.map_err(|_| NEVER_FIRES.to_owned())?;
         Ok(from_unix_seconds(next.timestamp().as_second()))
     }
 
@@ -55,8 +56,28 @@ impl Schedule<'_> {
             _ => return Err("must be a cron expression with five fields, such as \"0 20 * * 1-5\"".to_owned()),
         };
         let cron = CronParser::builder().sloppy_ranges(true).build().parse(&pattern);
-        Ok((cron.map_err(|error| format!("not a cron expression: {error}"))?, start))
+        let cron = cron.map_err(|error| format!("not a cron expression: {error}"))?;
+        if !can_match(&cron.pattern) {
+            return Err(NEVER_FIRES.to_owned());
+        }
+        Ok((cron, start))
     }
+}
+
+/// Returns true if each field matches something. `croner` does not look at the range of years while it searches for a
+/// month or a day, so it would otherwise search through thousands of years.
+fn can_match(pattern: &croner::CronPattern) -> bool {
+    let matches_day = |(year, month): (i32, u32), day| {
+        let mut weekdays = (0..7).map(croner::Weekday::from_days_from_sunday);
+        weekdays.any(|weekday| matches!(pattern.day_match(year, month, day, weekday), Ok(true)))
+    };
+    let months_of_each_length = [(2028, 1), (2028, 4), (2028, 2), (2027, 2)];
+    (0..60).any(|minute| matches!(pattern.minute_match(minute), Ok(true)))
+        && (0..24).any(|hour| matches!(pattern.hour_match(hour), Ok(true)))
+        && (1..=12).any(|month| matches!(pattern.month_match(month), Ok(true)))
+        && months_of_each_length
+            .into_iter()
+            .any(|month| (1..=31).any(|day| matches_day(month, day)))
 }
 
 /// Returns the last time up to and including `time` at which a cron expression fires in UTC. Returns `None` if it is
@@ -150,6 +171,24 @@ mod tests {
             "Etc/Unknown",
         ] {
             assert!(parse_zone(Some(bad)).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn field_that_matches_nothing_is_rejected_without_a_search() {
+        for expression in [
+            ", * * * *",
+            "0 , * * *",
+            "0 0 , * *",
+            "0 0 * , *",
+            "0 0 * * ,",
+            "0 0 1 * +1#5",
+        ] {
+            let schedule = Schedule {
+                expression,
+                zone: &TimeZone::UTC,
+            };
+            assert!(schedule.parse(VALIDATION_START).is_err(), "{expression}");
         }
     }
 }

@@ -29,15 +29,18 @@ pub(super) fn read(values: &mut Reader) -> Option<PrivateNodes> {
         values.take("privateNodes");
         return None;
     }
+    let entries = values.peek(AUTO_NODES).as_array().into_iter().flatten();
+    let lists = entries.flat_map(|entry| [&entry["static"], &entry["dynamic"]]);
+    // Pools are counted before they are read, because each can have several schedules to check.
+    if lists.filter_map(Value::as_array).map(Vec::len).sum::<usize>() > MAX_POOLS {
+        values.take(AUTO_NODES);
+        values.reject::<()>(AUTO_NODES, &format!("must have at most {MAX_POOLS} pools"));
+    }
     let mut names = BTreeSet::new();
     let entries = list(values, AUTO_NODES, MAX_POOLS, |entry| {
         Some(provider_pools(entry, &mut names))
     });
     let mut pools: Vec<Pool> = entries.into_iter().flatten().collect();
-    if pools.len() > MAX_POOLS {
-        values.reject::<()>(AUTO_NODES, &format!("must have at most {MAX_POOLS} pools"));
-        pools.truncate(MAX_POOLS);
-    }
     let quantities = pools.iter().filter_map(|pool| pool.quantity);
     if quantities.map(|quantity| quantity as usize).sum::<usize>() > MAX_NODES {
         values.reject::<()>(
