@@ -3,7 +3,7 @@
 //! Each section takes the settings that it understands out of the document. Whatever remains is reported as
 //! unsupported, so no setting can be ignored silently.
 //!
-//! - `reader`: typed access to settings.
+//! - `reader`: typed access to settings. `shared`: parses each definition once per process.
 //! - `control_plane`, `arguments`, `policies`, `lifecycle`, `private_nodes`, `snapshots`: one section each.
 //! - [`objects`]: the manifests that are applied inside the tenant cluster, and the call that delivers them.
 //! - [`helm`], `helm_policy`: the chart and the values under the `helm` runtime, and who may set them.
@@ -19,6 +19,7 @@ pub mod objects;
 mod policies;
 mod private_nodes;
 mod reader;
+mod shared;
 mod snapshots;
 mod unsupported;
 
@@ -27,6 +28,7 @@ mod tests;
 
 pub use crate::duration::parse_duration;
 pub use control_plane::DEFAULT_SERVICE_CIDR;
+pub use shared::SharedConfig;
 
 use self::objects::ObjectBundle;
 use self::reader::Reader;
@@ -41,6 +43,7 @@ use crate::status::Cause;
 use crate::yaml;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum size of `vcluster.yaml` in bytes.
@@ -73,6 +76,10 @@ pub struct TenantConfig {
     pub delete_after: Option<Duration>,
     /// Chart and values, for the `helm` runtime.
     pub helm: helm::HelmSettings,
+    /// The entries of `charts` and `apps`.
+    pub apps: Arc<embedded::Entries>,
+    /// True if one of those entries is invalid. `apps` is then empty.
+    pub has_invalid_apps: bool,
     /// Invalid settings. The fields are relative to the definition, such as `helmRelease.values[sleep.auto.schedule]`.
     pub errors: Vec<Cause>,
     /// Paths of the settings that the `process` runtime cannot honour, in the same form.
@@ -103,7 +110,13 @@ impl TenantConfig {
             errors.push(invalid("objects", format!("Invalid value: {reason}")));
             bundle.manifests.clear();
         }
-        errors.extend(embedded::validate(definition, DestinationKind::Tenant));
+        match embedded::parse(definition, DestinationKind::Tenant) {
+            Ok(entries) => config.apps = Arc::new(entries),
+            Err(causes) => {
+                errors.extend(causes);
+                config.has_invalid_apps = true;
+            }
+        }
         config.objects_digest = bundle.digest();
         config.helm = helm::HelmSettings::read(definition, &values, &config);
         config.unsupported = unsupported::in_definition(definition);
@@ -172,9 +185,9 @@ impl TenantConfig {
         paths
     }
 
-    /// Parses the definition of a tenant cluster.
+    /// Returns the configuration of a tenant cluster. It is parsed unless a [`SharedConfig`] has it.
     pub fn of(vci: &VirtualClusterInstance) -> Self {
-        Self::parse(definition(vci))
+        Self::clone(&Self::shared(definition(vci)))
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) fn runtime() -> Result<Runtime> {
 pub(crate) fn build_runtime(builder: &mut Builder) -> Result<Runtime> {
     builder
         .enable_all()
+        .thread_stack_size(hanse_runtime::cpu_shares::STACK_BYTES)
         .event_interval(EVENT_INTERVAL)
         .build()
         .map_err(|e| Error::failed(format!("cannot start the async runtime: {e}")))

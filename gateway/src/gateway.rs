@@ -33,7 +33,7 @@ use hanse_oidc::config::watch_providers;
 use hanse_resources::cleanup;
 use hanse_resources::context::Context;
 use hanse_resources::kinds::REGISTRY;
-use hanse_resources::template_engine::TemplateEngine;
+use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::TaskKind;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
@@ -189,7 +189,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         activity,
         passwords: Arc::new(Passwords::new(deps.limits.logins, login_metrics, subject_index)),
         oidc: deps.oidc.clone(),
-        templates: TemplateEngine::new(&deps.metrics),
+        templates: TemplateMetrics::new(&deps.metrics),
         cluster_status: Arc::clone(&deps.cluster_status),
         ca_sha256: deps.ca_sha256.as_str().into(),
         outbound: deps.outbound.clone(),

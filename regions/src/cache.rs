@@ -20,7 +20,7 @@ use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, PlacementPolicy, Project, Region, RegionLease, RevokedKey,
     Server, TenantStore, VirtualClusterInstance,
 };
-use hanse_api::tenant_config::TenantConfig;
+use hanse_api::tenant_config::{SharedConfig, TenantConfig};
 use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
 
 use crate::app_cache::{AppCache, AppChange};
@@ -147,7 +147,7 @@ pub struct ManagementCache {
     /// Placement policies.
     pub policies: KindCache<PlacementPolicy>,
     /// Parsed definitions of the tenant clusters, so that no plan has to parse YAML.
-    configs: BTreeMap<ObjectRef, TenantConfig>,
+    configs: BTreeMap<ObjectRef, SharedConfig>,
     by_tenant: BTreeMap<String, ObjectRef>,
     by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
     /// The part of `by_cluster` that is not fast asleep. A host may have many thousands of sleeping tenants.
@@ -235,7 +235,7 @@ impl ManagementCache {
             }
             Some(tenant) => self
                 .configs
-                .insert(raw.object_ref.clone(), TenantConfig::of(&tenant.object)),
+                .insert(raw.object_ref.clone(), TenantConfig::shared(definition(&tenant.object))),
             None => self.configs.remove(&raw.object_ref),
         };
     }
@@ -243,7 +243,9 @@ impl ManagementCache {
     /// Returns the parsed definition of a tenant cluster, or the defaults if the tenant cluster is not cached.
     pub fn config(&self, object_ref: &ObjectRef) -> &TenantConfig {
         static DEFAULT: LazyLock<TenantConfig> = LazyLock::new(TenantConfig::default);
-        self.configs.get(object_ref).unwrap_or(&DEFAULT)
+        self.configs
+            .get(object_ref)
+            .map_or(&*DEFAULT, |config| LazyLock::force(config))
     }
 
     /// Removes an object, and returns the change.

@@ -8,6 +8,7 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{Project, SpaceInstance};
 use hanse_api::space::{bundle, has_condition, namespace_metadata};
+use hanse_api::tenant_config::{SharedConfig, TenantConfig};
 use hanse_controller::{KindCache, ObjectRef, RawObject};
 
 use crate::conditions::SCHEDULED;
@@ -22,6 +23,8 @@ pub struct SpaceCache {
     pub templates: TemplateCache,
     /// Each space and the digest of its objects, by UID.
     by_uid: BTreeMap<String, (ObjectRef, String)>,
+    /// Holds the parsed definitions, so that no plan has to parse YAML.
+    configs: BTreeMap<ObjectRef, SharedConfig>,
     by_host: BTreeMap<String, BTreeSet<ObjectRef>>,
 }
 
@@ -40,6 +43,8 @@ impl SpaceCache {
             return previous_host;
         };
         self.templates.index(key, Some(space));
+        self.configs
+            .insert(key.clone(), TenantConfig::shared(definition(space)));
         self.by_uid
             .insert(space.metadata.uid.clone(), (key.clone(), bundle(space).digest()));
         let Some(host) = host(space) else {
@@ -54,6 +59,7 @@ impl SpaceCache {
         let removed = self.instances.get(key).cloned();
         self.instances.delete(key);
         self.templates.index(key, None);
+        self.configs.remove(key);
         let Some(removed) = removed else {
             return String::new();
         };

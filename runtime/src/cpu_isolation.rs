@@ -10,10 +10,10 @@
 //! the only active caller.
 
 use crate::clock::SharedClock;
+use crate::cpu_shares::{STACK_BYTES, thread_cpu_time};
 use parking_lot::Mutex;
 use rustix::process::setpriority_process;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::fmt;
 use std::future::poll_fn;
@@ -179,6 +179,7 @@ impl CpuIsolation {
         let runtime = Builder::new_multi_thread()
             .worker_threads((processors - 1).max(1))
             .thread_name(THREAD_NAME)
+            .thread_stack_size(STACK_BYTES)
             .on_thread_start(lower_thread_priority)
             .event_interval(EVENT_INTERVAL)
             .enable_all()
@@ -229,11 +230,6 @@ fn without_last_cpu(processors: &CpuSet) -> CpuSet {
         fewer.unset(last);
     }
     fewer
-}
-
-/// Returns the CPU time that the calling thread has used.
-fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 /// CPU accounting for one connection, which is attributed to the caller of its latest request. Cheap to clone.

@@ -6,6 +6,7 @@
 //!
 //! - [`clock`], [`rng`]: injectable time and randomness.
 //! - [`supervisor`], [`shutdown`], [`cpu_isolation`]: tasks, graceful shutdown, and threads for noisy neighbours.
+//! - [`cpu_shares`]: threads and budgets for parsing and rendering customers' input.
 //! - [`config`], [`telemetry`], [`metrics`], [`traces`]: configuration files, logging, Prometheus metrics and tracing.
 //! - [`metrics_endpoint`]: the listener that Prometheus scrapes.
 //! - [`pki`], [`renewal`], [`revocation`]: certificates, their renewal, and revocation lists.
@@ -24,6 +25,7 @@ pub mod clock;
 pub mod config;
 pub mod cork;
 pub mod cpu_isolation;
+pub mod cpu_shares;
 pub mod fault_injection;
 pub mod fs;
 pub mod http_client;

@@ -265,7 +265,12 @@ impl Helm {
     pub async fn metadata(&self, chart: &Chart) -> Result<ChartMetadata, HelmError> {
         let invocation = Invocation::new(&["show", "chart"]).operand(chart.path());
         let text = self.run(&invocation).await.map_err(blame_chart)?;
-        serde_saphyr::from_str(&text).map_err(|error| HelmError::ChartInvalid(error::one_line(&error.to_string())))
+        let parse = async move {
+            serde_saphyr::from_str::<ChartMetadata>(&text).map_err(|error| error::one_line(&error.to_string()))
+        };
+        hanse_runtime::cpu_shares::run_unmetered(parse)
+            .await
+            .map_err(HelmError::ChartInvalid)
     }
 
     /// Checks `values` against the chart's schema, and returns the manifests, including hooks and CRDs. Later documents

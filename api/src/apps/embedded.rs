@@ -42,17 +42,41 @@ struct AppEntry {
     _hash: String,
 }
 
-/// Returns the instances that `definition` asks for in the destination `name`, by their names.
+/// The `charts` and `apps` of a definition, by namespace and name of their release.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Entries(BTreeMap<(String, String), AppInstanceSpec>);
+
+impl Entries {
+    /// Returns the instances for the destination `name`, by their names. A space gets none in another namespace.
+    pub fn instances(&self, kind: DestinationKind, name: &str) -> BTreeMap<String, AppInstanceSpec> {
+        let mut instances = BTreeMap::new();
+        for ((namespace, release), spec) in &self.0 {
+            if kind == DestinationKind::Space && !namespace.is_empty() {
+                continue;
+            }
+            let destination = AppDestination::new(kind, name, namespace);
+            // The name covers everything that an instance cannot change.
+            let suffix = digest(&format!("{}/{namespace}", kind.noun()));
+            let instance = format!("{name}.{release}.{}-{}", &kind.noun()[..1], &suffix[..6]);
+            instances.insert(
+                instance,
+                AppInstanceSpec {
+                    destination,
+                    ..spec.clone()
+                },
+            );
+        }
+        instances
+    }
+}
+
+/// Parses the `charts` and `apps` of `definition`. Together, they may have as many YAML nodes as one document.
 ///
 /// # Errors
 ///
 /// Returns the invalid fields, relative to the definition.
-pub fn instances(
-    definition: &Value,
-    kind: DestinationKind,
-    name: &str,
-) -> Result<BTreeMap<String, AppInstanceSpec>, Vec<Cause>> {
-    let (mut instances, mut causes) = (BTreeMap::new(), Vec::new());
+pub fn parse(definition: &Value, kind: DestinationKind) -> Result<Entries, Vec<Cause>> {
+    let (mut instances, mut causes, mut nodes) = (BTreeMap::new(), Vec::new(), yaml::MAX_NODES);
     for (list, namespace_field) in [("charts", "releaseNamespace"), ("apps", "namespace")] {
         let entries = match &definition[list] {
             Value::Null => continue,
@@ -71,10 +95,10 @@ pub fn instances(
                 causes: &mut causes,
             };
             let converted = match list {
-                "charts" => json::decode(entry).map(|entry| from_chart(entry, &mut check)),
-                _ => json::decode(entry).map(|entry| from_app(entry, &mut check)),
+                "charts" => json::decode(entry).map(|entry| from_chart(entry, &mut check, &mut nodes)),
+                _ => json::decode(entry).map(|entry| from_app(entry, &mut check, &mut nodes)),
             };
-            let (mut spec, namespace) = converted.map_err(|error| vec![invalid(&path, error.to_string())])?;
+            let (spec, namespace) = converted.map_err(|error| vec![invalid(&path, error.to_string())])?;
             check.release_name(&spec.release_name);
             check.namespace(namespace_field, &namespace);
             let is_confined = kind != DestinationKind::Space || namespace.is_empty();
@@ -83,11 +107,7 @@ pub fn instances(
                 namespace_field,
                 "must be empty, because a space is one namespace",
             );
-            spec.destination = AppDestination::new(kind, name, &namespace);
-            // The name covers everything that an instance cannot change.
-            let suffix = digest(&format!("{}/{namespace}", kind.noun()));
-            let instance = format!("{name}.{}.{}-{}", spec.release_name, &kind.noun()[..1], &suffix[..6]);
-            let is_unique = instances.insert(instance, spec).is_none();
+            let is_unique = instances.insert((namespace, spec.release_name.clone()), spec).is_none();
             check.require(
                 is_unique,
                 "releaseName",
@@ -95,18 +115,22 @@ pub fn instances(
             );
         }
     }
-    if causes.is_empty() { Ok(instances) } else { Err(causes) }
+    if causes.is_empty() {
+        Ok(Entries(instances))
+    } else {
+        Err(causes)
+    }
 }
 
 /// Returns the errors in the `charts` and `apps` of `definition`.
 pub fn validate(definition: &Value, kind: DestinationKind) -> Vec<Cause> {
-    instances(definition, kind, "").err().unwrap_or_default()
+    parse(definition, kind).err().unwrap_or_default()
 }
 
-fn from_chart(entry: ChartEntry, check: &mut Checker<'_>) -> (AppInstanceSpec, String) {
+fn from_chart(entry: ChartEntry, check: &mut Checker<'_>, nodes: &mut usize) -> (AppInstanceSpec, String) {
     check.chart(&entry.chart);
     check.timeout(&entry.timeout);
-    mapping(&entry.values, "values", check);
+    mapping(&entry.values, "values", check, nodes);
     if let Some(field) = entry.unknown.keys().next() {
         check.require(false, field, "is not a known field");
     }
@@ -127,7 +151,7 @@ fn from_chart(entry: ChartEntry, check: &mut Checker<'_>) -> (AppInstanceSpec, S
     (spec, entry.release_namespace)
 }
 
-fn from_app(entry: AppEntry, check: &mut Checker<'_>) -> (AppInstanceSpec, String) {
+fn from_app(entry: AppEntry, check: &mut Checker<'_>, nodes: &mut usize) -> (AppInstanceSpec, String) {
     check.require(
         check_subdomain(&entry.name).is_ok(),
         "name",
@@ -135,7 +159,7 @@ fn from_app(entry: AppEntry, check: &mut Checker<'_>) -> (AppInstanceSpec, Strin
     );
     let spec = AppInstanceSpec {
         release_name: or_default(entry.release_name, &entry.name),
-        parameters: mapping(&entry.parameters, "parameters", check),
+        parameters: mapping(&entry.parameters, "parameters", check, nodes),
         template_ref: Some(AppRef {
             name: entry.name,
             version: entry.version,
@@ -150,8 +174,11 @@ fn or_default(text: String, default: &str) -> String {
 }
 
 /// Parses a field that holds a YAML mapping.
-fn mapping(text: &str, field: &str, check: &mut Checker<'_>) -> Map<String, Value> {
-    match yaml::parse(text, MAX_TEXT_BYTES).as_deref() {
+fn mapping(text: &str, field: &str, check: &mut Checker<'_>, nodes: &mut usize) -> Map<String, Value> {
+    if *nodes == 0 && !check.causes.is_empty() {
+        return Map::new();
+    }
+    match yaml::parse_within(text, MAX_TEXT_BYTES, nodes).as_deref() {
         Ok([]) => {}
         Ok([Value::Object(mapping)]) => return mapping.clone(),
         Ok(_) => check.require(false, field, "must be a single YAML mapping"),

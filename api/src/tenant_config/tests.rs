@@ -358,3 +358,14 @@ proptest! {
         prop_assert_eq!(config.bundle(&definition).digest(), config.objects_digest);
     }
 }
+
+#[test]
+fn apps_share_one_budget_of_nodes() {
+    let parameters = format!("a: &a [{}]\nb: [{}]", "1,".repeat(1000), "*a,".repeat(35));
+    let app = |name| serde_json::json!({ "name": name, "parameters": parameters });
+    let config = TenantConfig::parse(&serde_json::json!({ "apps": [app("a"), app("b"), app("c")] }));
+    assert_eq!(
+        Vec::from_iter(config.errors.iter().map(|error| error.field.as_str())),
+        ["apps[1].parameters"]
+    );
+}

@@ -1,7 +1,6 @@
 //! Admission: the hooks that a kind may implement, and the permission checks that they can make.
 
 use crate::context::Context;
-use crate::template_engine::TemplateEngine;
 use async_trait::async_trait;
 use hanse_api::access::{Owner, PolicyRule, Principal, Roles, Target};
 use hanse_api::json;
@@ -109,7 +108,6 @@ pub(crate) struct AuthzContext<'a> {
     authorizer: &'a Authorizer,
     pub(crate) oidc: Option<&'a Oidc>,
     pub(crate) outbound: &'a Guard,
-    pub(crate) templates: &'a TemplateEngine,
     pub(crate) principal: &'a Principal,
 }
 
@@ -120,7 +118,6 @@ impl<'a> AuthzContext<'a> {
             authorizer: &context.authorizer,
             oidc: context.oidc.as_deref(),
             outbound: &context.outbound,
-            templates: &context.templates,
             principal,
         }
     }

@@ -1,7 +1,7 @@
 //! The dependencies of the kinds and their handlers.
 
 use crate::cluster_status::ClusterStatus;
-use crate::template_engine::TemplateEngine;
+use crate::template_metrics::TemplateMetrics;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::server::Caches;
 use hanse_auth::authn::Authenticator;
@@ -30,8 +30,8 @@ pub struct Context {
     pub passwords: Arc<Passwords>,
     /// Login configuration, if login is enabled.
     pub oidc: Option<Arc<Oidc>>,
-    /// Validates and renders templates.
-    pub templates: TemplateEngine,
+    /// Counts admissions with a template.
+    pub templates: TemplateMetrics,
     /// Live status of the servers.
     pub cluster_status: Arc<dyn ClusterStatus>,
     /// SHA-256 of the installation's CA certificate, for enrolment tokens.

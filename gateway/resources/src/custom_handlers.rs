@@ -171,7 +171,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
             _,
             _,
         ) => access_review::serve(context, request).await,
-        ("rendervirtualclustertemplates", _, _) => template_preview::create(context, request.json()?).await,
+        ("rendervirtualclustertemplates", _, _) => template_preview::create(&request.json()?),
         ("scopedtokens", _, _) => scoped_token::create(context, request.identity, &request.json()?).await,
         ("configs" | "features" | "licenses" | "announcements", _, _) => installation::serve(context, request).await,
         ("accesskeys" | "ownedaccesskeys", "rotate", "create") => {

@@ -6,7 +6,7 @@
 //!   `request_schemas`: what they accept.
 //! - `admission`: the hooks of a kind; `context`, `cluster_status`: their dependencies.
 //! - `limits`: reads the configured limits, and admits changes to them.
-//! - `template_engine`: runs the template engine off the async workers.
+//! - `template_metrics`: counts admissions with a template.
 //! - `cleanup`: the interface to the garbage collector.
 //! - `reference`: generates `docs/api` from the kinds.
 
@@ -23,4 +23,4 @@ pub mod limits;
 pub mod reference;
 pub mod request;
 mod request_schemas;
-pub mod template_engine;
+pub mod template_metrics;

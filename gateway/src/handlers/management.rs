@@ -30,7 +30,7 @@ use hanse_resources::context::Context;
 use hanse_resources::custom_handlers::{is_write, issues_credentials};
 use hanse_resources::request::ManagementRequest;
 use hanse_runtime::clock::timeout;
-use http::header::HeaderMap;
+use hanse_runtime::cpu_shares;
 use http::{Method, Request, StatusCode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,31 +87,23 @@ async fn serve_api(
     let quota = QuotaHook::for_account(&state.limiter, &account).filter(|_| head.method != Method::DELETE);
     let is_read = matches!(head.method, Method::GET | Method::HEAD) && !issues_credentials(&info);
     let audited = (!is_read).then(|| state.audited_context(Arc::clone(&audit), quota));
-    let context = audited.as_ref().unwrap_or(&state.context);
-    let work = async {
-        let (body, current) = receive_body(&state, &audit, &identity, &head.headers, body).await?;
-        let api = ApiRequest {
-            method: &head.method,
-            info: &info,
-            query: &query,
-            headers: &head.headers,
-            body,
-            body_limit: state.deps.limits.body,
-            principal: current.as_ref().unwrap_or(&principal),
-            terminator,
-        };
-        let request = ManagementRequest {
-            api,
-            uri: &head.uri,
-            identity: &identity,
-            source: audit.source,
-        };
-        dispatch(&state, context, request).await
-    };
+    let (is_sensitive, head) = (is_sensitive(&info), Arc::new(head));
+    let call = Box::new(Call {
+        state: Arc::clone(&state),
+        audit: Arc::clone(&audit),
+        head: Arc::clone(&head),
+        audited,
+        info,
+        query,
+        identity,
+        principal,
+        terminator,
+    });
+    let work = call.receive_and_serve(&account, body);
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
     let response = result.map_err(|_| timed_out(limit))??;
-    if is_sensitive(&info) {
+    if is_sensitive {
         // The request is authorized, and no part of the response has been sent yet.
         state.audit_request_start(&audit).await?;
     }
@@ -198,27 +190,75 @@ fn logs_target(method: &Method, path: &str) -> Option<(String, String)> {
     Some((project.to_owned(), info.name))
 }
 
-/// Reads the request body, and captures it for the audit event if the policy requires that.
-///
-/// If there is a body, this also returns the caller's current principal. The request must be authorized only now:
-/// a client could otherwise hold back a write that restores its access until that access has been revoked.
-async fn receive_body(
-    state: &GatewayState,
-    audit_context: &AuditContext,
-    identity: &Identity,
-    headers: &HeaderMap,
-    body: Body,
-) -> Result<(Body, Option<Principal>), Box<Status>> {
-    if http_body::Body::is_end_stream(&body) {
-        return Ok((body, None));
+/// A request that has passed flow control.
+struct Call {
+    state: Arc<GatewayState>,
+    audit: Arc<AuditContext>,
+    head: Arc<http::request::Parts>,
+    /// The context of a request whose commits are audited.
+    audited: Option<Context>,
+    info: RequestInfo,
+    query: Query,
+    identity: Identity,
+    principal: Principal,
+    terminator: WatchTerminator,
+}
+
+impl Call {
+    /// Reads the body and serves the request. Anything but a plain read may parse, patch or render what a customer has
+    /// written, so all of it runs off the async workers, within the share of `account`.
+    async fn receive_and_serve(self: Box<Self>, account: &Account, body: Body) -> Result<Response, Box<Status>> {
+        let bytes = match http_body::Body::is_end_stream(&body) {
+            true => None,
+            false => Some(body::read(&self.head.headers, body, self.state.deps.limits.body).await?),
+        };
+        let is_plain_read = self.audited.is_none() && bytes.is_none();
+        let work = self.serve(bytes).boxed();
+        if is_plain_read {
+            return work.await;
+        }
+        if !account.is_limited() {
+            return cpu_shares::run_unmetered(work).await;
+        }
+        // The prefix keeps accounts apart from the namespaces of projects, which controllers charge.
+        let served = cpu_shares::run(&format!("account/{}", account.name), work).await;
+        served.map_err(|error| {
+            Box::new(Status::new(Reason::TooManyRequests, error.to_string()).retry_after(error.retry_after))
+        })?
     }
-    let bytes = body::read(headers, body, state.deps.limits.body).await?;
-    let max_bytes = audit_context.body_limit(&state.deps.audit_policy);
-    if let Some(max_bytes) = max_bytes.filter(|_| !bytes.is_empty()) {
-        audit_context.set_request_body(decode_for_audit(headers, &bytes, max_bytes), max_bytes);
+
+    /// Captures the body for the audit event if the policy requires that, and dispatches the request.
+    ///
+    /// A request with a body is authorized for the caller's current principal: a client could otherwise hold back a
+    /// write that restores its access until that access has been revoked.
+    async fn serve(mut self: Box<Self>, bytes: Option<bytes::Bytes>) -> Result<Response, Box<Status>> {
+        let (state, head) = (&self.state, &self.head);
+        if let Some(bytes) = &bytes {
+            let max_bytes = self.audit.body_limit(&state.deps.audit_policy);
+            if let Some(max_bytes) = max_bytes.filter(|_| !bytes.is_empty()) {
+                self.audit
+                    .set_request_body(decode_for_audit(&head.headers, bytes, max_bytes), max_bytes);
+            }
+            self.principal = Box::pin(state.context.authorizer.current_principal(&self.identity)).await?;
+        }
+        let api = ApiRequest {
+            method: &head.method,
+            info: &self.info,
+            query: &self.query,
+            headers: &head.headers,
+            body: body::full(bytes.unwrap_or_default()),
+            body_limit: state.deps.limits.body,
+            principal: &self.principal,
+            terminator: self.terminator,
+        };
+        let request = ManagementRequest {
+            api,
+            uri: &head.uri,
+            identity: &self.identity,
+            source: self.audit.source,
+        };
+        dispatch(state, self.audited.as_ref().unwrap_or(&state.context), request).await
     }
-    let principal = Box::pin(state.context.authorizer.current_principal(identity)).await?;
-    Ok((body::full(bytes), Some(principal)))
 }
 
 /// Returns a builder for the future that ends a watch early. The future holds the watch's stream permit.

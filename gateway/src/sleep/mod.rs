@@ -14,6 +14,7 @@ pub(crate) use wake::WakeRequest;
 use crate::deps::GatewayDeps;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::InstanceKind;
+use hanse_api::tenant_config::TenantConfig;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{
     Histogram, IntCounter, IntCounterVec, IntGauge, Registry, counter, counter_vec, gauge, histogram, register,
@@ -151,8 +152,8 @@ impl SleepTracker {
     async fn reload(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
         let revision = self.objects.store().revision();
         match self.objects.get_local(&tenant.key).await? {
-            Some(stored) => self.update(tenant, stored.revision, &stored.value),
-            None => self.update(tenant, revision, &[]),
+            Some(stored) => self.update(tenant, stored.revision, &stored.value).await,
+            None => self.update(tenant, revision, &[]).await,
         }
         Ok(())
     }
@@ -160,16 +161,17 @@ impl SleepTracker {
     /// Updates an entry with a linearizable read.
     pub(crate) async fn refresh(&self, tenant: &TrackedTenant) -> Result<(), ObjectError> {
         if let Some(stored) = self.objects.get(&tenant.key).await? {
-            self.update(tenant, stored.revision, &stored.value);
+            self.update(tenant, stored.revision, &stored.value).await;
         }
         Ok(())
     }
 
     /// Updates an entry from the stored object, which is empty if it was deleted.
-    fn update(&self, tenant: &TrackedTenant, revision: i64, value: &[u8]) {
+    async fn update(&self, tenant: &TrackedTenant, revision: i64, value: &[u8]) {
         if revision <= tenant.state().revision {
             return;
         }
+        let _definition = hanse_runtime::cpu_shares::force(TenantConfig::of_stored(value)).await;
         tenant.set_state(SleepState::decode(revision, value));
         if !tenant.unrecorded_watchers().is_empty() {
             self.urgent.notify_one();

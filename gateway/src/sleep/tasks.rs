@@ -65,7 +65,7 @@ impl SleepTracker {
             let tenant = self.tenants.lock().get(&key).cloned();
             if let Some(tenant) = tenant {
                 let value: &[u8] = if exists { &object.value } else { &[] };
-                self.update(&tenant, revision, value);
+                self.update(&tenant, revision, value).await;
             }
         }
         Ok(())

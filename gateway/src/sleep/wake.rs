@@ -82,7 +82,7 @@ impl SleepTracker {
         let Some(stored) = self.objects.get(&tenant.key).await? else {
             return Ok(());
         };
-        self.update(tenant, stored.revision, &stored.value);
+        self.update(tenant, stored.revision, &stored.value).await;
         // If the entry is newer than the object that was read, the commit fails.
         let may_wake = tenant.state().is_asleep() && self.wake_denial(tenant, &request.client).is_none();
         let vci = serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
@@ -105,7 +105,7 @@ impl SleepTracker {
         let event = sleep::audit_event(&vci, &request.user, &self.rng.uuid(), now);
         let objects = self.objects.with_author(Arc::new(WakeAuthor(event)));
         let revision = hanse_quota::commit(&objects, vec![op]).await?;
-        self.update(tenant, revision, value.as_bytes());
+        self.update(tenant, revision, value.as_bytes()).await;
         self.metrics.wakes.inc();
         Ok(())
     }

@@ -42,3 +42,27 @@ async fn hostile_preview_is_rejected_with_its_field() {
         assert_eq!(status["details"]["causes"][0]["field"], field, "{status}");
     }
 }
+
+/// Spending a budget takes too much CPU time for the default tier.
+mod e2e_fuzz {
+    use super::*;
+
+    #[tokio::test]
+    async fn costly_requests_spend_only_their_senders_budget() {
+        let fixture = Fixture::start().await;
+        let (path, bob) = (format!("{API}/rendervirtualclustertemplates"), fixture.bob());
+        let costly = json!({ "spec": { "values": "{{ range 9999999999 }}{{ end }}", "parameters": format!("a: [{}]", "1,".repeat(9000)) } });
+        let status = loop {
+            let status = bob.post(&path, &costly).await.json();
+            if status["code"] != 422 {
+                break status;
+            }
+        };
+        assert!(
+            status["code"] == 429 && status.to_string().contains("processing time"),
+            "{status}"
+        );
+        bob.get(&format!("{API}/projects")).await.ok();
+        fixture.admin().post(&path, &costly).await.fails(422);
+    }
+}

@@ -17,7 +17,17 @@ async fn invalid_definition_is_rejected_with_its_field() {
     let admin = fixture.admin();
     let values = |text: &str| json!({ "helmRelease": { "values": text } });
     let arguments = "controlPlane: {distro: {k8s: {apiServer: {extraArgs: [--token-auth-file=/etc/passwd]}}}}";
+    let pool = json!({ "name": "a", "disruption": { "budgets": [{ "nodes": 1, "schedule": "0 0 , * *", "duration": "1h" }] } });
+    let pools = |count: usize| {
+        let entry = json!({ "provider": "p", "dynamic": vec![&pool; count] });
+        values(&json!({ "privateNodes": { "enabled": true, "autoNodes": vec![entry; count] } }).to_string())
+    };
     let cases = [
+        (
+            pools(1),
+            "helmRelease.values[privateNodes.autoNodes[0].dynamic[0].disruption.budgets[0].schedule]",
+        ),
+        (pools(6), "helmRelease.values[privateNodes.autoNodes]"),
         (values("a: ["), "helmRelease.values"),
         (
             values(arguments),

@@ -33,6 +33,9 @@ pub enum StepError {
     /// The reconciler panicked. The panic's message is only in the log, because it may quote any data.
     #[error("internal error in Hanse; ask an administrator to look for \"panicked\" in the server's log")]
     Panicked,
+    /// The project has used up its time for rendering.
+    #[error(transparent)]
+    OverBudget(#[from] hanse_runtime::cpu_shares::OverBudget),
     /// A tenant's keys and certificates could not be generated.
     #[error("cannot generate the tenant's keys")]
     Pki(#[from] PkiError),
@@ -61,7 +64,7 @@ impl StepError {
     /// Returns true if a retry may succeed without manual intervention.
     pub fn retryable(&self) -> bool {
         match self {
-            Self::Conflict(_) | Self::Rejected(_) | Self::Timeout(_) => true,
+            Self::Conflict(_) | Self::Rejected(_) | Self::Timeout(_) | Self::OverBudget(_) => true,
             Self::Management(error) => error.retryable(),
             Self::TenantStore(error) => error.retryable(),
             Self::Fenced(_) | Self::Panicked | Self::Pki(_) | Self::Seal(_) | Self::Json { .. } => false,

@@ -6,9 +6,11 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use hanse_api::kinds::KindName;
+use hanse_api::kinds::{KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::tenant_config::{SharedConfig, TenantConfig};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_runtime::cpu_shares;
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Objects, Page, StoredObject};
 
@@ -46,6 +48,15 @@ pub async fn run<C: Cache>(
         tracing::info!(reason, "restarting the list and watch of management objects");
         clock.sleep(backoff.next(rng.as_ref())).await;
     }
+}
+
+/// Parses the definition of a stored object off the async workers, if its kind has one. While the caller holds the
+/// result, [`TenantConfig::of`] is only a lookup, so it may be called under the lock of a cache.
+pub async fn parse_definition(kind: KindName, value: &[u8]) -> Option<SharedConfig> {
+    if kind != VIRTUAL_CLUSTER_INSTANCES && kind != SPACE_INSTANCES {
+        return None;
+    }
+    Some(cpu_shares::force(TenantConfig::of_stored(value)).await)
 }
 
 /// The watch of one kind.
@@ -96,6 +107,10 @@ async fn list_and_open_watches<C: Cache>(
 ) -> Result<Vec<KindWatch>, String> {
     let kinds = cache.read(C::kinds);
     let (revision, listed) = list_all::<C>(objects, &kinds, clock).await?;
+    let mut definitions = Vec::new();
+    for (kind, raw) in &listed {
+        definitions.extend(parse_definition(*kind, &raw.value).await);
+    }
     let mut watches = Vec::with_capacity(kinds.len());
     for &kind in &kinds {
         let watch = objects.watch(&kind, None, revision).await;
@@ -125,6 +140,10 @@ async fn follow_watches<C: Cache>(cache: &SharedCache<C>, mut watches: Vec<KindW
             () = async { clock.sleep(PROGRESS_POLL_INTERVAL).await }, if awaits_sync => continue,
         };
         let watch = &mut watches[index];
+        let _definition = match &event {
+            Some(Ok(ObjectEvent::Put { new, .. })) => parse_definition(watch.kind, &new.value).await,
+            _ => None,
+        };
         let applied = match event {
             Some(Ok(event)) => watch.apply(cache, event),
             Some(Err(error)) => Err(format!("watch of {}: {error}", watch.kind.plural)),

@@ -176,6 +176,10 @@ impl TenantPolicy {
     pub(crate) async fn load(objects: &Objects, namespace: &str, name: &str) -> Result<(Self, Op), ObjectError> {
         let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, namespace, name);
         let found = objects.get_local(&key).await?;
+        let _definition = match &found {
+            Some(stored) => hanse_controller::reflector::parse_definition(key.kind, &stored.value).await,
+            None => None,
+        };
         let policy = found.as_ref().map(|stored| Self::decode(&stored.value));
         Ok((policy.unwrap_or_default(), unchanged(key, found.as_ref())))
     }

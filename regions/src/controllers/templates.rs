@@ -252,12 +252,23 @@ async fn update_ops(
     Ok(ops)
 }
 
+/// Calls `render` within the CPU share of the project of `instance`. A panic fails only this step.
+pub(crate) async fn render_for<T: Send + 'static>(
+    instance: &ObjectRef,
+    render: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StepError> {
+    let render = Box::new(render);
+    let work = async move { std::panic::catch_unwind(std::panic::AssertUnwindSafe(render)) };
+    let rendered = hanse_runtime::cpu_shares::run(&instance.namespace, work).await?;
+    rendered.map_err(|_| StepError::Timeout("rendering the template"))
+}
+
 impl Render {
     async fn run(&self, ctx: &StepCtx, server: &str) -> Result<StepOutcome, StepError> {
         self.require_current_template(ctx).await?;
         let (inputs, now) = (self.clone(), ctx.clock.wall());
-        let rendered = tokio::task::spawn_blocking(move || inputs.render(now)).await;
-        let Ok(Some((tenant, event))) = rendered else {
+        let rendered = render_for(&self.object_ref, move || inputs.render(now)).await?;
+        let Some((tenant, event)) = rendered else {
             return Err(StepError::Timeout("rendering the template"));
         };
         let reason = event.message.clone();

@@ -21,7 +21,8 @@ const REGISTRY: &[u8] = b"/registry/";
 const MAX_GAPS: usize = 16;
 
 /// Plans the changes for an object. The meters keep their state if it cannot be decoded.
-fn observe(ledger: &mut Ledger, kind: KindName, name: (&str, &str), value: Option<&[u8]>) -> Vec<Change> {
+async fn observe(ledger: &mut Ledger, kind: KindName, name: (&str, &str), value: Option<&[u8]>) -> Vec<Change> {
+    let _definition = hanse_controller::reflector::parse_definition(kind, value.unwrap_or_default()).await;
     ledger.observe(kind, name, value).unwrap_or_else(|error| {
         tracing::warn!(
             kind = kind.kind,
@@ -54,7 +55,7 @@ async fn read_settings(ledger: &mut Ledger, view: View<'_>) -> Result<(), Object
         let mut scan = view.scan(kind, "");
         while let Some(page) = scan.next().await? {
             for stored in page {
-                observe(ledger, kind, ("", &stored.name), Some(&stored.value[..]));
+                observe(ledger, kind, ("", &stored.name), Some(&stored.value[..])).await;
             }
         }
     }
@@ -100,7 +101,7 @@ pub(crate) async fn replay(writer: &mut Writer, ctx: &StepCtx, target: i64) -> R
             let kv = event.kv.unwrap_or_default();
             for kind in KINDS {
                 if let Some(name) = keys::split_object_key(&kind, &kv.key) {
-                    let changes = observe(&mut writer.ledger, kind, name, is_put.then_some(&kv.value[..]));
+                    let changes = observe(&mut writer.ledger, kind, name, is_put.then_some(&kv.value[..])).await;
                     writer.apply(ctx, changes).await?;
                 }
             }
@@ -126,7 +127,7 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
             for stored in page {
                 let (namespace, name) = (stored.namespace.as_str(), stored.name.as_str());
                 gone.remove(&meter_key(kind, namespace, name));
-                let changes = observe(&mut writer.ledger, kind, (namespace, name), Some(&stored.value[..]));
+                let changes = observe(&mut writer.ledger, kind, (namespace, name), Some(&stored.value[..])).await;
                 writer.apply(ctx, changes).await?;
             }
         }

@@ -55,7 +55,7 @@ pub(crate) fn has_private_nodes(vci: &VirtualClusterInstance) -> bool {
     // The search for the word avoids parsing YAML at each status update of all other tenant clusters.
     vci.status.runtime != Some(Runtime::Helm)
         && values.contains("privateNodes")
-        && TenantConfig::parse(definition).private_nodes.is_some()
+        && TenantConfig::shared(definition).private_nodes.is_some()
 }
 
 /// Returns the machine that a claim is billed for, if any, and the time at which that began or ended.

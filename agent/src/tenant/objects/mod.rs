@@ -180,7 +180,7 @@ impl ObjectSyncer {
         let bytes = body.map_err(|_failed| "the response is incomplete")?.to_bytes();
         let bundle = serde_json::from_slice::<ObjectBundle>(&bytes).ok();
         let bundle = bundle.filter(|bundle| bundle.digest() == *digest);
-        let objects = bundle.as_ref().and_then(DesiredObjects::parse);
+        let objects = hanse_runtime::cpu_shares::run_unmetered(async move { DesiredObjects::parse(&bundle?) }).await;
         objects.ok_or("the response is not understood; check that the agent and the servers have the same version")
     }
 }

@@ -117,10 +117,7 @@ pub(super) async fn admit_template(
     };
     let (existing, requested) = (annotations(&change.old.spec), annotations(&change.new.spec));
     let spec = change.new.spec;
-    let errors = authz_context
-        .templates
-        .run(move || hanse_template::validate(&spec))
-        .await?;
+    let errors = hanse_template::validate(&spec);
     if !errors.is_empty() {
         return Err(Box::new(Status::invalid(
             kind.group,

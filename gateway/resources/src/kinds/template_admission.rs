@@ -275,7 +275,7 @@ impl Admission<'_> {
             replace_rendered(&mut tenant, rendered);
             Ok::<_, hanse_template::TemplateError>(Box::new(tenant))
         };
-        match self.context.templates.run(work).await? {
+        match work() {
             Ok(tenant) => {
                 self.tenant = *tenant;
                 Ok(())

@@ -2,7 +2,6 @@
 //!
 //! Every user may call it. It reads no stored object, so the result depends only on the request.
 
-use crate::context::Context;
 use hanse_api::kinds::LOFT_GROUP;
 use hanse_api::status::Status;
 use hanse_template::{BuiltIns, TemplateError};
@@ -11,8 +10,8 @@ use serde_json::{Value, json};
 const KIND: &str = "RenderVirtualClusterTemplate";
 
 /// Renders the request. The response does not repeat `spec`, whose parameters may contain passwords.
-pub(crate) async fn create(context: &Context, request: Value) -> Result<Value, Box<Status>> {
-    let rendered = context.templates.run_preview(move || render(&request["spec"])).await?;
+pub(crate) fn create(request: &Value) -> Result<Value, Box<Status>> {
+    let rendered = render(&request["spec"]);
     let values = rendered.map_err(|error| Box::new(Status::invalid(LOFT_GROUP, KIND, "", error.causes)))?;
     Ok(json!({
         "kind": KIND, "apiVersion": "management.loft.sh/v1", "metadata": {}, "spec": {}, "status": { "values": values },

@@ -18,12 +18,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hanse_api::apps::embedded;
 use hanse_api::kinds::{APP_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::app_instance::{AppInstanceSpec, AppPhase, DestinationKind, FINALIZER_APP};
 use hanse_api::resources::sleep_status::WakeCause;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{AppInstance, VirtualClusterInstance};
+use hanse_api::tenant_config::TenantConfig;
 use hanse_api::{ObjectMeta, Timestamp, sleep};
 use hanse_controller::{ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode};
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
@@ -324,7 +324,8 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
     let parent = destination
         .instance
         .filter(|parent| !crate::template_conditions::awaits_template(parent))?;
-    let mut wanted = embedded::instances(definition(parent), key.0, &key.1.name).ok()?;
+    let config = Some(TenantConfig::shared(definition(parent))).filter(|config| !config.has_invalid_apps)?;
+    let mut wanted = config.apps.instances(key.0, &key.1.name);
     for spec in wanted.values_mut() {
         spec.other.extend(
             parent

@@ -234,13 +234,11 @@ impl Step {
             revision: template.revision,
         };
         let (mut space, template, now) = (self.space.clone(), template.clone(), ctx.clock.wall());
-        let rendered = tokio::task::spawn_blocking(move || {
+        let rendered = super::templates::render_for(&self.key, move || {
             apply_template(&mut space, &template, cluster.as_deref(), now);
             space
         });
-        let space = rendered
-            .await
-            .map_err(|_| StepError::Timeout("rendering the template"))?;
+        let space = rendered.await?;
         let mut ops = match self.within_quota(ctx, &space).await? {
             Ok(ops) => ops,
             Err(exceeded) => return self.report_exceeded_quota(ctx, &exceeded).await,

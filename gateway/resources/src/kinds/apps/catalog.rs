@@ -91,10 +91,7 @@ impl KindHooks for Apps {
         for chart in charts {
             require_secrets(authz_context, chart).await?;
         }
-        let errors = authz_context
-            .templates
-            .run(move || hanse_template::app::validate(&spec, "spec"))
-            .await?;
+        let errors = hanse_template::app::validate(&spec, "spec");
         reject(&APPS, new, errors)
     }
 }

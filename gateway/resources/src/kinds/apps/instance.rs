@@ -135,10 +135,7 @@ impl KindHooks for AppInstances {
             Some(reference) => read(authz_context.backend, &APPS, "", &reference.name).await?,
             None => None,
         };
-        let errors = authz_context
-            .templates
-            .run(move || check_parameters(&change.new, app.as_ref()))
-            .await?;
+        let errors = check_parameters(&change.new, app.as_ref());
         reject(&APP_INSTANCES, new, errors)
     }
 

@@ -107,12 +107,14 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
         None => None,
     };
     let copy = Box::new(instance.clone());
-    let rendered = context.templates.run(move || render(&copy, app.as_ref())).await;
+    let customer = instance.metadata.namespace.as_deref().unwrap_or_default();
+    let rendered = hanse_runtime::cpu_shares::run(customer, Box::pin(async move { render(&copy, app.as_ref()) })).await;
+    let rendered = rendered.map_err(|error| AppResult::failure("DeployFailed", error.to_string()))?;
     let invalid = |error: TemplateError| AppResult {
         retryable: false,
         ..AppResult::failure("InvalidParameters", error.message)
     };
-    let content = rendered.map_err(failure("DeployFailed"))?.map_err(invalid)?;
+    let content = rendered.map_err(invalid)?;
     let mut content = content.ok_or_else(|| AppResult::failure("AppNotFound", "the app no longer exists"))?;
     let chart = &mut content.chart;
     // The author of an app in the catalog was checked when the app was written.
