@@ -497,7 +497,6 @@ async fn open_host(
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let host = Arc::new(Host {
         info,
-        isolation,
         ports,
         egress: Arc::new(egress::Policy {
             allow: config.egress.allow.clone(),
@@ -507,8 +506,11 @@ async fn open_host(
         helm: Arc::new(Helm::new(
             find_program(),
             config.data_dir.join("helm-runs"),
+            isolation.jobs().clone(),
             deps.clock.clone(),
+            deps.rng.clone(),
         )),
+        isolation,
         real_nodes: egress::NodeRegistry::default(),
         uplink,
         targets: Arc::new(Targets::default()),
@@ -558,7 +560,7 @@ async fn load_releases(
         exec_on_host: config.simulation.exec_on_host,
         root: rustix::process::geteuid().is_root() && !status.own_user,
         read_only: status.read_only,
-        restricts_ports: status.read_only && process::can_restrict_ports(),
+        restricts_ports: status.read_only && hanse_runtime::sandbox::can_restrict_ports(),
     };
     if tools.is_empty() {
         return Ok((host_info(KubeTools::default()), None));

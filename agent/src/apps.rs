@@ -5,7 +5,7 @@
 
 use crate::api_proxy::check_policy;
 use crate::helm::{
-    ChartSource, HelmError, Kubeconfig, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
+    ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
 };
 use crate::tenant::Host;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
@@ -157,9 +157,9 @@ impl Runner {
 
     fn release(&self, job: &AppJob) -> Result<Release, AppResult> {
         check_policy(&job.identity).map_err(|reason| AppResult::failure("Forbidden", reason))?;
-        let config = match &job.tenant {
-            Some(tenant) => self.host.targets.get(tenant).and_then(|target| target.client_config()),
-            None if self.has_cluster_api => self.host.cluster_access.get().map(|(_, config)| config.clone()),
+        let target = match &job.tenant {
+            Some(tenant) => self.host.targets.get(tenant).filter(|target| target.is_open()),
+            None if self.has_cluster_api => self.host.cluster_access.get().map(|(_, target)| Arc::clone(target)),
             None => {
                 let message = "this host is not a Kubernetes cluster; install the app in one of its tenant clusters";
                 return Err(AppResult {
@@ -169,9 +169,9 @@ impl Runner {
             }
         };
         let not_ready = || AppResult::failure("DestinationNotReady", "the agent has not reached its API server yet");
-        let kubeconfig = Kubeconfig::from_config(&config.ok_or_else(not_ready)?);
+        let target = target.ok_or_else(not_ready)?;
         Ok(Release {
-            kubeconfig: kubeconfig.impersonate(&job.identity.user, &job.identity.groups),
+            destination: Destination::new(target, &job.identity.user, &job.identity.groups),
             namespace: job.namespace.clone(),
             name: job.release.clone(),
         })

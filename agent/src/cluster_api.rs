@@ -98,11 +98,12 @@ async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<
     let endpoint = endpoint_from_config(owner, &access, proxy).map_err(|reason| unusable(config, reason))?;
     // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
-    let client = Client::try_from(access.clone()).map_err(|error| unusable(config, error.to_string()))?;
+    let client = Client::try_from(access).map_err(|error| unusable(config, error.to_string()))?;
     let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
-    let _first = host.cluster_access.set((client.clone(), access)).is_ok();
-    Ok((Arc::new(target), client))
+    let target = Arc::new(target);
+    let _first = host.cluster_access.set((client.clone(), Arc::clone(&target))).is_ok();
+    Ok((target, client))
 }
 
 fn unusable(config: &KubernetesConfig, reason: String) -> AgentError {

@@ -11,6 +11,7 @@
 //! - [`metrics_endpoint`]: the listener that Prometheus scrapes.
 //! - [`pki`], [`renewal`], [`revocation`]: certificates, their renewal, and revocation lists.
 //! - [`seal`]: encryption of secrets.
+//! - [`sandbox`]: restrictions for child processes that handle customers' input.
 //! - [`http_client`]: the HTTPS client for the CLI and for external services.
 //! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
@@ -37,6 +38,7 @@ pub mod rate_limiter;
 pub mod renewal;
 pub mod revocation;
 pub mod rng;
+pub mod sandbox;
 pub mod seal;
 pub mod shutdown;
 pub mod supervisor;

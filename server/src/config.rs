@@ -10,6 +10,7 @@ pub use storage::{BackupSection, StorageSection};
 
 use hanse_consensus::Member;
 use hanse_gateway::{AuditSettings, OidcIssuer, TrustedProxies};
+use hanse_providers::IsolationConfig;
 use hanse_runtime::config::{ConfigErrors, Validate};
 use hanse_runtime::http_client::OutboundConfig;
 use hanse_runtime::metrics_endpoint::MetricsConfig;
@@ -18,7 +19,7 @@ use hanse_runtime::telemetry::Format;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Contents of `server.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,6 +77,9 @@ pub struct ServerConfig {
     /// Destinations that URLs from project members may reach.
     #[serde(default, skip_serializing_if = "OutboundConfig::is_empty")]
     pub outbound: OutboundConfig,
+    /// The sandbox of OpenTofu.
+    #[serde(default, skip_serializing_if = "IsolationConfig::is_default")]
+    pub isolation: IsolationConfig,
 }
 
 /// Time for which old revisions stay readable and watchable. The value of each group's leader applies.
@@ -364,6 +368,7 @@ impl Validate for ServerConfig {
         }
         let is_pair = self.tls.public_cert.is_some() == self.tls.public_key.is_some();
         errors.require(is_pair, "tls.public_key", "must be set together with tls.public_cert");
+        self.isolation.validate(&self.private_paths(), errors);
         errors.require(self.id > 0, "id", "must be 1 or more");
         errors.require(self.raft.heartbeat_ms >= 10, "raft.heartbeat_ms", "must be 10 or more");
         let valid_election_timeout = self.raft.election_ms >= self.raft.heartbeat_ms.saturating_mul(3);
@@ -431,6 +436,17 @@ const MAX_SESSION_TTL_SECONDS: u64 = 365 * 86_400;
 const MAX_OIDC_ISSUERS: usize = 32;
 
 impl ServerConfig {
+    /// Returns the data directory and the key files.
+    pub(crate) fn private_paths(&self) -> Vec<&Path> {
+        let tls = &self.tls;
+        let paths = [&self.data_dir, &tls.ca_key, &tls.key, &tls.seal_key].into_iter();
+        paths
+            .chain(&tls.keyring)
+            .chain(&tls.public_key)
+            .map(PathBuf::as_path)
+            .collect()
+    }
+
     fn validate_members(&self, errors: &mut ConfigErrors) {
         match self.own_member() {
             None => errors.add("member", format!("no entry has this server's id {}", self.id)),
@@ -520,7 +536,6 @@ impl ServerConfig {
 mod tests {
     use super::*;
     use hanse_runtime::config::parse_text;
-    use std::path::Path;
 
     const VALID: &str = r#"
         name = "eu-1"

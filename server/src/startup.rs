@@ -407,6 +407,10 @@ fn start_nodes(
     (objects, gateway): (&Objects, &Gateway),
     clusters: Arc<TunnelClusterApi>,
 ) -> Result<Nodes, ServerError> {
+    let dir = config.data_dir.join("tofu");
+    let tofu = Tofu::new("tofu".into(), dir, config.isolation.clone(), &context.metrics);
+    let checked = tofu.check_isolation(&config.private_paths());
+    checked.map_err(|error| ServerError::component("the sandbox for OpenTofu", error))?;
     let deps = NodesDeps {
         issuer: Issuer {
             sealer: secrets.sealer.clone(),
@@ -415,7 +419,7 @@ fn start_nodes(
         },
         secrets: Arc::new(LocalApiServer(gateway.clone())),
         clusters,
-        tofu: Arc::new(Tofu::new("tofu".into(), config.data_dir.join("tofu"), &context.metrics)),
+        tofu: Arc::new(tofu),
         build: Arc::new(hanse_providers::build),
         supervisor: context.supervisor.clone(),
     };

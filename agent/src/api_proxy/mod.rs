@@ -301,6 +301,40 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
         Target::Cluster | Target::Tenant { .. } | Target::Logs { .. } => request_headers(&head.headers, principal),
     };
     *request.headers_mut() = headers.map_err(|error| bad_request(&error))?;
+    address_to(target, request)
+}
+
+/// Forwards a request of one of the agent's own child processes as `principal`, whatever identity it asks for.
+pub(crate) async fn forward_as(
+    target: &Arc<ApiTarget>,
+    principal: &Principal,
+    request: Request<Incoming>,
+) -> Result<Response<Body>, Box<Status>> {
+    check_policy(principal).map_err(|reason| Box::new(Status::new(Reason::Forbidden, reason)))?;
+    let (head, body) = request.into_parts();
+    let mut request = Request::new(incoming_body(body));
+    *request.method_mut() = head.method;
+    *request.uri_mut() = head
+        .uri
+        .path_and_query()
+        .cloned()
+        .map(http::Uri::from)
+        .unwrap_or_default();
+    *request.headers_mut() = request_headers(&head.headers, principal).map_err(|error| bad_request(&error))?;
+    let request = address_to(target, request)?;
+    let response = target.send(request).await.map_err(|error| {
+        let text = format!("{} cannot be reached: {error}", target.display_name());
+        Box::new(Status::new(Reason::BadGateway, text))
+    })?;
+    Ok(forward_response(response, target, InFlight::default()))
+}
+
+fn incoming_body(body: Incoming) -> Body {
+    body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync()
+}
+
+/// Adds the host of `target`, and the agent's token for it.
+fn address_to(target: &ApiTarget, mut request: Request<Body>) -> Result<Request<Body>, Box<Status>> {
     request.headers_mut().insert(http::header::HOST, target.host().clone());
     let authorization = target
         .authorization()

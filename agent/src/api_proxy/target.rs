@@ -8,8 +8,6 @@ use super::forward_proxy::ForwardProxy;
 use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use hanse_api::Status;
 use hanse_api::intent::{KeyPair, TenantPki};
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -127,8 +125,6 @@ pub struct ApiTarget {
     tls: parking_lot::Mutex<TlsConnector>,
     /// The client certificate and key that replaced those in the endpoint.
     renewed: parking_lot::Mutex<Option<KeyPair>>,
-    /// The CA certificates of a tenant's API server, in DER.
-    roots: Vec<Vec<u8>>,
     /// Number of renewals. It changes only while `pool` is locked.
     generation: AtomicUsize,
     token: Option<Token>,
@@ -251,11 +247,6 @@ impl ApiTarget {
         };
         Ok(Self {
             anonymous: Some(Arc::new(target(None)?)),
-            roots: load_certs(&pki.ca.cert)
-                .map_err(keys())?
-                .iter()
-                .map(|cert| cert.to_vec())
-                .collect(),
             ..target(Some(identity))?
         })
     }
@@ -292,7 +283,6 @@ impl ApiTarget {
             server_name,
             tls: TlsConnector::from(Arc::new(tls)).into(),
             renewed: parking_lot::Mutex::default(),
-            roots: Vec::new(),
             generation: AtomicUsize::new(0),
             token,
             anonymous: None,
@@ -333,17 +323,6 @@ impl ApiTarget {
     /// Returns the latest client certificate that was passed to [`Self::renew`].
     pub fn renewed_identity(&self) -> Option<KeyPair> {
         self.renewed.lock().clone()
-    }
-
-    /// Returns the address and the agent's latest credentials, once the tenant's API server can authorize users.
-    pub(crate) fn client_config(&self) -> Option<kube::Config> {
-        let identity = self.renewed_identity().filter(|_| self.is_open())?;
-        let mut config = kube::Config::new(format!("https://{}", format_address(&self.address)).parse().ok()?);
-        config.root_cert = Some(self.roots.clone());
-        config.tls_server_name = Some(self.server_name.to_str().into_owned());
-        config.auth_info.client_certificate_data = Some(STANDARD.encode(identity.cert));
-        config.auth_info.client_key_data = Some(STANDARD.encode(identity.key).into());
-        Some(config)
     }
 
     /// Returns a connection to the pool, unless the certificate has been renewed since `generation`.

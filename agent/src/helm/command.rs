@@ -1,12 +1,15 @@
-//! Runs helm once, in a private directory and with limits on its time, memory and output.
+//! Runs helm once, in a sandbox and with limits on its time, memory and output.
 
+use super::Helm;
+use super::endpoint::{Destination, Endpoint};
 use super::error::HelmError;
-use hanse_runtime::clock::{Clock, timeout};
+use hanse_runtime::clock::timeout;
+use hanse_runtime::sandbox::JobAccess;
 use rustix::process::{Pid, Resource, Rlimit, getpid, prlimit};
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
@@ -20,6 +23,7 @@ const MAX_STDERR_BYTES: u64 = 256 << 10;
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
 /// Timeout of a run that does not wait for objects.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+const KUBECONFIG_FILE: &str = "kubeconfig.json";
 
 /// helm's whole environment, apart from its directories. `KUBERNETES_SERVICE_HOST` is absent, so helm cannot fall back
 /// to the service account of the agent's pod.
@@ -38,6 +42,8 @@ pub(super) struct Invocation {
     /// Arguments after `--`, which helm never reads as flags.
     operands: Vec<OsString>,
     files: Vec<(String, String)>,
+    chart: Option<PathBuf>,
+    destination: Option<Destination>,
     timeout: Duration,
 }
 
@@ -47,6 +53,8 @@ impl Invocation {
             flags: words.iter().map(|&word| word.to_owned()).collect(),
             operands: Vec::new(),
             files: Vec::new(),
+            chart: None,
+            destination: None,
             timeout: DEFAULT_TIMEOUT,
         }
     }
@@ -61,8 +69,20 @@ impl Invocation {
         self
     }
 
+    /// Adds a chart as an operand, and lets helm read it.
+    pub(super) fn chart(mut self, path: &Path) -> Self {
+        self.chart = Some(path.to_owned());
+        self.operand(path)
+    }
+
+    /// Lets helm reach one API server.
+    pub(super) fn destination(mut self, destination: &Destination) -> Self {
+        self.destination = Some(destination.clone());
+        self.flag("kubeconfig", KUBECONFIG_FILE)
+    }
+
     /// Adds a flag whose value is a file with `content`.
-    pub(super) fn file(mut self, flag: &'static str, content: impl Into<String>) -> Self {
+    fn file(mut self, flag: &'static str, content: impl Into<String>) -> Self {
         let name = format!("{flag}-{}.yaml", self.files.len());
         self.files.push((name.clone(), content.into()));
         self.flag(flag, name)
@@ -80,12 +100,30 @@ impl Invocation {
         self.flag("timeout", format!("{}s", limit.as_secs().max(1)))
     }
 
-    /// Runs `program` in the empty directory `dir`, and returns its standard output.
-    pub(super) async fn run(&self, program: &Path, dir: &Path, clock: &dyn Clock) -> Result<String, HelmError> {
+    /// Runs helm in the empty directory `dir`, and returns its standard output.
+    pub(super) async fn run(&self, helm: &Helm, dir: &Path) -> Result<String, HelmError> {
+        let Some(destination) = &self.destination else {
+            return self.execute(helm, dir, Vec::new()).await;
+        };
+        let endpoint = Endpoint::bind(&*helm.clock, &*helm.rng).await?;
+        write_new(&dir.join(KUBECONFIG_FILE), endpoint.kubeconfig().as_bytes())?;
+        tokio::select! {
+            result = self.execute(helm, dir, vec![endpoint.port]) => result,
+            error = endpoint.serve(destination, &*helm.clock) => Err(error.into()),
+        }
+    }
+
+    async fn execute(&self, helm: &Helm, dir: &Path, ports: Vec<u16>) -> Result<String, HelmError> {
+        let access = JobAccess {
+            read: self.chart.iter().cloned().collect(),
+            write: vec![dir.to_owned()],
+            ports,
+            runs_plugins: false,
+        };
         for (name, content) in &self.files {
             write_new(&dir.join(name), content.as_bytes())?;
         }
-        let mut command = Command::new(program);
+        let mut command = Command::new(&helm.program);
         command
             .args(&self.flags)
             .arg("--")
@@ -104,7 +142,7 @@ impl Invocation {
         if let Some(group) = watchdog.as_ref().and_then(pid) {
             command.process_group(group.as_raw_nonzero().get());
         }
-        let mut child = command.kill_on_drop(true).spawn()?;
+        let mut child = helm.sandbox.spawn(command.kill_on_drop(true), &access)?;
         if let Some(pid) = pid(&child) {
             let limit = Some(MAX_MEMORY_BYTES);
             prlimit(
@@ -120,7 +158,7 @@ impl Invocation {
         let stdout = read_bounded(child.stdout.take(), MAX_STDOUT_BYTES);
         let stderr = read_bounded(child.stderr.take(), MAX_STDERR_BYTES);
         let finished = futures::future::try_join3(child.wait(), stdout, stderr);
-        let finished = timeout(clock, self.timeout, finished).await;
+        let finished = timeout(&*helm.clock, self.timeout, finished).await;
         let (status, (stdout, is_cut), (stderr, _)) = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
         match status.code() {
             Some(0) if is_cut => Err(HelmError::ChartInvalid(format!(

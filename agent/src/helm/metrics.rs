@@ -5,6 +5,7 @@ use std::time::Duration;
 
 pub(super) struct HelmMetrics {
     pub(super) pending: IntGauge,
+    pub(super) sandboxed: IntGauge,
     runs: IntCounterVec,
     duration: Histogram,
 }
@@ -24,6 +25,10 @@ impl Default for HelmMetrics {
                 "hanse_agent_helm_pending_runs",
                 "Number of runs of helm that are queued or running.",
             ),
+            sandboxed: metrics::gauge(
+                "hanse_agent_helm_sandboxed",
+                "1 if the kernel provides the sandbox for helm.",
+            ),
             runs,
             duration: metrics::histogram(
                 "hanse_agent_helm_run_duration_seconds",
@@ -42,6 +47,6 @@ impl HelmMetrics {
     }
 
     pub(super) fn families(&self) -> Vec<MetricFamily> {
-        metrics::collect(&[&self.pending, &self.runs, &self.duration])
+        metrics::collect(&[&self.pending, &self.sandboxed, &self.runs, &self.duration])
     }
 }

@@ -1,24 +1,24 @@
 //! A client for the `helm` program, version 4. The `helm` runtime and apps use it.
 //!
-//! Values and credentials reach helm in private files. Dropping a future kills its helm process, and so does the end of
-//! the agent. The caller must not run two operations on one release at the same time.
+//! helm runs in a sandbox, with only the files of its run. Dropping a future kills its helm process, and so does the
+//! end of the agent. The caller must not run two operations on one release at the same time.
 //!
 //! - `download`, `archive`: get a chart, and make it safe to load.
-//! - `command`, `kubeconfig`: one run of helm, and its identity.
+//! - `command`, `endpoint`: one run of helm, and its way to the API server.
 //! - `error`: errors with reasons and remedies.
 
 mod archive;
 mod command;
 mod download;
+mod endpoint;
 mod error;
-mod kubeconfig;
 mod metrics;
 #[cfg(test)]
 mod tests;
 
 pub use download::{Reach, RemoteChart};
+pub use endpoint::Destination;
 pub use error::HelmError;
-pub use kubeconfig::Kubeconfig;
 
 use crate::files;
 use crate::tools::ToolSearch;
@@ -26,6 +26,8 @@ use command::Invocation;
 use hanse_api::name::{check_label, label_value_errors, qualified_name_errors};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::{GaugeGuard, MetricFamily};
+use hanse_runtime::rng::SharedRng;
+use hanse_runtime::sandbox::JobSandbox;
 use metrics::HelmMetrics;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -85,7 +87,7 @@ pub struct ChartMetadata {
 #[derive(Clone, Debug)]
 pub struct Release {
     /// Its cluster, and the identity that operates on it.
-    pub kubeconfig: Kubeconfig,
+    pub destination: Destination,
     /// Its namespace.
     pub namespace: String,
     /// Its name.
@@ -97,7 +99,7 @@ impl Release {
         for (what, name) in [("name", &self.name), ("namespace", &self.namespace)] {
             check_label(name).map_err(|error| HelmError::InvalidArgument(format!("the release's {what}: {error}")))?;
         }
-        let invocation = Invocation::new(words).file("kubeconfig", self.kubeconfig.to_json());
+        let invocation = Invocation::new(words).destination(&self.destination);
         Ok(invocation.flag("namespace", &self.namespace).operand(&self.name))
     }
 }
@@ -191,7 +193,9 @@ pub fn find_program() -> PathBuf {
 pub struct Helm {
     program: PathBuf,
     work_dir: PathBuf,
+    sandbox: JobSandbox,
     clock: SharedClock,
+    rng: SharedRng,
     permits: Semaphore,
     metrics: HelmMetrics,
 }
@@ -206,18 +210,22 @@ impl fmt::Debug for Helm {
 
 impl Helm {
     /// Creates a client that owns `work_dir`, and removes the files that a killed agent left there.
-    pub fn new(program: PathBuf, work_dir: PathBuf, clock: SharedClock) -> Self {
+    pub fn new(program: PathBuf, work_dir: PathBuf, sandbox: JobSandbox, clock: SharedClock, rng: SharedRng) -> Self {
         if let Err(error) = std::fs::remove_dir_all(&work_dir)
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(%error, "cannot remove the files of earlier helm runs");
         }
+        let metrics = HelmMetrics::default();
+        metrics.sandboxed.set(i64::from(sandbox.check(false).is_ok()));
         Self {
             program,
             work_dir,
+            sandbox,
             clock,
+            rng,
             permits: Semaphore::new(MAX_CONCURRENT_RUNS),
-            metrics: HelmMetrics::default(),
+            metrics,
         }
     }
 
@@ -263,7 +271,7 @@ impl Helm {
     ///
     /// Fails if helm cannot load the chart.
     pub async fn metadata(&self, chart: &Chart) -> Result<ChartMetadata, HelmError> {
-        let invocation = Invocation::new(&["show", "chart"]).operand(chart.path());
+        let invocation = Invocation::new(&["show", "chart"]).chart(chart.path());
         let text = self.run(&invocation).await.map_err(blame_chart)?;
         let parse = async move {
             serde_saphyr::from_str::<ChartMetadata>(&text).map_err(|error| error::one_line(&error.to_string()))
@@ -281,7 +289,7 @@ impl Helm {
     /// Fails if the values or the chart are invalid.
     pub async fn template(&self, release: &Release, chart: &Chart, values: &[&str]) -> Result<String, HelmError> {
         let invocation = release.invocation(&["template", "--include-crds"])?;
-        self.run(&invocation.operand(chart.path()).values(values))
+        self.run(&invocation.chart(chart.path()).values(values))
             .await
             .map_err(blame_chart)
     }
@@ -307,7 +315,7 @@ impl Helm {
                 "--server-side=true",
                 "--force-conflicts",
             ])?
-            .operand(chart.path())
+            .chart(chart.path())
             .values(values)
             // With helm's own validation, each run downloads the cluster's OpenAPI documents. Server-side apply rejects
             // unknown fields anyway.
@@ -446,7 +454,7 @@ impl Helm {
         let _permit = self.permits.acquire().await.map_err(io::Error::other)?;
         let dir = self.temporary_dir()?;
         let started = self.clock.mono();
-        let result = Box::pin(invocation.run(&self.program, dir.path(), &*self.clock)).await;
+        let result = Box::pin(invocation.run(self, dir.path())).await;
         // Every installation begins by asking for a release that does not exist.
         let has_failed = result.as_ref().is_err_and(|error| !error.is_not_found());
         self.metrics

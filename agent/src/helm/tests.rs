@@ -1,7 +1,13 @@
 //! Tests with the real helm and without a cluster. The suite `e2e vcluster` tests releases.
 
+use super::endpoint::Endpoint;
 use super::*;
+use crate::api_proxy::{ApiEndpoint, ApiTarget, Token, client_tls};
 use hanse_runtime::clock::SystemClock;
+use hanse_runtime::pki::load_certs;
+use hanse_runtime::rng::SystemRng;
+use hanse_runtime::shutdown::Shutdown;
+use hanse_runtime::supervisor::Supervisor;
 use hanse_testkit::eventually;
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -19,17 +25,32 @@ fn client() -> (Helm, TempDir) {
         Helm::new(
             hanse_testkit::tool("helm"),
             dir.path().join("runs"),
+            JobSandbox::detect(),
             SystemClock::shared(),
+            SystemRng::shared(),
         ),
         dir,
     )
 }
 
+/// Returns the user `ann` at an API server for which the agent has a token.
+fn destination(server: Option<&Endpoint>) -> Destination {
+    let roots = server.map(|server| load_certs(&server.ca_pem).unwrap());
+    let endpoint = ApiEndpoint {
+        display_name: "it".into(),
+        address: ("127.0.0.1".into(), server.map_or(1, |server| server.port)),
+        proxy: None,
+        server_name: "127.0.0.1".try_into().unwrap(),
+        tls: client_tls("it", roots.unwrap_or_default(), None).unwrap(),
+        token: Some(Token::fixed("secret-token").unwrap()),
+    };
+    let target = ApiTarget::from_endpoint("", endpoint, SystemClock::shared(), Supervisor::new(Shutdown::new()));
+    Destination::new(Arc::new(target.unwrap()), "ann", &[])
+}
+
 fn release(name: &str) -> Release {
-    let mut config = kube::Config::new("https://127.0.0.1:1".parse().unwrap());
-    config.auth_info.token = Some("secret-token".into());
     Release {
-        kubeconfig: Kubeconfig::from_config(&config),
+        destination: destination(None),
         namespace: "default".into(),
         name: name.into(),
     }
@@ -202,16 +223,21 @@ async fn schema_of_a_dependency_cannot_read_files_or_make_requests() {
         let (hostile, path) = (hostile.unwrap(), dir.path().join("top.tgz"));
         std::fs::write(&path, &hostile).unwrap();
         let server = Server::repository(hostile, "web.tgz".into()).await;
-        // The unchanged archive shows that the attack works.
-        for (source, leaks) in [(server.source("http", ""), false), (ChartSource::Path(path), true)] {
-            let chart = helm.fetch(&source, &Reach::Any).await.unwrap();
-            let result = helm.template(&release("a"), &chart, &[]).await;
-            assert_eq!(
-                result.as_ref().err().map(|e| e.to_string().contains("canary")),
-                leaks.then_some(true),
-                "{result:?}"
-            );
-        }
+        let sanitized = helm.fetch(&server.source("http", ""), &Reach::Any).await.unwrap();
+        helm.template(&release("a"), &sanitized, &[]).await.unwrap();
+
+        // With the unchanged archive, the attack works outside the sandbox.
+        let mut plain = tokio::process::Command::new(&helm.program);
+        let output = plain.arg("template").arg(&path).env_clear().output().await.unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains("canary"), "{output:?}");
+        let unchanged = helm.fetch(&ChartSource::Path(path), &Reach::Any).await.unwrap();
+        let error = helm.template(&release("a"), &unchanged, &[]).await.unwrap_err();
+        let is_denied = match url.starts_with("file") {
+            true => helm.sandbox.check(false).is_ok(),
+            false => hanse_runtime::sandbox::can_restrict_ports(),
+        };
+        let expected = if is_denied { "permission denied" } else { "canary" };
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 
@@ -261,7 +287,11 @@ async fn running_helm_shows_no_secrets_and_ends_with_its_future() {
         result = &mut run => panic!("{result:?}"),
         process = eventually("helm to start", async || find()) => process.unwrap(),
     };
-    let visible = read(&process, "cmdline") + &read(&process, "environ");
+    let visible = ["cmdline", "environ", "cwd/kubeconfig.json"]
+        .map(|file| read(&process, file))
+        .concat();
+    assert!(visible.contains("current-context"), "{visible}");
+    assert!(read(&process, "status").contains("CapPrm:\t0000000000000000"));
     assert!(!visible.contains("secret-") && !visible.contains("PATH="), "{visible}");
     assert_eq!(
         dir.path().join("runs").metadata().unwrap().permissions().mode() & 0o077,
@@ -269,4 +299,35 @@ async fn running_helm_shows_no_secrets_and_ends_with_its_future() {
     );
     drop(run);
     eventually("helm to end", async || find().is_none()).await.unwrap();
+}
+
+#[tokio::test]
+async fn helm_needs_the_token_of_its_run_and_cannot_choose_its_identity() {
+    let (helm, _dir) = client();
+    let server = Endpoint::bind(&*helm.clock, &*helm.rng).await.unwrap();
+    let history = || {
+        Invocation::new(&["history"])
+            .destination(&destination(Some(&server)))
+            .operand("a")
+    };
+    let error = helm.run(&history().flag("kube-token", "guess")).await.unwrap_err();
+    assert!(error.to_string().contains("credentials"), "{error}");
+
+    let first_request = async {
+        let (stream, _) = server.listener.accept().await.unwrap();
+        let mut stream = BufReader::new(server.tls.accept(stream).await.unwrap());
+        let mut head = String::new();
+        while stream.read_line(&mut head).await.unwrap() > 2 {}
+        head
+    };
+    let forged = history().flag("kube-as-user", "forged").flag("kube-as-group", "forged");
+    let head = tokio::select! {
+        result = helm.run(&forged) => panic!("{result:?}"),
+        head = first_request => head,
+    };
+    assert!(
+        head.contains("impersonate-user: ann") && !head.contains("forged"),
+        "{head}"
+    );
+    assert!(head.contains("Bearer secret-token"), "{head}");
 }

@@ -24,6 +24,7 @@ use crate::tools::KubeTools;
 use cgroups::Cgroup;
 use hanse_api::intent::TenantIsolation;
 use hanse_runtime::clock::Clock;
+use hanse_runtime::sandbox::{JobAccess, JobSandbox, check_read_only};
 use hanse_runtime::supervisor::error_chain;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::fs::File;
@@ -46,6 +47,7 @@ pub struct Isolation {
     /// Parent of the tenants' cgroups.
     cgroups: Option<Cgroup>,
     status: TenantIsolation,
+    jobs: JobSandbox,
     /// Keeps other agents from removing the shared directory.
     _shared_lock: Option<File>,
 }
@@ -69,8 +71,9 @@ impl Isolation {
         let own_user = users::check_available(settings).inspect_err(|error| note("a user per tenant", error));
         let cgroups = Cgroup::open_parent(&format!("{agent_id}-probe"), settings);
         let cgroups = cgroups.inspect_err(|error| note("resource limits", error)).ok();
-        let read_only = process::check_read_only().inspect_err(|error| note("a read-only file system", error));
-        if settings.required && !missing.is_empty() {
+        let read_only = check_read_only().inspect_err(|error| note("a read-only file system", error));
+        // The tenants of the `helm` runtime are pods, which need none of these.
+        if settings.required && config.helm.is_none() && !missing.is_empty() {
             return Err(AgentError::IsolationRequired {
                 missing: missing.join(", "),
             });
@@ -78,6 +81,7 @@ impl Isolation {
         for missing in missing.into_iter().filter(|_| !config.is_in_cluster()) {
             tracing::warn!(missing, "tenants are not fully isolated; see the agents guide");
         }
+        let jobs = detect_job_sandbox(&data_dir, settings.required)?;
         let status = TenantIsolation {
             own_user: own_user.is_ok(),
             limited: cgroups.is_some(),
@@ -103,6 +107,7 @@ impl Isolation {
             agent_id,
             cgroups,
             status,
+            jobs,
             _shared_lock: shared_lock,
         })
     }
@@ -115,6 +120,11 @@ impl Isolation {
     /// Returns which parts of the isolation are in effect.
     pub fn status(&self) -> TenantIsolation {
         self.status
+    }
+
+    /// Returns the sandbox for helm.
+    pub fn jobs(&self) -> &JobSandbox {
+        &self.jobs
     }
 
     /// Makes `tools` available to the tenants' users, and returns the paths under which they find them.
@@ -174,6 +184,22 @@ impl Isolation {
             files::remove_dir(dir.root())
         })
     }
+}
+
+/// Returns the sandbox for helm, and reports it if that cannot protect the agent's keys.
+fn detect_job_sandbox(data_dir: &Path, is_required: bool) -> Result<JobSandbox, AgentError> {
+    let jobs = JobSandbox::detect();
+    let reason = match (jobs.check(false), JobAccess::default().overlap(data_dir)) {
+        (Ok(()), None) => return Ok(jobs),
+        (Err(error), _) => error.to_string(),
+        (Ok(()), Some(open)) => format!("helm can read {}; move data_dir out of it", open.display()),
+    };
+    let missing = format!("a sandbox for helm ({reason})");
+    if is_required {
+        return Err(AgentError::IsolationRequired { missing });
+    }
+    tracing::warn!(missing, "tenants are not fully isolated; see the agents guide");
+    Ok(jobs)
 }
 
 /// The user and cgroup of one tenant.

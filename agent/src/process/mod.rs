@@ -11,7 +11,6 @@
 mod logs;
 mod owner;
 mod record;
-mod restrict;
 mod spawn;
 mod stop;
 
@@ -19,7 +18,6 @@ pub use crate::error::ProcessError;
 pub use logs::{MAX_LOG_BYTES, MAX_ROTATED_LOGS, rotate};
 pub use owner::{real_uid, real_uids};
 pub use record::{ProcessRecord, load_alive, load_all};
-pub use restrict::{can_restrict_ports, check_read_only};
 pub use spawn::{Process, ProcessExit, adopt, set_expendable, spawn, version_output};
 pub use stop::{stop, stop_records};
 

@@ -1,8 +1,8 @@
 //! Spawns processes, adopts running ones, and waits for them to exit.
 
-use super::restrict::run_restricted;
 use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec};
 use hanse_runtime::procfs;
+use hanse_runtime::sandbox::run_restricted;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fmt;
 use std::fs::{File, OpenOptions};

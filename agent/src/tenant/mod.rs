@@ -16,7 +16,7 @@ pub mod secret_sync;
 pub(crate) mod settings;
 pub mod simulated_nodes;
 
-use crate::api_proxy::Targets;
+use crate::api_proxy::{ApiTarget, Targets};
 use crate::egress;
 use crate::helm::Helm;
 use crate::isolation::Isolation;
@@ -67,8 +67,8 @@ pub struct Host {
     pub role_definitions: watch::Sender<roles::RoleDefinitions>,
     /// Roles in the connected cluster itself that ClusterAccess objects refer to.
     pub cluster_roles: watch::Sender<BTreeSet<String>>,
-    /// A client of the connected cluster's own API and its configuration, once the agent has read its credentials.
-    pub cluster_access: tokio::sync::SetOnce<(kube::Client, kube::Config)>,
+    /// A client of the connected cluster's own API and its proxy target, once the agent has read its credentials.
+    pub cluster_access: tokio::sync::SetOnce<(kube::Client, Arc<ApiTarget>)>,
     /// The spaces of the latest intent.
     pub spaces: watch::Sender<Vec<SpaceIntent>>,
     /// The upgrade of the agent itself.

@@ -51,6 +51,12 @@ struct Journey(Installation);
 impl Journey {
     fn start() -> Result<Self> {
         let installation = Installation::new()?;
+        installation.start("--regions=eu")?;
+        installation.hanse("down")?;
+        // The module creates namespaces and mounts on the server's machine.
+        let config = installation.region_dir("eu").join("server.toml");
+        let section = "\n[isolation.providers.local]\nunconfined = true\n";
+        std::fs::write(&config, std::fs::read_to_string(&config)? + section)?;
         installation
             .up_command("--regions=eu")
             .env("PATH", search_path()?)

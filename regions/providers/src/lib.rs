@@ -5,10 +5,12 @@
 //! - `simulated`, `terraform`, `kubevirt`, `metal3`: the providers.
 //! - `records`: typed access to a provider's storage, and an implementation in memory.
 //! - `tofu`: the OpenTofu installation that the `terraform` providers of a server share.
+//! - `isolation`: the settings of its sandbox.
 //! - `namespace`: a client for the objects of a provider in a connected cluster.
 
 mod build;
 mod deps;
+mod isolation;
 mod kubevirt;
 mod metal3;
 mod namespace;
@@ -20,6 +22,7 @@ mod tofu;
 
 pub use build::build;
 pub use deps::ProviderDeps;
+pub use isolation::{IsolationConfig, ProviderAccess};
 pub use provider::{
     ClusterApi, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, OperationLog, ProviderError,
     Record, Records,

@@ -1,7 +1,9 @@
 //! The OpenTofu program of a server, its working directory, and the limit on concurrent runs.
 
+use crate::isolation::{IsolationConfig, exposure};
 use crate::provider::{Operation, ProviderError};
 use hanse_runtime::metrics::{self, GaugeGuard, IntCounterVec, IntGauge, Registry};
+use hanse_runtime::sandbox::{JobAccess, JobSandbox};
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -19,6 +21,8 @@ pub struct Tofu {
     program: PathBuf,
     dir: PathBuf,
     search_path: OsString,
+    pub(crate) isolation: IsolationConfig,
+    pub(crate) sandbox: JobSandbox,
     slots: Semaphore,
     cleaned: OnceCell<()>,
     running: IntGauge,
@@ -34,18 +38,26 @@ pub(crate) struct Slot<'a> {
 }
 
 impl Tofu {
-    /// Creates an installation, and registers its metrics. It does no I/O.
+    /// Creates an installation, and registers its metrics.
     ///
     /// `program` is a path, or a name such as `tofu` that is searched in `PATH`. `dir` is created when it is needed,
     /// and belongs to this installation alone.
-    pub fn new(program: PathBuf, dir: PathBuf, registry: &Registry) -> Self {
+    pub fn new(program: PathBuf, dir: PathBuf, isolation: IsolationConfig, registry: &Registry) -> Self {
         let gauge = |name, help| metrics::register(registry, metrics::gauge(name, help));
         let commands = metrics::counter_vec(
             "hanse_tofu_commands_total",
             "OpenTofu commands that have ended.",
             &["command", "result"],
         );
+        let sandbox = JobSandbox::detect();
+        gauge(
+            "hanse_tofu_sandboxed",
+            "1 if the kernel provides the sandbox for OpenTofu.",
+        )
+        .set(i64::from(sandbox.check(true).is_ok()));
         Self {
+            isolation,
+            sandbox,
             program,
             dir,
             search_path: std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into()),
@@ -55,6 +67,25 @@ impl Tofu {
             waiting: gauge("hanse_tofu_waiting_runs", "OpenTofu runs that wait for another to end."),
             commands: metrics::register(registry, commands),
         }
+    }
+
+    /// Logs a warning if the sandbox cannot keep modules from the server's `private` files and directories.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error instead if `isolation.required` is set.
+    pub fn check_isolation(&self, private: &[&Path]) -> Result<(), ProviderError> {
+        let missing = self.sandbox.check(true).err().map(|error| error.to_string());
+        let Some(reason) = missing.or_else(|| exposure(&JobAccess::default(), private)) else {
+            return Ok(());
+        };
+        if self.isolation.required {
+            return Err(ProviderError::Invalid(format!(
+                "`isolation.required` is set in server.toml, but {reason}"
+            )));
+        }
+        tracing::warn!(reason, "OpenTofu is not fully isolated; see the node providers guide");
+        Ok(())
     }
 
     /// Returns the server's `PATH`, the only variable that a run inherits.

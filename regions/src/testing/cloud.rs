@@ -57,7 +57,12 @@ impl Cloud {
             },
             secrets: Arc::new(Nothing),
             clusters: Arc::new(Nothing),
-            tofu: Arc::new(Tofu::new("unused".into(), "unused".into(), &Registry::new())),
+            tofu: Arc::new(Tofu::new(
+                "unused".into(),
+                "unused".into(),
+                Default::default(),
+                &Registry::new(),
+            )),
             build: Arc::new(build),
             supervisor: supervisor.clone(),
         }

@@ -4,7 +4,7 @@ use super::HelmRuntime;
 use super::error::Error;
 use super::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, NamespaceState, Observed, Workload, exit_cause, rejection};
 use super::record::Record;
-use crate::helm::{Kubeconfig, Release};
+use crate::helm::{Destination, Release};
 use crate::host_namespace::{self, Owner, OwnerKind};
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::CLUSTER_ADMIN;
@@ -71,7 +71,7 @@ where
 impl<'a> Cluster<'a> {
     pub(super) async fn connect(runtime: &'a HelmRuntime, tenant: &'a str, record: &Record) -> Result<Self, Error> {
         let access = async { Ok::<_, Error>(runtime.host.cluster_access.wait().await) };
-        let (client, config) = runtime.bounded("load the agent's credentials", access).await?;
+        let (client, target) = runtime.bounded("load the agent's credentials", access).await?;
         Ok(Self {
             runtime,
             owner: Owner {
@@ -81,8 +81,7 @@ impl<'a> Cluster<'a> {
             },
             client: client.clone(),
             release: Release {
-                kubeconfig: Kubeconfig::from_config(config)
-                    .impersonate(&installer(tenant), &[INSTALLER_GROUP.to_owned()]),
+                destination: Destination::new(target.clone(), &installer(tenant), &[INSTALLER_GROUP.to_owned()]),
                 namespace: record.namespace.clone(),
                 name: record.release.clone(),
             },

@@ -1,5 +1,6 @@
 # Real nodes on the machine of `hanse up`. Replace /path/to/hanse with a checkout, and /path/to/tools with the directory
 # that install.sh has filled. The resources are what the autoscaler plans with; nothing limits a node to them.
+# The module needs root, so set `unconfined = true` under [isolation.providers.local] in each server.toml.
 apiVersion: management.loft.sh/v1
 kind: NodeProvider
 metadata:

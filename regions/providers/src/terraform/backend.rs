@@ -77,6 +77,10 @@ impl Backend {
         })
     }
 
+    pub(super) fn port(&self) -> u16 {
+        self.address.port()
+    }
+
     pub(super) fn password(&self) -> &str {
         &self.handler.password
     }

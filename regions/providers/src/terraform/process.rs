@@ -3,6 +3,7 @@
 use crate::provider::ProviderError;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::{Clock, timeout};
+use hanse_runtime::sandbox::{JobAccess, JobSandbox};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::io;
 use std::pin::pin;
@@ -19,6 +20,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum length of a line in bytes. A longer one is omitted, because cutting it could leave a part of a secret.
 const MAX_LINE_BYTES: u64 = 256 << 10;
 const OMITTED_LINE: &str = "(a line that is too long was omitted)";
+
+/// The sandbox of a program and what it allows, or `None` for an unconfined provider.
+type Confinement<'a> = Option<(&'a JobSandbox, &'a JobAccess)>;
 
 /// Receives the lines that a program prints.
 pub(super) trait LineSink: Send {
@@ -67,11 +71,12 @@ fn pid(child: &Child) -> Option<Pid> {
 /// is dropped, all processes that remain in its group are killed.
 pub(super) async fn run(
     command: Command,
+    confinement: Confinement<'_>,
     stop: BoxFuture<'_, ProviderError>,
     clock: &dyn Clock,
     sink: &mut dyn LineSink,
 ) -> Result<ExitStatus, ProviderError> {
-    let (group, child, output) = spawn(command).map_err(process_error)?;
+    let (group, child, output) = spawn(command, confinement).map_err(process_error)?;
     let mut reading = pin!(read_lines(output, sink));
     let mut waiting = pin!(wait(group, child, stop, clock));
     tokio::select! {
@@ -87,11 +92,15 @@ pub(super) async fn run(
 }
 
 /// Starts the program. It takes the command, whose copies of the pipe would otherwise keep the output open.
-fn spawn(mut command: Command) -> io::Result<(Group, Child, pipe::Receiver)> {
+fn spawn(mut command: Command, confinement: Confinement<'_>) -> io::Result<(Group, Child, pipe::Receiver)> {
     let group = Group::start()?;
     let (reader, writer) = io::pipe()?;
     command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-    let child = command.process_group(group.id()?.as_raw_nonzero().get()).spawn()?;
+    command.process_group(group.id()?.as_raw_nonzero().get());
+    let child = match confinement {
+        Some((sandbox, access)) => sandbox.spawn(&mut command, access)?,
+        None => command.spawn()?,
+    };
     Ok((group, child, pipe::Receiver::from_owned_fd(reader.into())?))
 }
 
@@ -175,7 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn group_ends_when_its_pipe_is_closed() {
-        let (mut group, mut child, mut output) = spawn(shell("sleep 600 & sleep 600")).unwrap();
+        let (mut group, mut child, mut output) = spawn(shell("sleep 600 & sleep 600"), None).unwrap();
         drop(group.leader.stdin.take());
         assert!(!child.wait().await.unwrap().success());
         // The output ends only when the background process has ended too.
@@ -194,7 +203,7 @@ mod tests {
             assert_eq!(lines.recv().await.unwrap(), "interrupted");
             clock.advance(STOP_GRACE);
         };
-        let (result, ()) = tokio::join!(run(command, stop.boxed(), &clock, &mut sink), steps);
+        let (result, ()) = tokio::join!(run(command, None, stop.boxed(), &clock, &mut sink), steps);
         assert_eq!(result, Err(ProviderError::Cancelled));
     }
 }

@@ -11,6 +11,7 @@ use crate::records;
 use crate::tofu::file_error;
 use hanse_api::resources::node_provider::{GitSource, TerraformTemplate};
 use hanse_api::tenant_config::parse_duration;
+use hanse_runtime::sandbox::JobAccess;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
@@ -29,7 +30,9 @@ const RESERVED_VARIABLES: [&str; 6] = [
     "TF_LOG",
     "TF_WORKSPACE",
 ];
-const FIXED_VARIABLES: [(&str, &str); 6] = [
+const FIXED_VARIABLES: [(&str, &str); 7] = [
+    // The path of a socket has at most 107 bytes, which one below `TMPDIR` could exceed.
+    ("PLUGIN_UNIX_SOCKET_DIR", ".terraform"),
     ("TF_IN_AUTOMATION", "1"),
     ("TF_INPUT", "0"),
     // An inline module has no lock file, and would download its plugins for each run.
@@ -70,6 +73,9 @@ pub(super) struct Run<'a> {
     /// The directory in which commands run.
     module_dir: PathBuf,
     environment: BTreeMap<String, OsString>,
+    /// What its commands may use, or `None` if the provider is unconfined.
+    access: Option<JobAccess>,
+    plugin_cache: PathBuf,
     /// The time limit as it was written, and the monotonic time at which it ends.
     timeout: String,
     deadline: Duration,
@@ -97,13 +103,18 @@ impl<'a> Run<'a> {
                 "the module's timeout {timeout:?} is not a duration such as 30m"
             ))
         })?;
+        let plugin_cache = deps.tofu.plugin_cache(provider)?;
+        let mut access = deps.tofu.isolation.access(provider);
+        if let Some(access) = &mut access {
+            access.read.push(plugin_cache.clone());
+            access.write.push(dir.to_owned());
+            access.ports.push(backend.port());
+        }
         let mut environment: BTreeMap<String, OsString> = BTreeMap::from([
             ("PATH".to_owned(), deps.tofu.search_path().clone()),
             ("HOME".to_owned(), dir.into()),
-            (
-                "TF_PLUGIN_CACHE_DIR".to_owned(),
-                deps.tofu.plugin_cache(provider)?.into(),
-            ),
+            ("TMPDIR".to_owned(), dir.into()),
+            ("TF_PLUGIN_CACHE_DIR".to_owned(), plugin_cache.clone().into()),
         ]);
         environment.extend(FIXED_VARIABLES.map(|(name, value)| (name.to_owned(), OsString::from(value))));
         for (name, value) in &deps.credentials {
@@ -118,6 +129,8 @@ impl<'a> Run<'a> {
             dir,
             module_dir: dir.join("module"),
             environment,
+            access,
+            plugin_cache,
             timeout: timeout.to_owned(),
             deadline: deps.clock.mono() + limit,
             transcript: Transcript::new(operation.log.clone(), redactor, &inputs.variables),
@@ -261,16 +274,24 @@ impl<'a> Run<'a> {
             .current_dir(&self.module_dir)
             .env_clear()
             .envs(&self.environment);
-        let status = process::run(command, stop, &*deps.clock, &mut self.transcript).await;
+        let mut access = self.access.clone();
+        // All runs of a provider execute the cached plugins. `init` runs neither plugins nor provisioners.
+        if let Some(access) = access.as_mut().filter(|_| name == "tofu init") {
+            access.write.push(self.plugin_cache.clone());
+        }
+        let confinement = access.as_ref().map(|access| (&deps.tofu.sandbox, access));
+        let status = process::run(command, confinement, stop, &*deps.clock, &mut self.transcript).await;
         self.findings = self.transcript.take_findings();
         let status = status?;
         if status.success() {
             return Ok(());
         }
         let cause = self.findings.error.take().unwrap_or_else(|| status.to_string());
-        Err(ProviderError::Failed(format!(
-            "{name} failed: {cause}; read the provisioning log, and correct the module or its credentials"
-        )))
+        let remedy = match access.is_some() && cause.to_lowercase().contains("permission denied") {
+            true => "if the module needs this file or port, allow it under [isolation.providers] in server.toml",
+            false => "read the provisioning log, and correct the module or its credentials",
+        };
+        Err(ProviderError::Failed(format!("{name} failed: {cause}; {remedy}")))
     }
 }
 

@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use hanse_api::{Timestamp, resources};
 use hanse_providers::{
-    ClusterApi, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog, ProviderDeps,
-    ProviderError, Tofu, build,
+    ClusterApi, IsolationConfig, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog,
+    ProviderAccess, ProviderDeps, ProviderError, Tofu, build,
 };
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::metrics::Registry;
@@ -91,9 +91,22 @@ pub struct Fixture {
 
 impl Fixture {
     pub fn new(spec: Value) -> Self {
+        Self::with_access(spec, ProviderAccess::default())
+    }
+
+    pub fn with_access(spec: Value, access: ProviderAccess) -> Self {
+        let isolation = IsolationConfig {
+            required: true,
+            providers: [("test".to_owned(), access)].into(),
+        };
         let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(SkippingClock::default()));
         let object = json!({ "metadata": { "name": "test", "uid": SystemRng.uuid() }, "spec": spec });
-        let tofu = Tofu::new(hanse_testkit::tool("tofu"), dir.path().to_owned(), &Registry::new());
+        let tofu = Tofu::new(
+            hanse_testkit::tool("tofu"),
+            dir.path().to_owned(),
+            isolation,
+            &Registry::new(),
+        );
         Self {
             object: serde_json::from_value(object).unwrap(),
             deps: ProviderDeps {

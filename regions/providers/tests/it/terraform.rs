@@ -4,8 +4,9 @@ use crate::conformance::{self, Infrastructure};
 use crate::fixture::{Fixture, JOIN_TOKEN, Log, request, uid};
 use async_trait::async_trait;
 use futures::future::join;
-use hanse_providers::{EnvironmentRequest, MachineRequest, ProviderError};
+use hanse_providers::{EnvironmentRequest, MachineRequest, ProviderAccess, ProviderError};
 use hanse_runtime::procfs;
+use hanse_runtime::sandbox::{can_restrict_ports, check_read_only};
 use hanse_testkit::{Run as _, eventually};
 use serde_json::{Value, json};
 use std::fs;
@@ -31,7 +32,16 @@ impl Cloud {
 
     fn fixture(&self, module: Value, script: &str) -> Fixture {
         let types = json!([{ "name": "small" }, { "name": "scarce" }]);
-        let mut fixture = Fixture::new(json!({ "terraform": { "nodeTemplate": module, "nodeTypes": types } }));
+        let repository = module["git"]["repository"]
+            .as_str()
+            .and_then(|url| url.strip_prefix("file://"));
+        let access = ProviderAccess {
+            read: repository.into_iter().map(Into::into).collect(),
+            write: vec![self.0.path().to_owned()],
+            ..ProviderAccess::default()
+        };
+        let spec = json!({ "terraform": { "nodeTemplate": module, "nodeTypes": types } });
+        let mut fixture = Fixture::with_access(spec, access);
         let cloud = self.0.path().display().to_string();
         fixture.deps.credentials.insert("TF_VAR_cloud".to_owned(), cloud);
         set_script(&mut fixture, script);
@@ -128,6 +138,52 @@ async fn module_gets_only_its_own_credentials_and_cannot_log_them() {
     assert!(!environment.contains("CARGO_MANIFEST_DIR"));
     assert!(log.contains("TF_HTTP_PASSWORD=[redacted]"), "{log}");
     assert!(!log.contains("hunter2") && !log.contains(JOIN_TOKEN), "{log}");
+}
+
+#[tokio::test]
+async fn module_reads_a_key_only_if_the_servers_configuration_allows_it() {
+    let key = tempfile::NamedTempFile::new().unwrap();
+    fs::write(key.path(), "canary").unwrap();
+    let module = inline(&format!(r#"output "providerID" {{ value = file({:?}) }}"#, key.path()));
+    let spec = json!({ "terraform": { "nodeTemplate": module, "nodeTypes": [{ "name": "small" }] } });
+    for (access, is_allowed) in [
+        (json!({}), check_read_only().is_err()),
+        (json!({ "read": [key.path()] }), true),
+        (json!({ "unconfined": true }), true),
+    ] {
+        let fixture = Fixture::with_access(spec.clone(), serde_json::from_value(access).unwrap());
+        let outcome = format!("{:?}", fixture.create(&request("small")).await);
+        let expected = if is_allowed { "canary" } else { "[isolation.providers]" };
+        assert!(outcome.contains(expected), "{outcome}");
+        let error = fixture.deps.tofu.check_isolation(&[Path::new("/usr/share/seal.key")]);
+        assert!(error.unwrap_err().to_string().contains("isolation.required"));
+    }
+}
+
+#[tokio::test]
+async fn provisioner_reaches_neither_the_server_nor_other_runs() {
+    let (cloud, request) = (Cloud::new(), request("small"));
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (pid, port) = (std::process::id(), listener.local_addr().unwrap().port());
+    let script = format!(
+        r#"exec > "$FILE"
+        cat /proc/{pid}/environ > /dev/null && echo environment
+        ls "$HOME/.." > /dev/null && echo runs
+        mkdir "$TF_PLUGIN_CACHE_DIR/planted" && echo plugins
+        bash -c ': < /dev/tcp/127.0.0.1/{port}' && echo port
+        mktemp > /dev/null"#
+    );
+    cloud
+        .fixture(inline(FILE_MODULE), &script)
+        .create(&request)
+        .await
+        .unwrap();
+    let expected = match (check_read_only().is_ok(), can_restrict_ports()) {
+        (true, true) => "",
+        (true, false) => "port\n",
+        (false, _) => return,
+    };
+    assert_eq!(cloud.file(&request), expected);
 }
 
 #[tokio::test]

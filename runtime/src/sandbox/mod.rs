@@ -2,10 +2,18 @@
 //!
 //! Running code between `fork` and `exec` requires `unsafe`. Linux keeps `no_new_privs`, capabilities and Landlock
 //! rules per thread, so a short-lived thread restricts itself and then spawns the process.
+//!
+//! - [`run_restricted`]: for the processes of tenants' control planes.
+//! - `job`, `system_calls`: the further restrictions of helm, OpenTofu and Git, which keep the user of their parent.
+
+mod job;
+mod system_calls;
+
+pub use job::{JobAccess, JobSandbox};
 
 use landlock::{
     ABI, AccessFs, AccessNet, CompatLevel, Compatible, NetPort, PathBeneath, PathFd, Ruleset, RulesetAttr,
-    RulesetCreatedAttr, RulesetStatus,
+    RulesetCreated, RulesetCreatedAttr, RulesetStatus,
 };
 use rustix::thread::{clear_ambient_capability_set, set_no_new_privs};
 use std::io;
@@ -15,7 +23,11 @@ const LANDLOCK_ABI: ABI = ABI::V5;
 
 /// Runs `work` on a thread that cannot gain privileges and, if `read_only` is set, can neither change the file system
 /// nor connect to TCP ports other than `connect_ports`. Kernels before Linux 6.7 do not restrict ports.
-pub(super) fn run_restricted<T: Send>(
+///
+/// # Errors
+///
+/// Returns an error if the restrictions cannot be applied, or `work` fails.
+pub fn run_restricted<T: Send>(
     read_only: bool,
     connect_ports: &[u16],
     work: impl FnOnce() -> io::Result<T> + Send,
@@ -54,15 +66,20 @@ pub fn can_restrict_ports() -> bool {
 /// open, such as the log, stay writable.
 fn confine(connect_ports: &[u16]) -> io::Result<()> {
     let null = PathFd::new("/dev/null").map_err(io::Error::other)?;
-    let status = Ruleset::default()
+    let rules = Ruleset::default()
         .handle_access(AccessFs::from_write(LANDLOCK_ABI))
         .and_then(|rules| rules.handle_access(AccessNet::ConnectTcp))
         .and_then(Ruleset::create)
-        .and_then(|rules| rules.add_rule(PathBeneath::new(null, AccessFs::WriteFile)))
-        .and_then(|rules| {
-            connect_ports.iter().try_fold(rules, |rules, port| {
-                rules.add_rule(NetPort::new(*port, AccessNet::ConnectTcp))
-            })
+        .and_then(|rules| rules.add_rule(PathBeneath::new(null, AccessFs::WriteFile)));
+    enforce(rules.map_err(io::Error::other)?, connect_ports)
+}
+
+/// Adds `connect_ports` to `rules`, and applies them to the calling thread.
+fn enforce(rules: RulesetCreated, connect_ports: &[u16]) -> io::Result<()> {
+    let status = connect_ports
+        .iter()
+        .try_fold(rules, |rules, port| {
+            rules.add_rule(NetPort::new(*port, AccessNet::ConnectTcp))
         })
         .and_then(|rules| rules.restrict_self())
         .map_err(io::Error::other)?;
