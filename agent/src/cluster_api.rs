@@ -5,6 +5,7 @@ use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, ForwardProxy, Tok
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
+use crate::kube_client::{self, Limits};
 use crate::tenant::Host;
 use crate::tenant::health::Health;
 use crate::tenant::roles::{CLUSTER_MARKERS, RoleReconciler};
@@ -96,9 +97,8 @@ async fn connect_and_reconcile(
 async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<(Arc<ApiTarget>, Client), AgentError> {
     let (access, proxy) = read_access(config).await?;
     let endpoint = endpoint_from_config(owner, &access, proxy).map_err(|reason| unusable(config, reason))?;
-    // kube uses the process-wide default provider. Installing it again has no effect.
-    let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
-    let client = Client::try_from(access).map_err(|error| unusable(config, error.to_string()))?;
+    let client =
+        kube_client::connect(access, Limits::CONNECTED_CLUSTER).map_err(|error| unusable(config, error.to_string()))?;
     let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
     let target = Arc::new(target);

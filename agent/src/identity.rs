@@ -7,6 +7,7 @@
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
+use crate::kube_client::{self, Limits};
 use crate::paths::Layout;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki;
@@ -17,7 +18,7 @@ use hanse_tunnel::enrol::{EnrolmentToken, enrol_in_cluster};
 use hanse_tunnel::settings::Settings;
 use hanse_tunnel::{Credentials, Dialer, EnrolledAgent, Identity, TunnelError};
 use k8s_openapi::api::core::v1::Namespace;
-use kube::{Api, Client, Config};
+use kube::{Api, Config};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -116,10 +117,9 @@ async fn kubernetes_uid(in_cluster: bool, clock: &SharedClock) -> Result<Option<
         return Ok(None);
     }
     let failed = |error: &(dyn std::error::Error + 'static)| AgentError::UnknownCluster(error_chain(error));
-    // kube uses the process-wide default provider. Installing it again has no effect.
-    let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
     let config = Config::incluster().map_err(|error| failed(&error))?;
-    let namespaces = Api::<Namespace>::all(Client::try_from(config).map_err(|error| failed(&error))?);
+    let client = kube_client::connect(config, Limits::CONNECTED_CLUSTER).map_err(|error| failed(&error))?;
+    let namespaces = Api::<Namespace>::all(client);
     let response = timeout(&**clock, UID_TIMEOUT, Box::pin(namespaces.get("kube-system"))).await;
     match response.map_err(|elapsed| failed(&elapsed))? {
         Ok(namespace) => Ok(namespace.metadata.uid),

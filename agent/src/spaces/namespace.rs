@@ -166,15 +166,11 @@ impl Space<'_> {
             .await?;
         self.clock.sleep(QUOTA_PROPAGATION).await;
         let pods = format!("{}/pods?{ACTIVE_PODS}", self.path);
-        let first: Value = self.api.get(&format!("{pods}&limit=1")).await?;
-        if first["items"][0].is_null() {
+        if self.api.list(&pods, 1).await?.is_empty() {
             return Ok(());
         }
-        match self.api.delete_with(&pods, &json!({})).await {
-            // The response lists all deleted pods, and may be too large to read.
-            Ok(()) | Err(ApiError::Malformed) => Err(Unfinished::Waiting("its pods are stopping".to_owned())),
-            Err(error) => Err(error.into()),
-        }
+        self.api.delete_with(&pods, &json!({})).await?;
+        Err(Unfinished::Waiting("its pods are stopping".to_owned()))
     }
 
     /// Ends a sleep. The quota is emptied first and deleted last, so that an interrupted wake is repeated.

@@ -6,6 +6,7 @@ use super::readiness_gate::ReadinessGate;
 use super::simulated_nodes;
 use crate::api_proxy::ApiTarget;
 use crate::error::AgentError;
+use crate::kube_client::{self, Limits};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::intent::TenantPki;
@@ -20,7 +21,7 @@ use tokio::sync::watch;
 
 /// Probe interval while a tenant is not ready.
 const STARTUP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// The same for an external tenant.
+/// The same for an external tenant, and after a response that was too large.
 const EXTERNAL_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Probe interval once it is ready. Each probe reads the store, possibly across regions.
 const READY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
@@ -28,6 +29,8 @@ const READY_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout of one attempt to create the bootstrap objects.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Number of characters that are kept of a message or version, which the API server chooses.
+const MAX_TEXT_CHARS: usize = 1024;
 /// Check of `/readyz` that fails while the API server compares the default roles with the stored ones.
 const DEFAULT_ROLES_CHECK: &str = "poststarthook/rbac/bootstrap-roles";
 
@@ -107,6 +110,7 @@ impl Probe {
             health.version.clone_from(&health_tx.borrow().version);
             health.ready = health.serving && applied.as_ref() == Some(&desired);
             gate.on_probe(&client, health.serving, started, &*self.clock).await;
+            let mut is_costly = self.origin == Origin::External;
             if health.serving && !health.ready {
                 let exists = matches!(
                     timeout(&*self.clock, PROBE_TIMEOUT, is_complete(&client)).await,
@@ -128,14 +132,18 @@ impl Probe {
                         health.ready = true;
                         health.version = version;
                     }
-                    Err(error) => health.message = hanse_runtime::supervisor::error_chain(&error),
+                    Err(error) => {
+                        // The failure may be a list of oversized nodes, which must not be read in a tight loop.
+                        is_costly |= matches!(&error, AgentError::Kube { source, .. } if matches!(**source, kube::Error::Service(_)));
+                        health.message = hanse_runtime::supervisor::error_chain(&error);
+                    }
                 }
             }
             let ready = health.ready;
             publish(&health_tx, health);
             let interval = if ready && gate.is_open() {
                 READY_PROBE_INTERVAL
-            } else if self.origin == Origin::External {
+            } else if is_costly {
                 EXTERNAL_PROBE_INTERVAL
             } else {
                 STARTUP_PROBE_INTERVAL
@@ -211,7 +219,7 @@ impl Probe {
                     .await
                     .map_err(kube_error("accept the default service account"))?;
             }
-            simulated_nodes::reconcile(client, desired)
+            simulated_nodes::reconcile(client, &self.clock, desired)
                 .await
                 .map_err(kube_error("accept the simulated nodes"))?;
             let version = client
@@ -232,7 +240,10 @@ impl Probe {
     }
 }
 
-fn publish(health_tx: &watch::Sender<Health>, health: Health) {
+fn publish(health_tx: &watch::Sender<Health>, mut health: Health) {
+    for text in [&mut health.message, &mut health.version] {
+        *text = text.chars().take(MAX_TEXT_CHARS).collect();
+    }
     health_tx.send_if_modified(|current| {
         let changed = *current != health;
         *current = health;
@@ -309,8 +320,6 @@ fn build_client(
     read_timeout: Option<Duration>,
     retries: bool,
 ) -> Result<Client, AgentError> {
-    // kube uses the process-wide default provider. Installing it again has no effect.
-    let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
     let malformed = |fault: String| AgentError::Malformed {
         what: "address",
         reason: fault,
@@ -332,7 +341,7 @@ fn build_client(
         what: "get a client",
         source: Box::new(source),
     };
-    Client::try_from(config).map_err(fault)
+    kube_client::connect(config, Limits::TENANT).map_err(fault)
 }
 
 async fn readyz(client: &Client) -> Result<(), kube::Error> {

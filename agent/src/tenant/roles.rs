@@ -8,6 +8,7 @@
 
 use super::bootstrap::{binding, create_if_absent};
 use super::health::Health;
+use super::objects::api::TenantApi;
 use crate::error::AgentError;
 use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, PolicyRule};
 use hanse_api::intent::TenantRole;
@@ -16,7 +17,7 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::error_chain;
 use k8s_openapi::api::rbac::v1::{self as rbac, ClusterRole, ClusterRoleBinding};
-use kube::api::{DeleteParams, GetParams, ListParams, ObjectMeta, PostParams};
+use kube::api::{DeleteParams, GetParams, ObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -32,6 +33,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(500), RESYNC_INTERVAL);
 /// Timeout of one reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of labelled objects of a kind that one reconciliation reads in addition to the desired ones.
+const MAX_SURPLUS: usize = 1000;
 
 /// Role definitions by name, as provided by platform administrators.
 pub type RoleDefinitions = Arc<BTreeMap<String, TenantRole>>;
@@ -107,7 +110,7 @@ impl<D> RoleReconciler<D> {
             let failure = match timeout(
                 &*self.clock,
                 RECONCILE_TIMEOUT,
-                reconcile(&client, self.markers, (&role_names, &definitions)),
+                reconcile(&client, &self.clock, self.markers, (&role_names, &definitions)),
             )
             .await
             {
@@ -141,6 +144,7 @@ impl<D> RoleReconciler<D> {
 
 async fn reconcile(
     client: &Client,
+    clock: &SharedClock,
     markers: RoleMarkers,
     (role_names, definitions): (&BTreeSet<String>, &BTreeMap<String, TenantRole>),
 ) -> Result<(), kube::Error> {
@@ -150,8 +154,8 @@ async fn reconcile(
     let roles = defined.map(|(name, role)| cluster_role(markers, name, role)).collect();
     let bindings = role_names.iter().map(|name| role_binding(markers, name)).collect();
     // Reconcile the bindings even if the roles fail.
-    let roles_result = reconcile_kind::<ClusterRole>(client, markers, roles).await;
-    roles_result.and(reconcile_kind::<ClusterRoleBinding>(client, markers, bindings).await)
+    let roles_result = reconcile_kind::<ClusterRole>(client, clock, markers, roles).await;
+    roles_result.and(reconcile_kind::<ClusterRoleBinding>(client, clock, markers, bindings).await)
 }
 
 fn labels(markers: RoleMarkers, mut others: BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -219,55 +223,56 @@ impl ManagedResource for ClusterRoleBinding {
 enum Change<K> {
     Create(K),
     Update(K),
-    Delete(String),
 }
 
-/// Computes the changes that turn `present`, the labelled objects, into `desired`.
-fn changes<K: ManagedResource>(desired: Vec<K>, present: Vec<K>) -> Vec<Change<K>> {
-    let mut present: BTreeMap<String, K> = present.into_iter().map(|object| (object.name_any(), object)).collect();
-    let mut changes = Vec::new();
-    for mut object in desired {
-        match present.remove(&object.name_any()) {
-            None => changes.push(Change::Create(object)),
-            Some(old) if old.is_equivalent(&object) => {}
-            Some(old) => {
-                object.meta_mut().resource_version = old.resource_version();
-                changes.push(Change::Update(object));
-            }
-        }
-    }
-    changes.extend(present.into_keys().map(Change::Delete));
-    changes
+/// Returns the change that turns `present` into `desired`. An object without the label is left alone.
+fn change<K: ManagedResource>(markers: RoleMarkers, mut desired: K, present: Option<K>) -> Option<Change<K>> {
+    let Some(old) = present else {
+        return Some(Change::Create(desired));
+    };
+    let is_managed = old.labels().get(markers.label).is_some_and(|value| value == "true");
+    desired.meta_mut().resource_version = old.resource_version();
+    (is_managed && !old.is_equivalent(&desired)).then_some(Change::Update(desired))
 }
 
 async fn reconcile_kind<K: ManagedResource>(
     client: &Client,
+    clock: &SharedClock,
     markers: RoleMarkers,
     desired: Vec<K>,
 ) -> Result<(), kube::Error> {
     let api: Api<K> = Api::all(client.clone());
-    // Served from the API server's watch cache, so it puts no load on the store.
-    let managed = ListParams::default()
-        .labels(&format!("{}=true", markers.label))
-        .match_any();
-    let present = api.list(&managed).await?.items;
+    let names: BTreeSet<String> = desired.iter().map(ResourceExt::name_any).collect();
     let mut outcome = Ok(());
-    for change in changes(desired, present) {
-        outcome = outcome.and(apply(&api, change).await);
+    // The cluster's administrator can label any objects, so only the desired ones are read whole, one at a time.
+    for object in desired {
+        outcome = outcome.and(ensure(&api, markers, object).await);
+    }
+    let labelled = format!("{}?labelSelector={}%3Dtrue", api.resource_url(), markers.label);
+    let lister = TenantApi::new(client.clone(), clock.clone());
+    for object in lister.list(&labelled, names.len() + MAX_SURPLUS).await? {
+        if !names.contains(&object.name) {
+            outcome = outcome.and(remove(&api, &object.name).await);
+        }
     }
     outcome
 }
 
+async fn ensure<K: ManagedResource>(api: &Api<K>, markers: RoleMarkers, desired: K) -> Result<(), kube::Error> {
+    // Served from the API server's watch cache, so it puts no load on the store.
+    let present = match api.get_with(&desired.name_any(), &GetParams::any()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => None,
+        found => Some(found?),
+    };
+    match change(markers, desired, present) {
+        Some(change) => Box::pin(apply(api, change)).await,
+        None => Ok(()),
+    }
+}
+
 async fn apply<K: ManagedResource>(api: &Api<K>, change: Change<K>) -> Result<(), kube::Error> {
     match change {
-        Change::Create(object) => {
-            let existing = api.get_metadata_opt_with(&object.name_any(), &GetParams::any()).await?;
-            if existing.is_some() {
-                Ok(())
-            } else {
-                create_if_absent(api, &object).await
-            }
-        }
+        Change::Create(object) => create_if_absent(api, &object).await,
         Change::Update(mut object) if K::RECREATE_ON_UPDATE => {
             object.meta_mut().resource_version = None;
             remove(api, &object.name_any()).await?;
@@ -277,7 +282,6 @@ async fn apply<K: ManagedResource>(api: &Api<K>, change: Change<K>) -> Result<()
             let updated = api.replace(&object.name_any(), &PostParams::default(), &object).await;
             updated.map(|_object| ())
         }
-        Change::Delete(name) => remove(api, &name).await,
     }
 }
 
@@ -299,19 +303,6 @@ mod tests {
         }
     }
 
-    fn summarize<K: ManagedResource>(changes: Vec<Change<K>>) -> Vec<String> {
-        let describe = |change| match change {
-            Change::Create(object) => format!("create {}", K::name_any(&object)),
-            Change::Update(object) => format!(
-                "update {} at {}",
-                object.name_any(),
-                object.resource_version().unwrap_or_default()
-            ),
-            Change::Delete(name) => format!("delete {name}"),
-        };
-        changes.into_iter().map(describe).collect()
-    }
-
     #[test]
     fn only_differences_are_changed() {
         let existing_role = |verb| {
@@ -320,30 +311,30 @@ mod tests {
             role.metadata.uid = Some("u".into());
             role
         };
-        let desired = || vec![cluster_role(TENANT_MARKERS, "deployer", &role("get"))];
-        assert_eq!(summarize(changes(desired(), vec![])), ["create deployer"]);
-        assert!(changes(desired(), vec![existing_role("get")]).is_empty());
-        assert_eq!(
-            summarize(changes(desired(), vec![existing_role("list")])),
-            ["update deployer at 7"]
-        );
-        assert_eq!(
-            summarize(changes(vec![], vec![existing_role("get")])),
-            ["delete deployer"]
-        );
-        let mut tampered = role_binding(TENANT_MARKERS, "deployer");
-        tampered.subjects = None;
-        assert!(
-            changes(
-                vec![role_binding(TENANT_MARKERS, "deployer")],
-                vec![role_binding(TENANT_MARKERS, "deployer")]
+        let plan = |present| {
+            change(
+                TENANT_MARKERS,
+                cluster_role(TENANT_MARKERS, "deployer", &role("get")),
+                present,
             )
-            .is_empty()
+        };
+        assert!(matches!(plan(None), Some(Change::Create(_))));
+        assert!(plan(Some(existing_role("get"))).is_none());
+        let mut other = existing_role("list");
+        assert!(
+            matches!(plan(Some(other.clone())), Some(Change::Update(new)) if new.resource_version().unwrap() == "7")
         );
-        assert_eq!(
-            summarize(changes(vec![role_binding(TENANT_MARKERS, "deployer")], vec![tampered])),
-            ["update hanse:tenant-role:deployer at "]
-        );
+        other.metadata.labels = None;
+        assert!(plan(Some(other)).is_none());
+
+        let binding = || role_binding(TENANT_MARKERS, "deployer");
+        assert!(change(TENANT_MARKERS, binding(), Some(binding())).is_none());
+        let mut tampered = binding();
+        tampered.subjects = None;
+        assert!(matches!(
+            change(TENANT_MARKERS, binding(), Some(tampered)),
+            Some(Change::Update(_))
+        ));
     }
 
     #[test]

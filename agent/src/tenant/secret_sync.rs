@@ -8,6 +8,7 @@
 //! problem.
 
 use super::health::Health;
+use super::objects::api::MAX_IDENTIFIER_CHARS;
 use crate::error::AgentError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -311,7 +312,13 @@ impl SyncState {
                     secret: object.labels().get(self.scope.label()).cloned().unwrap_or_default(),
                     version: object.resource_version().unwrap_or_default(),
                 };
-                self.targets.insert(key, target);
+                // Only a forged API server sends longer ones.
+                if [&key.0, &key.1, &target.secret, &target.version]
+                    .iter()
+                    .all(|text| text.len() <= MAX_IDENTIFIER_CHARS)
+                {
+                    self.targets.insert(key, target);
+                }
             }
             // Also sent when only the label was removed.
             WatchEvent::Deleted(object) => {
@@ -357,6 +364,7 @@ impl SyncState {
 
     /// Records that a Secret is in sync at `version`. The watch event for that version may not have arrived yet.
     fn mark_synced(&mut self, key: NamespacedName, version: String) {
+        let version: String = version.chars().take(MAX_IDENTIFIER_CHARS).collect();
         if let Some(target) = self.targets.get_mut(&key) {
             target.version.clone_from(&version);
         }

@@ -1,18 +1,24 @@
 //! The fixed simulated nodes of a tenant. Those of node claims belong to the module `nodes`.
 
 use super::bootstrap::create_if_absent;
+use super::objects::api::{Metadata, TenantApi};
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
 use hanse_api::nodes::labels::CLAIM_UID;
+use hanse_runtime::clock::SharedClock;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams};
-use kube::{Api, Client, ResourceExt};
+use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams};
+use kube::{Api, Client};
+use serde::Deserialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 /// Maximum number of simulated nodes per tenant.
 pub const MAX_NODES: u32 = 1000;
+/// Maximum number of labelled nodes that are read. The tenant's administrator can create more.
+const MAX_LISTED_NODES: usize = 2 * MAX_NODES as usize;
 /// Number of nodes that are updated concurrently.
 const CONCURRENCY: usize = 8;
 /// Name of the GPU extended resource.
@@ -40,23 +46,33 @@ enum NodeChange {
 /// # Errors
 ///
 /// Returns an error if a request to the API server fails.
-pub async fn reconcile(client: &Client, desired: &DesiredNodes) -> Result<(), kube::Error> {
+pub async fn reconcile(client: &Client, clock: &SharedClock, desired: &DesiredNodes) -> Result<(), kube::Error> {
     let api: Api<Node> = Api::all(client.clone());
-    let selector = ListParams::default().labels(&format!("{SIMULATED_LABEL}=true,!{CLAIM_UID}"));
-    let present: BTreeMap<String, u32> = api
-        .list(&selector)
-        .await?
-        .items
-        .iter()
-        .map(|node| (node.name_any(), gpus(node)))
-        .collect();
+    let path = format!("/api/v1/nodes?labelSelector={SIMULATED_LABEL}%3Dtrue,!{CLAIM_UID}");
+    let mut present = BTreeMap::new();
+    let keep = |node: ListedNode| {
+        present.insert(node.metadata.name, gpus(node.status.as_ref()));
+        match present.len() < MAX_LISTED_NODES {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        }
+    };
+    TenantApi::new(client.clone(), clock.clone())
+        .for_each(&path, keep)
+        .await?;
     stream::iter(changes(desired, &present).into_iter().map(Ok))
         .try_for_each_concurrent(CONCURRENCY, |change| apply(&api, change, desired.gpus))
         .await
 }
 
-fn gpus(node: &Node) -> u32 {
-    let capacity = node.status.as_ref().and_then(|status| status.capacity.as_ref());
+#[derive(Deserialize)]
+struct ListedNode {
+    metadata: Metadata,
+    status: Option<NodeStatus>,
+}
+
+fn gpus(status: Option<&NodeStatus>) -> u32 {
+    let capacity = status.and_then(|status| status.capacity.as_ref());
     capacity
         .and_then(|capacity| capacity.get(GPU_RESOURCE))
         .and_then(|quantity| quantity.0.parse().ok())
@@ -175,8 +191,8 @@ mod tests {
 
     #[test]
     fn gpus_are_reported_as_node_capacity() {
-        assert_eq!(gpus(&node("a", 8)), 8);
-        assert_eq!(gpus(&node("a", 0)), 0);
+        assert_eq!(gpus(node("a", 8).status.as_ref()), 8);
+        assert_eq!(gpus(node("a", 0).status.as_ref()), 0);
         assert!(
             !node("a", 0)
                 .status

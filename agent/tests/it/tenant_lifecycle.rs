@@ -288,6 +288,19 @@ async fn tenant_lifecycle_from_creation_to_removal() {
         .await
         .unwrap();
 
+    // As JSON, this role is larger than any response that the agent accepts.
+    let oversized = serde_json::json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
+        "metadata": {"name": "oversized", "labels": {"hanse.dev/tenant-role": "true"}},
+        "rules": [{"verbs": ["<".repeat(800_000)], "nonResourceURLs": ["/"]}],
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, oversized.to_string()).unwrap();
+    let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+    kubectl
+        .ok(&format!("create --raw {roles} -f {}", file.path().display()))
+        .await;
+
     // Restart the agent. The tenant's processes keep running and are adopted.
     let before = fixture.pids();
     supervisor.shut_down(Duration::from_secs(2)).await;
@@ -303,6 +316,14 @@ async fn tenant_lifecycle_from_creation_to_removal() {
     let kubectl = fixture.kubectl(&agent).await;
     eventually("writes to go on", async || {
         kubectl.run("create configmap after-restart").await.is_ok()
+    })
+    .await
+    .unwrap();
+    eventually("the oversized role to be pruned", async || {
+        kubectl
+            .ok("get clusterrole oversized --ignore-not-found")
+            .await
+            .is_empty()
     })
     .await
     .unwrap();

@@ -21,8 +21,8 @@ use std::collections::BTreeSet;
 pub(crate) const FENCE_KEY: &[u8] = b"hanse/quota";
 /// The fence of an account that was counted without one. No reservation can be made before the next count.
 pub(crate) const UNFENCED: i64 = -1;
-/// Page size for objects whose values are read. Each may be about a megabyte.
-pub(crate) const VALUE_PAGE: i64 = 64;
+/// Page size for objects whose values are read. At 1.5 MiB each, a page has at most 24 MiB.
+pub(crate) const VALUE_PAGE: i64 = 16;
 /// Page size for objects of which only the keys are read.
 const KEY_PAGE: i64 = 2000;
 

@@ -6,6 +6,7 @@ use super::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, NamespaceState, Obser
 use super::record::Record;
 use crate::helm::{Destination, Release};
 use crate::host_namespace::{self, Owner, OwnerKind};
+use crate::kube_client::Relayed;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::CLUSTER_ADMIN;
 use k8s_openapi::NamespaceResourceScope;
@@ -146,7 +147,8 @@ impl<'a> Cluster<'a> {
             let replica_sets = self.api::<ReplicaSet>().list(&workloads).await?;
             observed.rejections = replica_sets.into_iter().filter_map(rejection).collect();
             if with_synced_pods {
-                observed.has_synced_pods = !pods.list(&select(LABEL_SYNCED).limit(1)).await?.items.is_empty();
+                let synced = pods.list_metadata(&select(LABEL_SYNCED).limit(1)).await?;
+                observed.has_synced_pods = !synced.items.is_empty();
             }
             Ok(observed)
         };
@@ -285,7 +287,8 @@ impl<'a> Cluster<'a> {
             ..LogParams::default()
         };
         let request = kube::core::Request::new(self.api::<Pod>().resource_url()).logs(name, &params);
-        let request = request.map_err(kube::Error::BuildRequest)?.map(Into::into);
+        let mut request = request.map_err(kube::Error::BuildRequest)?.map(Into::into);
+        request.extensions_mut().insert(Relayed);
         let response = self.runtime.bounded("read a log", self.client.send(request)).await?;
         match response.status().as_u16() {
             200 => Ok(response.into_body()),

@@ -7,29 +7,15 @@ use crate::tenant::lines::LineError;
 use crate::tenant::objects::api::{ApiError, TenantApi};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
+use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Number of objects per page. It is reduced if a page exceeds the size limit of a response.
-const PAGE_OBJECTS: usize = 256;
 /// Duration of one watch request. A table that has dropped entries is listed again after it.
 const WATCH_SECONDS: u32 = 120;
 /// Pause between two watch requests.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct ListMetadata {
-    resource_version: String,
-    #[serde(rename = "continue")]
-    next_page: String,
-}
-
-#[derive(Deserialize)]
-struct Page<O> {
-    metadata: ListMetadata,
-    items: Option<Vec<O>>,
-}
 
 #[derive(Deserialize)]
 struct Event<O> {
@@ -102,34 +88,17 @@ const fn api_error(error: LineError) -> ApiError {
 
 /// Fills `table`, and returns the resource version of the list.
 async fn list<T: Summary>(api: &TenantApi, table: &watch::Sender<Table<T>>) -> Result<String, ApiError> {
-    let (mut limit, mut next_page) = (PAGE_OBJECTS, String::new());
-    loop {
-        let path = format!(
-            "{}?limit={limit}&fieldSelector={}&continue={}",
-            T::PATH,
-            T::FIELDS,
-            utf8_percent_encode(&next_page, NON_ALPHANUMERIC),
-        );
-        let page: Page<ObjectOf<T>> = match api.get(&path).await {
-            Err(ApiError::Malformed) if limit > 1 => {
-                limit /= 2;
-                continue;
-            }
-            page => page?,
-        };
-        next_page = page.metadata.next_page;
-        let objects = page.items.unwrap_or_default();
+    let store = |object: ObjectOf<T>| {
         table.send_if_modified(|table| {
-            for object in objects {
-                table.set(object.metadata.key(), T::of(object));
-            }
-            table.is_synced = next_page.is_empty();
-            table.is_synced
+            table.set(object.metadata.key(), T::of(object));
+            false
         });
-        if next_page.is_empty() {
-            return Ok(page.metadata.resource_version);
-        }
-    }
+        ControlFlow::Continue(())
+    };
+    let path = format!("{}?fieldSelector={}", T::PATH, T::FIELDS);
+    let version = api.for_each(&path, store).await?;
+    table.send_modify(|table| table.is_synced = true);
+    Ok(version)
 }
 
 /// Applies one line of a watch. Returns its resource version, or `None` if the watch cannot be resumed.
@@ -139,7 +108,7 @@ fn apply_event<T: Summary>(table: &watch::Sender<Table<T>>, line: &[u8]) -> Resu
         "ERROR" => return Ok(None),
         // A bookmark has null in place of required lists.
         "BOOKMARK" => {
-            let bookmark: Event<Page<()>> = decode(line)?;
+            let bookmark: Event<Object<IgnoredAny, IgnoredAny>> = decode(line)?;
             return Ok(Some(bookmark.object.metadata.resource_version));
         }
         _ => {}

@@ -1,6 +1,8 @@
 //! Requests to a tenant's API server. Its administrator can register webhooks and aggregated APIs, and so controls the
-//! responses. Each is bounded in time and size, and only the fields that the caller needs are decoded.
+//! responses. `kube_client` bounds their size. This client also bounds their time, reads lists in pages, and decodes
+//! only the fields that the caller needs.
 
+use crate::kube_client::{Limits, TooLarge};
 use crate::tenant::lines::Lines;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -9,13 +11,13 @@ use hanse_api::tenant_config::objects::ObjectId;
 use hanse_runtime::clock::{SharedClock, timeout};
 use http::Method;
 use http::header::{ACCEPT, CONTENT_TYPE};
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use kube::Client;
 use kube::client::Body;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,8 +25,14 @@ use std::time::Duration;
 pub(super) const APPLIED_LABEL: &str = "hanse.dev/applied";
 /// Timeout of one request, and of the start of a watch.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum size in bytes of a response, and of one event of a watch.
-const MAX_RESPONSE_BYTES: usize = 4 << 20;
+/// Maximum size in bytes of one event of a watch.
+const MAX_EVENT_BYTES: usize = Limits::TENANT.bytes;
+/// Maximum number of objects in a page of a list.
+const PAGE_OBJECTS: usize = 256;
+/// Maximum number of pages of a list. A longer one fails.
+const MAX_PAGES: usize = 10_000;
+/// Number of characters that are kept of a name, UID or resource version. Those that the agent looks for are shorter.
+pub(crate) const MAX_IDENTIFIER_CHARS: usize = 512;
 /// Maximum number of characters that are kept of the API server's reason for a rejection.
 const MAX_MESSAGE_CHARS: usize = 200;
 
@@ -53,6 +61,12 @@ pub(crate) enum ApiError {
     Malformed,
 }
 
+impl From<ApiError> for kube::Error {
+    fn from(error: ApiError) -> Self {
+        Self::Service(Box::new(error))
+    }
+}
+
 /// Turns the error for an object that does not exist into `None`.
 pub(crate) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
     match result {
@@ -65,12 +79,35 @@ pub(crate) fn optional<T>(result: Result<T, ApiError>) -> Result<Option<T>, ApiE
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Metadata {
+    #[serde(deserialize_with = "identifier")]
     pub(crate) name: String,
+    #[serde(deserialize_with = "identifier")]
     pub(super) namespace: String,
-    pub(super) uid: String,
-    pub(super) resource_version: String,
+    #[serde(deserialize_with = "identifier")]
+    pub(crate) uid: String,
+    #[serde(deserialize_with = "identifier")]
+    pub(crate) resource_version: String,
     pub(super) deletion_timestamp: Option<IgnoredAny>,
     pub(super) labels: Labels,
+}
+
+fn identifier<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    String::deserialize(deserializer).map(|text| text.chars().take(MAX_IDENTIFIER_CHARS).collect())
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ListMetadata {
+    resource_version: String,
+    #[serde(rename = "continue")]
+    next_page: String,
+}
+
+#[derive(Deserialize)]
+struct Page<T> {
+    #[serde(default)]
+    metadata: ListMetadata,
+    items: Option<Vec<T>>,
 }
 
 /// The labels that the agent reads.
@@ -212,21 +249,50 @@ impl TenantApi {
         Ok(object.metadata)
     }
 
-    /// Lists at most `limit` objects at the path `collection`.
+    /// Lists at most `limit` objects at the path `collection`, which may have selectors in a query.
     pub(crate) async fn list(&self, collection: &str, limit: usize) -> Result<Vec<Metadata>, ApiError> {
-        #[derive(Deserialize)]
-        struct List {
-            items: Option<Vec<Object>>,
+        let mut found = Vec::new();
+        let keep = |object: Object| {
+            found.push(object.metadata);
+            match found.len() < limit {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        };
+        self.pages(collection, METADATA_LIST, keep).await?;
+        Ok(found)
+    }
+
+    /// Passes the objects at `collection` to `visit` until it breaks, and returns the resource version of the list.
+    /// Only one page is in memory, so the caller must bound what it keeps.
+    pub(crate) async fn for_each<T: DeserializeOwned>(
+        &self,
+        collection: &str,
+        visit: impl FnMut(T) -> ControlFlow<()>,
+    ) -> Result<String, ApiError> {
+        self.pages(collection, JSON, visit).await
+    }
+
+    async fn pages<T: DeserializeOwned>(
+        &self,
+        collection: &str,
+        accept: &str,
+        mut visit: impl FnMut(T) -> ControlFlow<()>,
+    ) -> Result<String, ApiError> {
+        let separator = if collection.contains('?') { '&' } else { '?' };
+        let (mut limit, mut token) = (PAGE_OBJECTS, String::new());
+        for _ in 0..MAX_PAGES {
+            let path = format!("{collection}{separator}limit={limit}&continue={token}");
+            let page: Page<T> = self.call(Method::GET, &path, accept, None).await?;
+            let items = page.items.unwrap_or_default();
+            // After a page that had to be reduced, a full one is unlikely to fit.
+            limit = PAGE_OBJECTS.min(items.len() + items.len() / 4 + 1);
+            if items.into_iter().try_for_each(&mut visit).is_break() || page.metadata.next_page.is_empty() {
+                return Ok(page.metadata.resource_version);
+            }
+            token = utf8_percent_encode(&page.metadata.next_page, NON_ALPHANUMERIC).to_string();
         }
-        let path = format!("{collection}?limit={limit}");
-        let list: List = self.call(Method::GET, &path, METADATA_LIST, None).await?;
-        Ok(list
-            .items
-            .into_iter()
-            .flatten()
-            .take(limit)
-            .map(|object| object.metadata)
-            .collect())
+        Err(ApiError::Malformed)
     }
 
     /// Applies an object, and takes over the fields that it sets. Returns the object's resource version.
@@ -273,10 +339,7 @@ impl TenantApi {
     /// Starts a watch of whole objects. `path` includes the query.
     pub(crate) async fn watch_objects(&self, path: &str) -> Result<Lines<Body>, ApiError> {
         let started = timeout(&*self.clock, REQUEST_TIMEOUT, self.send(Method::GET, path, JSON, None)).await;
-        Ok(Lines::new(
-            started.unwrap_or(Err(ApiError::Timeout))?,
-            MAX_RESPONSE_BYTES,
-        ))
+        Ok(Lines::new(started.unwrap_or(Err(ApiError::Timeout))?, MAX_EVENT_BYTES))
     }
 
     /// Starts a watch, of all objects or only of those with [`APPLIED_LABEL`]. The stream ends at the first error.
@@ -298,7 +361,7 @@ impl TenantApi {
         )
         .await;
         let body = started.unwrap_or(Err(ApiError::Timeout))?;
-        let changes = futures::stream::unfold(Lines::new(body, MAX_RESPONSE_BYTES), |mut lines| async move {
+        let changes = futures::stream::unfold(Lines::new(body, MAX_EVENT_BYTES), |mut lines| async move {
             let change = next_change(&mut lines).await?;
             Some((change, lines))
         });
@@ -344,11 +407,10 @@ impl TenantApi {
             .header(CONTENT_TYPE, content_type)
             .body(Body::from(bytes));
         let request = request.map_err(|_invalid| ApiError::Malformed)?;
-        let response = self
-            .client
-            .send(request)
-            .await
-            .map_err(|_failed| ApiError::Connection)?;
+        let response = self.client.send(request).await.map_err(|error| match error {
+            kube::Error::Service(cause) if cause.is::<TooLarge>() => ApiError::Malformed,
+            _ => ApiError::Connection,
+        })?;
         let code = response.status();
         if code.is_success() {
             return Ok(response.into_body());
@@ -363,11 +425,7 @@ impl TenantApi {
 }
 
 async fn read(body: Body) -> Result<bytes::Bytes, ApiError> {
-    match Limited::new(body, MAX_RESPONSE_BYTES).collect().await {
-        Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(ApiError::Malformed),
-        Err(_failed) => Err(ApiError::Connection),
-    }
+    body.collect_bytes().await.map_err(|_failed| ApiError::Connection)
 }
 
 /// Reads the next event of a watch. Returns `None` if the watch has ended or failed.
@@ -404,7 +462,8 @@ mod tests {
             Ok::<_, Infallible>(http::Response::new(StreamBody::new(frames)))
         });
         let clock = Arc::new(ManualClock::new(hanse_api::Timestamp::default()));
-        (TenantApi::new(Client::new(service, "default"), clock.clone()), clock)
+        let client = crate::kube_client::bounded(Client::new(service, "default"), Limits::TENANT);
+        (TenantApi::new(client, clock.clone()), clock)
     }
 
     #[tokio::test]
@@ -413,6 +472,23 @@ mod tests {
         assert_eq!(api.get_metadata("/api/v1/x").await.err(), Some(ApiError::Malformed));
         let mut changes = api.watch(&Resource::core("secrets", true), true).await.unwrap();
         assert!(changes.next().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn list_of_large_objects_is_complete_up_to_its_limit() {
+        let api = TenantApi::new(
+            crate::kube_client::tests::large_objects(30),
+            Arc::new(ManualClock::default()),
+        );
+        for (limit, expected) in [(100, 30), (7, 7)] {
+            let found = api.list("/api/v1/pods?labelSelector=a", limit).await.unwrap();
+            assert!(
+                found
+                    .into_iter()
+                    .map(|pod| pod.name)
+                    .eq((0..expected).map(|n| n.to_string()))
+            );
+        }
     }
 
     #[tokio::test]

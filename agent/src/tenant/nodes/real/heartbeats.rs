@@ -6,34 +6,17 @@
 use super::current_nodes;
 use crate::tenant::nodes::session::{Session, ignore_race};
 use crate::tenant::objects::api::{ApiError, Resource};
-use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The leases of all nodes. Five times the maximum number of nodes fit in one response.
-const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases?limit=5000";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+/// Maximum number of leases that are read: five times the maximum number of nodes.
+const MAX_LEASES: usize = 5000;
 /// Interval between checks. A kubelet renews its lease every 10 s.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
 /// Number of consecutive checks without a renewal after which a node is lost.
 const MAX_MISSES: u32 = 3;
-
-#[derive(Deserialize)]
-struct List {
-    items: Option<Vec<Lease>>,
-}
-
-#[derive(Deserialize)]
-struct Lease {
-    metadata: Metadata,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata {
-    name: String,
-    resource_version: String,
-}
 
 /// The version of each node's lease, and the number of checks that have found it unchanged. No clocks are compared.
 #[derive(Default)]
@@ -72,8 +55,7 @@ async fn check(session: &Session, renewals: &mut Renewals) -> Result<(), ApiErro
     let names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
     let mut versions = BTreeMap::new();
     if !names.is_empty() {
-        let list: List = session.api.get(LEASES).await?;
-        for Lease { metadata } in list.items.unwrap_or_default() {
+        for metadata in session.api.list(LEASES, MAX_LEASES).await? {
             versions.insert(metadata.name, metadata.resource_version);
         }
     }

@@ -4,7 +4,6 @@ use super::{RESYNC_INTERVAL, manifests, real_claims, wait_for_change};
 use crate::tenant::nodes::session::{self, Session, ignore_race};
 use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
 use hanse_api::nodes::labels::CLAIM_UID;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -78,27 +77,10 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
-#[derive(Deserialize)]
-struct List {
-    items: Option<Vec<Secret>>,
-}
-
-#[derive(Deserialize)]
-struct Secret {
-    metadata: Identity,
-}
-
-#[derive(Deserialize)]
-struct Identity {
-    name: String,
-    uid: String,
-}
-
 async fn sync(api: &TenantApi, tokens: &BTreeMap<String, Token>) -> Result<(), ApiError> {
-    let path = format!("{SECRETS}?limit={MAX_SECRETS}&labelSelector={CLAIM_UID}");
-    let list: List = api.get(&path).await?;
-    let secrets = list.items.into_iter().flatten();
-    let present: BTreeMap<String, String> = secrets.map(|s| (s.metadata.name, s.metadata.uid)).collect();
+    let path = format!("{SECRETS}?labelSelector={CLAIM_UID}");
+    let secrets = api.list(&path, MAX_SECRETS).await?.into_iter();
+    let present: BTreeMap<String, String> = secrets.map(|s| (s.name, s.uid)).collect();
     // One failure must not keep other tokens from being created or revoked.
     let mut result = Ok(());
     for (name, uid) in &present {
