@@ -277,6 +277,16 @@ impl RenderContext<'_> {
         };
         let log = self.pod_log_path();
         let mut documents = vec![
+            // kwok cannot authenticate the clients of its port, so profiling is off. The other options repeat its
+            // defaults, which it does not apply to a file.
+            json!({
+                "apiVersion": format!("config.{version}"), "kind": "KwokConfiguration",
+                "options": {
+                    "enableProfilingHandler": false, "enableDebuggingHandlers": true,
+                    "podPlayStageParallelism": 4, "nodePlayStageParallelism": 4, "nodeLeaseParallelism": 4,
+                    "podsOnNodeSyncParallelism": 1, "enablePodsOnNodeSyncListPager": true,
+                },
+            }),
             kind("Stage", job_stage()),
             kind("ClusterLogs", json!({ "logs": [{ "logsFile": log, "follow": true }] })),
             kind("ClusterAttach", json!({ "attaches": [{ "logsFile": log }] })),
