@@ -62,8 +62,7 @@ pub(crate) struct Shared {
     pub(crate) deps: NodesDeps,
     pub(crate) cache: Arc<SharedCache<NodesCache>>,
     pub(crate) metrics: Metrics,
-    /// The limits on calls that are in use, by name.
-    slots: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    slots: Slots,
 }
 
 impl Shared {
@@ -72,7 +71,7 @@ impl Shared {
             deps,
             cache: Arc::new(SharedCache::new(NodesCache::default())),
             metrics: Metrics::default(),
-            slots: Mutex::default(),
+            slots: Slots::default(),
         }
     }
 
@@ -83,8 +82,26 @@ impl Shared {
             let cached = cache.providers.get_by_name(provider);
             cached.is_some_and(|cached| cached.object.spec.terraform.is_some())
         });
+        self.slots.acquire(provider, is_terraform, verb, namespace).await
+    }
+}
+
+/// The limits on calls that are in use, by name.
+#[derive(Default)]
+struct Slots(Mutex<BTreeMap<String, Arc<Semaphore>>>);
+
+impl Slots {
+    async fn acquire(
+        &self,
+        provider: &str,
+        is_terraform: bool,
+        verb: Verb,
+        namespace: &str,
+    ) -> [Option<OwnedSemaphorePermit>; 2] {
         let limit = if is_terraform { MAX_TERRAFORM_CALLS } else { MAX_CALLS };
-        let of_project = self.semaphore(format!("{provider}/{verb:?}/{namespace}"), limit / 2);
+        // All OpenTofu providers share the server's runs, so a project has one share for all of them.
+        let pool = if is_terraform { "OpenTofu" } else { provider };
+        let of_project = self.semaphore(format!("{pool}/{verb:?}/{namespace}"), limit / 2);
         let of_provider = self.semaphore(format!("{provider}/{verb:?}"), limit);
         // Acquiring fails only if a semaphore is closed, and these never are.
         let first = of_project.acquire_owned().await.ok();
@@ -92,7 +109,7 @@ impl Shared {
     }
 
     fn semaphore(&self, name: String, permits: usize) -> Arc<Semaphore> {
-        let mut slots = self.slots.lock();
+        let mut slots = self.0.lock();
         slots.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
         Arc::clone(slots.entry(name).or_insert_with(|| Arc::new(Semaphore::new(permits))))
     }
@@ -135,5 +152,22 @@ impl Tenure {
             rng: Arc::clone(&self.ctx.rng),
         };
         (deps.build)(&object, provider_deps)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt as _;
+
+    #[test]
+    fn project_has_one_share_of_the_runs_of_all_opentofu_providers() {
+        let slots = Slots::default();
+        let take = |provider: &str, verb, project: &str| slots.acquire(provider, true, verb, project).now_or_never();
+        let held: Vec<_> = (0..16)
+            .filter_map(|n| take(&n.to_string(), Verb::Create, "a"))
+            .collect();
+        assert_eq!(held.len(), MAX_TERRAFORM_CALLS / 2);
+        assert!(take("0", Verb::Create, "b").is_some() && take("0", Verb::Delete, "a").is_some());
     }
 }
