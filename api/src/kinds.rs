@@ -213,6 +213,8 @@ pub const ANNOTATION_IGNORE_WATCHERS: &str = "hanse.dev/ignore-watchers-seconds"
 pub const ANNOTATION_REQUESTED_REGION: &str = "hanse.dev/requested-region";
 /// Annotation of the placeholder that lists and watches show for a stored object that cannot be decoded.
 pub const ANNOTATION_UNDECODABLE: &str = "hanse.dev/undecodable";
+/// Prefix of the finalizers that Hanse's controllers remove once they have released an object's resources.
+pub const FINALIZER_PREFIX: &str = "hanse.dev/";
 /// Finalizer that keeps a tenant cluster's object until its processes are stopped and its key space is fenced.
 pub const FINALIZER_TENANT: &str = "hanse.dev/tenant";
 /// Finalizer that keeps a space's object until its namespace is gone.

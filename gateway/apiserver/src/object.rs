@@ -4,6 +4,7 @@
 //! the rules of each kind use typed access.
 
 use hanse_api::Timestamp;
+use hanse_api::kinds::FINALIZER_PREFIX;
 use hanse_api::name;
 use hanse_api::ownership::{self, FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 use hanse_api::status::Cause;
@@ -104,6 +105,7 @@ const SERVER_OWNED: [&str; 7] = [
 /// `old`.
 pub(crate) fn merge_update(old: &Value, mut new: Value) -> Value {
     keep_server_owned(old, &mut new);
+    keep_own_finalizers(old, &mut new);
     copy_field(old, &mut new, "status");
     if differs_in_spec(old, &new) {
         bump_generation(&mut new);
@@ -116,6 +118,16 @@ pub(crate) fn merge_status(old: &Value, new: &Value) -> Value {
     let mut merged = old.clone();
     copy_field(new, &mut merged, "status");
     merged
+}
+
+/// Keeps Hanse's finalizers until the object is deleted. A manifest does not have them, so `kubectl replace` would
+/// otherwise remove them, and a later deletion would bypass the controllers.
+fn keep_own_finalizers(old: &Value, new: &mut Value) {
+    for finalizer in finalizers(old) {
+        if finalizer.starts_with(FINALIZER_PREFIX) && !is_terminating(old) {
+            add_finalizer(new, finalizer);
+        }
+    }
 }
 
 fn copy_field(from: &Value, to: &mut Value, key: &str) {

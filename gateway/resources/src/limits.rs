@@ -1,7 +1,9 @@
 //! Reading of the configured limits, and the admission of changes to them (docs/guides/limits.md).
 
 use crate::admission::AuthzContext;
-use hanse_api::kinds::{HANSE_GROUP, KindName, PLATFORM_NAMESPACE, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{
+    FINALIZER_PREFIX, HANSE_GROUP, KindName, PLATFORM_NAMESPACE, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
+};
 use hanse_api::limits::{
     self, ANNOTATION_PREFIX, DEFAULTS_NAME, LimitScope, LimitValues, PERMISSION_RESOURCE, StringMap, tenant,
 };
@@ -27,9 +29,6 @@ const PERMISSION: KindName = KindName {
     plural: PERMISSION_RESOURCE,
     namespaced: false,
 };
-
-/// Prefix of the finalizers that controllers remove once they have released an object's resources.
-const FINALIZER_PREFIX: &str = "hanse.dev/";
 
 fn strings(map: &Value) -> StringMap {
     let entries = map.as_object().into_iter().flatten();

@@ -228,11 +228,19 @@ impl RequestGenerator<'_> {
         request("PUT", format!("/{name}{options}"), JSON, object)
     }
 
+    /// Returns a field of the metadata that patches remove. Unlike Kubernetes, Hanse keeps its own finalizers.
+    fn removable(&self) -> &'static str {
+        match self.served.plural {
+            "virtualclusterinstances" => "labels",
+            _ => "finalizers",
+        }
+    }
+
     fn merge(&mut self, item: &str) -> Request {
         let patches = [
             json!({ "metadata": { "labels": { "a": "3" } } }),
             json!({ "metadata": { "labels": null, "annotations": { "x": "y" } } }),
-            json!({ "metadata": { "finalizers": null } }),
+            json!({ "metadata": { self.removable(): null } }),
             json!({ "metadata": { "name": "other" } }),
             json!({ "metadata": { "uid": "other" } }),
             json!({ "metadata": { "resourceVersion": "1" } }),
@@ -254,7 +262,7 @@ impl RequestGenerator<'_> {
             json!([{ "op": "add", "path": "/metadata/annotations", "value": { "k": "v" } }]),
             json!([{ "op": "replace", "path": "/spec/displayName", "value": "J" }]),
             json!([{ "op": "add", "path": "/spec/displayName", "value": "K" }]),
-            json!([{ "op": "remove", "path": "/metadata/finalizers" }]),
+            json!([{ "op": "remove", "path": format!("/metadata/{}", self.removable()) }]),
             json!([{ "op": "test", "path": "/metadata/name", "value": "a" }]),
             json!([]),
         ];

@@ -290,3 +290,20 @@ async fn restore_cannot_exceed_the_projects_quotas() {
     admin.merge(PROJECT, &quotas("1", "2")).await.ok();
     bob.post(&restore, &json!({})).await.ok();
 }
+
+#[tokio::test]
+async fn no_update_removes_the_finalizer_before_the_deletion() {
+    let fixture = start().await;
+    let (admin, path) = (fixture.admin(), create(&fixture, "dev", &["get"]).await);
+    let free = json!({ "metadata": { "finalizers": null } });
+    for path in [path.clone(), path.replace("management.loft.sh", "storage.loft.sh")] {
+        let mut manifest = admin.get(&path).await.ok();
+        manifest["metadata"]["finalizers"] = Value::Null;
+        for updated in [admin.put(&path, &manifest).await, admin.merge(&path, &free).await] {
+            assert_eq!(updated.ok()["metadata"]["finalizers"], json!(["hanse.dev/tenant"]));
+        }
+    }
+    admin.delete(&path).await.ok();
+    fixture.bob().merge(&path, &free).await.fails(403);
+    admin.get(&path).await.ok();
+}

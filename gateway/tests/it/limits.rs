@@ -84,7 +84,6 @@ async fn owner_and_project_administrator_cannot_lift_the_limits_of_a_tenant() {
             annotation("hanse.dev/simulated-gpus-per-node", "64"),
             annotation("hanse.dev/weight", "9"),
             json!({ "metadata": { "annotations": null } }),
-            json!({ "metadata": { "finalizers": null } }),
         ] {
             assert_fails(&bob.merge(&target, &patch).await, 403, "limits.hanse.dev");
             let alias = target.replace("management.loft.sh", "storage.loft.sh");

@@ -246,7 +246,6 @@ async fn tenant_requires_a_project_that_outlives_it() {
     let created = admin.post(VCIS, &named("x")).await.ok();
     assert_eq!(created["metadata"]["finalizers"][0], "hanse.dev/tenant");
     assert_eq!(created["spec"]["owner"]["user"], "admin");
-    admin.post(VCIS, &named("y")).await.ok();
     // A finalizer keeps the tenant cluster until it is removed.
     let marked = admin.delete(&format!("{VCIS}/x")).await.ok();
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
@@ -258,11 +257,6 @@ async fn tenant_requires_a_project_that_outlives_it() {
         .await
         .ok();
     admin.get(&format!("{VCIS}/x")).await.fails(404);
-    admin
-        .merge(&format!("{VCIS}/y"), &json!({ "metadata": { "finalizers": [] } }))
-        .await
-        .ok();
-    admin.delete(&format!("{VCIS}/y")).await.ok();
     fixture.remove(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo").await;
     admin.delete(&format!("{PROJECTS}/default")).await.ok();
     admin.post(VCIS, &named("z")).await.fails(404);

@@ -115,9 +115,13 @@ async fn admission_rejects_what_would_reach_beyond_the_project() {
     let path = format!("{SPACES}/a");
     let moved = json!({ "spec": { "clusterRef": { "namespace": "kube-system" } } });
     assert_fails(&bob.merge(&path, &moved).await, 422, "immutable");
-    bob.merge(&path, &json!({ "metadata": { "finalizers": [] } }))
-        .await
-        .fails(403);
+    let free = json!({ "metadata": { "finalizers": [] } });
+    assert_eq!(
+        bob.merge(&path, &free).await.ok()["metadata"]["finalizers"],
+        json!(["hanse.dev/space"])
+    );
+    bob.delete(&path).await.ok();
+    bob.merge(&path, &free).await.fails(403);
 }
 
 #[tokio::test]

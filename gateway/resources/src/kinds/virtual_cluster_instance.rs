@@ -229,6 +229,10 @@ impl KindHooks for VirtualClusterInstances {
         check_deletion_protection(&VIRTUAL_CLUSTER_INSTANCES, object)?;
         Ok(DeletePlan {
             warning: undelete_notice(backend, object).await?,
+            // Earlier versions let an update remove it.
+            finalizer: object["status"]["placement"]["epoch"]
+                .is_u64()
+                .then_some(FINALIZER_TENANT),
             ..DeletePlan::default()
         })
     }

@@ -91,10 +91,6 @@ impl Kind for AppInstances {
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
         keep_owner(old, new);
-        // `kubectl replace` would drop it.
-        if !object::is_terminating(old) {
-            object::add_finalizer(new, FINALIZER_APP);
-        }
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {

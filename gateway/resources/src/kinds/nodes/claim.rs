@@ -122,9 +122,6 @@ impl Kind for NodeClaims {
                 object::member_mut(new, "spec").insert(field.into(), spec_str(old, field).into());
             }
         }
-        if object::finalizers(old).contains(&FINALIZER) && !object::is_terminating(old) {
-            object::add_finalizer(new, FINALIZER);
-        }
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
