@@ -6,6 +6,7 @@
 //! - [`kinds`]: names of all kinds, annotations and finalizers.
 //! - [`resources`]: spec, status and validation of each kind.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
+//! - [`protobuf`]: edits of the objects in a tenant's key space.
 //! - [`access`]: the authorization model.
 //! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
@@ -41,6 +42,7 @@ pub mod meta;
 pub mod nodes;
 pub mod ownership;
 pub mod placement;
+pub mod protobuf;
 pub mod quantity;
 pub mod quorum;
 pub mod quota;

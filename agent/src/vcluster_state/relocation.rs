@@ -11,17 +11,10 @@
 use super::key_space::KeySpace;
 use crate::error::AgentError;
 use crate::store_service::StoreGrant;
+use hanse_api::protobuf::{METADATA, RawMessage, SPEC, STATUS, edit_object, encode};
 use hanse_api::resources::restore::RESTORED_KEY;
-use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
-
-/// Prefix of an object that kube-apiserver stores as protobuf.
-const MAGIC: &[u8] = b"k8s\0";
 
 // Field numbers from the `generated.proto` files of k8s.io/apimachinery and k8s.io/api/core/v1.
-const ENVELOPE_OBJECT: u32 = 2;
-const METADATA: u32 = 1;
-const SPEC: u32 = 2;
-const STATUS: u32 = 3;
 const DELETION_TIMESTAMP: u32 = 9;
 const OWNER_REFERENCES: u32 = 13;
 const OWNER_IS_CONTROLLER: u32 = 6;
@@ -102,84 +95,10 @@ fn unschedule(stored: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// Applies `edit` to the object in a stored value. Returns `None` if the value is not protobuf.
-fn edit_object(stored: &[u8], edit: impl FnOnce(RawMessage<'_>) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
-    let envelope = RawMessage::parse(stored.strip_prefix(MAGIC)?)?;
-    let object = edit(envelope.child(ENVELOPE_OBJECT)?)?;
-    Some([MAGIC, &envelope.with(&[(ENVELOPE_OBJECT, &object)])].concat())
-}
-
-/// The fields of a protobuf message. Unlike a generated type, it keeps those that it does not know.
-struct RawMessage<'a>(Vec<RawField<'a>>);
-
-struct RawField<'a> {
-    number: u32,
-    value: &'a [u8],
-    /// The whole field, with its number and length.
-    encoded: &'a [u8],
-}
-
-impl<'a> RawMessage<'a> {
-    fn parse(mut rest: &'a [u8]) -> Option<Self> {
-        let mut fields = Vec::new();
-        while !rest.is_empty() {
-            let start = rest;
-            let (number, wire_type) = decode_key(&mut rest).ok()?;
-            let length = match wire_type {
-                WireType::Varint => rest.iter().position(|byte| byte & 0x80 == 0)? + 1,
-                WireType::LengthDelimited => usize::try_from(decode_varint(&mut rest).ok()?).ok()?,
-                WireType::SixtyFourBit => 8,
-                WireType::ThirtyTwoBit => 4,
-                WireType::StartGroup | WireType::EndGroup => return None,
-            };
-            let value = rest.split_off(..length)?;
-            let encoded = start.get(..start.len() - rest.len())?;
-            fields.push(RawField { number, value, encoded });
-        }
-        Some(Self(fields))
-    }
-
-    fn all(&self, number: u32) -> impl Iterator<Item = &'a [u8]> {
-        let fields = self.0.iter().filter(move |field| field.number == number);
-        fields.map(|field| field.value)
-    }
-
-    fn get(&self, number: u32) -> Option<&'a [u8]> {
-        self.all(number).last()
-    }
-
-    fn child(&self, number: u32) -> Option<Self> {
-        Self::parse(self.get(number)?)
-    }
-
-    /// Encodes the message without the fields `numbers`.
-    fn without(&self, numbers: &[u32]) -> Vec<u8> {
-        let kept = self.0.iter().filter(|field| !numbers.contains(&field.number));
-        kept.flat_map(|field| field.encoded).copied().collect()
-    }
-
-    /// Encodes the message with other values for `fields`.
-    fn with(&self, fields: &[(u32, &[u8])]) -> Vec<u8> {
-        let numbers: Vec<u32> = fields.iter().map(|(number, _)| *number).collect();
-        [self.without(&numbers), encode(fields)].concat()
-    }
-}
-
-/// Encodes length-delimited fields.
-fn encode(fields: &[(u32, &[u8])]) -> Vec<u8> {
-    let mut message = Vec::new();
-    for (number, value) in fields {
-        encode_key(*number, WireType::LengthDelimited, &mut message);
-        encode_varint(value.len() as u64, &mut message);
-        message.extend_from_slice(value);
-    }
-    message
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proptest::prelude::{any, proptest};
+    use hanse_api::protobuf::{ENVELOPE_OBJECT, MAGIC};
 
     const UNKNOWN_FIELD: (u32, &[u8]) = (999, b"from a later version");
 
@@ -218,13 +137,6 @@ mod tests {
             pod(b"", "OnFailure", node, "Succeeded"),
         ] {
             assert_eq!(unschedule(&unchanged), None);
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn parsing_keeps_every_byte_or_fails(bytes in proptest::collection::vec(any::<u8>(), 0..12)) {
-            assert!(RawMessage::parse(&bytes).is_none_or(|message| message.without(&[]) == bytes));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{control_plane, status, uid};
 use anyhow::{Context as _, Result, ensure};
-use hanse_e2e::{Installation, ensure_fails};
+use hanse_e2e::{Installation, ensure_fails, wait_for_text};
 use std::fs;
 
 const WORK: &str = "hanse_work_restore";
@@ -59,5 +59,68 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     let older = r#"{"status":{"kubernetesVersion":"v1.20.0"}}"#;
     installation.management(&format!("patch vci work --subresource=status --type=merge -p {older}"))?;
     ensure_fails(run("snapshot restore work --yes"), "newer than")?;
+    installation.finish()
+}
+
+const DISKS: &str = "
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: disk}
+spec:
+  capacity: {storage: 1Gi}
+  accessModes: [ReadWriteOnce]
+  persistentVolumeReclaimPolicy: Delete
+  csi: {driver: disks.example.com, volumeHandle: disk-1}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data, annotations: {note: kept}}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: storage.k8s.io/v1
+kind: VolumeAttachment
+metadata: {name: disk}
+spec: {attacher: disks.example.com, nodeName: gpu-1, source: {persistentVolumeName: disk}}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: LoadBalancer, ports: [{port: 80}]}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec: {defaultBackend: {service: {name: web, port: {number: 80}}}}
+";
+
+#[test]
+fn clone_refers_to_no_disk_or_load_balancer_of_its_source() -> Result<()> {
+    const REQUESTS: &str = "pvc/data service/web ingress/web";
+    let installation = Installation::shared("clone")?;
+    let source = installation.create_tenant("source", "eu")?;
+    installation.apply(&source, DISKS)?;
+    let address = r#"{"status":{"loadBalancer":{"ingress":[{"ip":"192.0.2.7"}]}}}"#;
+    let patch = format!("patch service/web ingress/web --subresource=status --type=merge -p {address}");
+    installation.kubectl(&source, &patch)?;
+    wait_for_text("Bound", || installation.kubectl(&source, "get pvc data"))?;
+    let uids = installation.kubectl(
+        &source,
+        &format!("get {REQUESTS} -o=jsonpath={{.items[*].metadata.uid}}"),
+    )?;
+    installation.hanse("snapshot create source")?;
+    installation.hanse("snapshot restore source --into copy")?;
+    installation.hanse("connect copy")?;
+
+    let copy = "hanse_copy_clone";
+    let disks = installation.kubectl(copy, "get pv,volumeattachments -o=name")?;
+    ensure!(disks.is_empty(), "{disks}");
+    let requests = installation.kubectl(copy, &format!("get {REQUESTS} -o=yaml"))?;
+    for trace in uids.split(' ').chain(["volumeName", "pv.kubernetes.io", "192.0.2.7"]) {
+        ensure!(!requests.contains(trace), "{trace}: {requests}");
+    }
+    ensure!(
+        requests.contains("phase: Pending") && requests.contains("note: kept"),
+        "{requests}"
+    );
     installation.finish()
 }

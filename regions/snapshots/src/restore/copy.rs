@@ -1,6 +1,7 @@
 //! Fills a key space from a snapshot's file or from another key space, with bounded memory.
 
 use super::Failure;
+use super::external::detach;
 use super::rules::{MACHINE_PREFIXES, Treatment, treatment};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -112,7 +113,13 @@ pub(super) async fn stage(
     })));
     let (sender, mut chunks) = mpsc::channel(READ_AHEAD_CHUNKS);
     let reading = tokio::task::spawn_blocking(move || read_file(file, &sender));
-    while let Some(chunk) = chunks.recv().await {
+    while let Some(mut chunk) = chunks.recv().await {
+        if is_clone {
+            chunk = chunk
+                .into_iter()
+                .filter_map(|stored| detach(stored, ctx.rng.as_ref()))
+                .collect();
+        }
         for mut stored in chunk {
             match treatment(&stored, is_clone) {
                 Treatment::Restore => {}

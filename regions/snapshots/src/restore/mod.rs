@@ -11,6 +11,7 @@
 //! - `rules`: decides which stored objects are restored.
 
 mod copy;
+mod external;
 mod job;
 mod rules;
 
