@@ -240,14 +240,14 @@ impl AgentReport {
         let tenants = self.tenants.iter_mut().flat_map(|tenant| {
             let results = tenant.objects.iter_mut().chain(&mut tenant.failed_config);
             results
-                .map(|result| &mut result.error)
+                .flat_map(|result| [&mut result.error, &mut result.retained])
                 .chain([&mut tenant.message, &mut tenant.kubernetes_version])
         });
         let spaces = self.spaces.iter_mut().flatten().flat_map(|space| {
             space
                 .objects
                 .iter_mut()
-                .map(|result| &mut result.error)
+                .flat_map(|result| [&mut result.error, &mut result.retained])
                 .chain([&mut space.message])
         });
         for text in tenants.chain(spaces) {
@@ -338,6 +338,9 @@ pub struct ApplyResult {
     /// Reason of the failure. Empty on success.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub error: String,
+    /// Names the objects that have left the definition, but are kept because they may hold data.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub retained: String,
 }
 
 /// The parts of the isolation between a tenant's processes and their host that are in effect.

@@ -105,6 +105,7 @@ fn report(fixture: &mut Fixture, state: TenantState, serving: &str, failed: Opti
         failed_config: failed.map(|digest| ApplyResult {
             digest,
             error: "no such image".into(),
+            ..ApplyResult::default()
         }),
         ..TenantReport::default()
     };

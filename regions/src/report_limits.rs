@@ -22,7 +22,7 @@ const MAX_BYTES_PER_TENANT: usize = 2048;
 /// Lengths to which the texts of an entry are cut, in this order, until it fits its share.
 const TEXT_BYTES: [usize; 4] = [MAX_MESSAGE_BYTES, 64, 16, 0];
 /// Fields with text that a tenant can influence.
-const TEXT_FIELDS: [&str; 3] = ["message", "error", "kubernetesVersion"];
+const TEXT_FIELDS: [&str; 4] = ["message", "error", "retained", "kubernetesVersion"];
 /// Length below which no other string is cut, so that IDs, states and digests stay intact.
 const IDENTIFIER_BYTES: usize = 64;
 /// Maximum number of items in a list of a tenant's report.
@@ -317,13 +317,14 @@ mod tests {
         let failure = |digits| ApplyResult {
             digest: "0".repeat(digits),
             error: text.clone(),
+            retained: if digits == 16 { String::new() } else { text.clone() },
         };
         for tenant in &mut report.tenants[1..] {
             (tenant.objects, tenant.failed_config) = (Some(failure(64)), Some(failure(16)));
         }
         (report.tenants[0].message, report.tenants[0].kubernetes_version) = ("x".repeat(200), String::new());
         report.truncate_messages();
-        assert!(serde_json::to_vec(&report).unwrap().len() < 5 << 20);
+        assert!(serde_json::to_vec(&report).unwrap().len() < 6 << 20);
         let spec = admit(report, &assignment).unwrap();
         assert_eq!(spec.tenants[0].message.len(), 200);
         let objects = spec.tenants[1].objects.as_ref().unwrap();

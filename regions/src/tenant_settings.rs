@@ -1,6 +1,6 @@
-//! The conditions that report how a tenant cluster's definition is honoured. Neither affects readiness.
+//! The conditions that report how a tenant cluster's definition is honoured. None affects readiness.
 
-use hanse_api::intent::TenantReport;
+use hanse_api::intent::{ApplyResult, TenantReport};
 use hanse_api::resources::{VciStatus, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_api::tenant_config::admission::definition_path;
@@ -11,6 +11,8 @@ use crate::conditions::{self, ObservedCondition};
 const SPEC_SUPPORTED: &str = "SpecSupported";
 /// The objects of the definition exist inside the tenant cluster. Absent if there are none.
 const OBJECTS_SYNCED: &str = "ObjectsSynced";
+/// Set to `False` while objects that have left the definition are kept. Absent otherwise.
+pub(crate) const OBJECTS_PRUNED: &str = "ObjectsPruned";
 /// Maximum length of the list of fields in a message, in bytes.
 const MAX_LIST_BYTES: usize = 800;
 
@@ -32,6 +34,10 @@ pub(crate) fn observe(
     // A sleeping tenant cluster keeps its last result.
     if !tenant.status.is_asleep() {
         current.push((OBJECTS_SYNCED, objects_synced(config, report)));
+        current.push((
+            OBJECTS_PRUNED,
+            objects_pruned(report.and_then(|report| report.objects.as_ref())),
+        ));
     }
     for (kind, _) in current.iter().filter(|(_, condition)| condition.is_none()) {
         conditions::clear(&mut tenant.status.conditions, kind);
@@ -83,11 +89,25 @@ fn objects_synced(config: &TenantConfig, report: Option<&TenantReport>) -> Optio
     })
 }
 
+/// Returns the condition of a tenant cluster or space whose agent keeps objects that may hold data.
+pub(crate) fn objects_pruned(result: Option<&ApplyResult>) -> Option<ObservedCondition> {
+    let retained = &result.filter(|result| !result.retained.is_empty())?.retained;
+    let message = format!(
+        "no longer in the definition, but kept because they may hold data: {retained}; delete them with kubectl, or \
+         remove their label hanse.dev/applied to keep them for good"
+    );
+    Some(ObservedCondition::no(OBJECTS_PRUNED, "DataRetained", message))
+}
+
 /// Returns the type, reason and message of an event for each of these conditions that has become `False`.
 pub(crate) fn events<'a>(before: &VciStatus, now: &'a VciStatus) -> Vec<(&'static str, &'a str, &'a str)> {
     let mut events = Vec::new();
     // The `vcluster` CLI always sets unsupported fields, so those are no cause for a warning.
-    for (kind, event_type) in [(SPEC_SUPPORTED, "Normal"), (OBJECTS_SYNCED, "Warning")] {
+    for (kind, event_type) in [
+        (SPEC_SUPPORTED, "Normal"),
+        (OBJECTS_SYNCED, "Warning"),
+        (OBJECTS_PRUNED, "Warning"),
+    ] {
         let was_false = before.conditions.iter().any(|c| c.kind == kind && c.status == "False");
         let failed = now.conditions.iter().find(|c| c.kind == kind && c.status == "False");
         if let Some(condition) = failed.filter(|_| !was_false) {
@@ -100,7 +120,6 @@ pub(crate) fn events<'a>(before: &VciStatus, now: &'a VciStatus) -> Vec<(&'stati
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::intent::ApplyResult;
 
     #[test]
     fn only_the_result_for_the_current_objects_counts() {
@@ -120,6 +139,7 @@ mod tests {
             let objects = Some(ApplyResult {
                 digest: reported.into(),
                 error: error.into(),
+                ..ApplyResult::default()
             });
             let report = TenantReport {
                 objects,

@@ -332,6 +332,7 @@ mod tests {
                 failed_config: failed.map(|name| ApplyResult {
                     digest: digest(name),
                     error: "it exited".into(),
+                    ..ApplyResult::default()
                 }),
                 ..TenantReport::default()
             };

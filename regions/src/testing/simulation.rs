@@ -115,7 +115,11 @@ impl Agent {
             if result.digest != digest && behaviour != AgentBehaviour::IgnoresObjects {
                 let fails = behaviour == AgentBehaviour::FailsObjects;
                 let error = if fails { "denied" } else { "" }.to_owned();
-                *result = ApplyResult { digest, error };
+                *result = ApplyResult {
+                    digest,
+                    error,
+                    ..ApplyResult::default()
+                };
             }
             (!result.digest.is_empty()).then(|| result.clone())
         };

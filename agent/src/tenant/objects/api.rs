@@ -89,6 +89,21 @@ pub(crate) struct Metadata {
     pub(crate) resource_version: String,
     pub(super) deletion_timestamp: Option<IgnoredAny>,
     pub(super) labels: Labels,
+    pub(super) annotations: Annotations,
+    pub(super) owner_references: Vec<OwnerReference>,
+}
+
+/// The annotations that the agent reads.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Annotations {
+    /// `true` lets the agent prune an object that may hold data.
+    #[serde(rename = "hanse.dev/prune")]
+    pub(super) prune: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct OwnerReference {
+    pub(super) uid: String,
 }
 
 fn identifier<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

@@ -15,6 +15,10 @@ use std::time::Duration;
 
 /// Maximum number of namespaces that get the LimitRange. With more, the sync reports a failure.
 const MAX_NAMESPACES: usize = 1000;
+/// Maximum number of volume claims that are searched for their owners. With more, every possible owner is kept.
+const MAX_CLAIMS: usize = 1000;
+/// Maximum number of retained objects that a report names.
+const MAX_NAMED: usize = 5;
 /// Time after a CustomResourceDefinition is applied during which a missing kind is awaited instead of reported.
 const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between discovery requests during that time.
@@ -75,6 +79,8 @@ pub(super) struct Applier {
     applied: BTreeMap<String, String>,
     /// The entries that the tenant cluster's inventory has. `None` until it is read.
     recorded: Option<BTreeSet<ObjectId>>,
+    /// The objects that the last pass has not pruned, because they may hold data.
+    retained: BTreeSet<ObjectId>,
     has_drifted: bool,
     await_kinds_until: Duration,
 }
@@ -88,6 +94,7 @@ impl Applier {
             events: SelectAll::new(),
             applied: BTreeMap::new(),
             recorded: None,
+            retained: BTreeSet::new(),
             has_drifted: false,
             await_kinds_until: Duration::ZERO,
         }
@@ -96,6 +103,15 @@ impl Applier {
     /// Returns true if a change of any object will be noticed.
     pub(super) fn is_watching_all(&self) -> bool {
         self.watches.values().all(|has_started| *has_started)
+    }
+
+    /// Names the objects that have left the definition and are kept.
+    pub(super) fn retained(&self) -> String {
+        let names = Vec::from_iter(self.retained.iter().take(MAX_NAMED).map(ObjectId::to_string)).join(", ");
+        match self.retained.len().saturating_sub(MAX_NAMED) {
+            0 => names,
+            more => format!("{names} and {more} more"),
+        }
     }
 
     /// Handles the events of the watches for `duration`.
@@ -169,8 +185,10 @@ impl Applier {
         for manifest in others {
             errors.extend(self.apply(manifest).await.err());
         }
+        self.retained.clear();
         for id in stale {
             match self.prune(&id, &wanted).await {
+                Ok(()) if self.retained.contains(&id) => {}
                 Ok(()) => {
                     inventory.ids.remove(&id);
                 }
@@ -298,7 +316,37 @@ impl Applier {
                 Ok(())
             }
             Removal::Delete => self.delete(&path).await,
+            removal @ (Removal::OnRequest | Removal::UnlessOwner) => self.prune_data(id, &resource, removal).await,
         }
+    }
+
+    /// Retains an object that holds data, unless its annotation asks for its deletion. The watch reports when a user
+    /// annotates, releases or deletes it.
+    async fn prune_data(&mut self, id: &ObjectId, resource: &Resource, removal: Removal) -> Result<(), ApiError> {
+        let path = resource.path(&id.namespace, &id.name);
+        self.watch(resource, true).await;
+        self.applied.remove(&path);
+        let found = optional(self.api.get_metadata(&path).await)?;
+        let Some(found) = found.filter(|found| found.labels.applied.is_some() && found.deletion_timestamp.is_none())
+        else {
+            return Ok(());
+        };
+        let mut is_kept = found.annotations.prune.as_deref() != Some("true");
+        if is_kept && removal == Removal::UnlessOwner {
+            let collection = match resource.is_namespaced {
+                true => format!("/api/v1/namespaces/{}/persistentvolumeclaims", id.namespace),
+                false => "/api/v1/persistentvolumeclaims".to_owned(),
+            };
+            let claims = self.api.list(&collection, MAX_CLAIMS + 1).await?;
+            let mut owners = claims.iter().flat_map(|claim| &claim.owner_references);
+            is_kept = claims.len() > MAX_CLAIMS || owners.any(|owner| owner.uid == found.uid);
+        }
+        if !is_kept {
+            return self.api.delete(&path, &found.uid).await;
+        }
+        self.applied.insert(path, found.resource_version);
+        self.retained.insert(id.clone());
+        Ok(())
     }
 
     /// Deletes an object if the agent has applied it. An entry of the inventory alone does not prove that.

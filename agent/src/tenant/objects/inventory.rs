@@ -12,6 +12,15 @@ use std::collections::BTreeSet;
 const NAMESPACE: &str = "kube-system";
 /// Maximum number of entries that wait to be pruned. Further ones are forgotten, and their objects remain.
 const MAX_STALE: usize = 2 * MAX_OBJECTS;
+/// Groups and kinds of the objects whose deletion destroys data that the definition cannot bring back.
+const DATA_KINDS: [(&str, &str); 6] = [
+    ("", "Namespace"),
+    ("", "PersistentVolume"),
+    ("", "PersistentVolumeClaim"),
+    ("apiextensions.k8s.io", "CustomResourceDefinition"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshot"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
+];
 
 /// The part of the ConfigMap that is read.
 #[derive(Default, Deserialize)]
@@ -103,6 +112,10 @@ pub(super) enum Removal {
     Keep,
     /// The object must stay, so only the fields that the agent has set are removed.
     Release,
+    /// Deleting the object destroys data, so it stays until a user asks for that.
+    OnRequest,
+    /// Like [`Self::OnRequest`] if it owns a volume claim, which would be deleted with it.
+    UnlessOwner,
     Delete,
 }
 
@@ -122,6 +135,10 @@ pub(super) fn removal(stale: &ObjectId, is_namespaced: bool, wanted: &BTreeSet<O
         Removal::Keep
     } else if stale.group().is_empty() && stale.kind == "Namespace" && is_needed() {
         Removal::Release
+    } else if DATA_KINDS.contains(&(stale.group(), stale.kind.as_str())) {
+        Removal::OnRequest
+    } else if stale.kind == "StatefulSet" || stale.group().contains('.') && !stale.group().ends_with(".k8s.io") {
+        Removal::UnlessOwner
     } else {
         Removal::Delete
     }
@@ -141,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn object_that_is_still_needed_is_never_deleted() {
+    fn object_that_is_still_needed_or_holds_data_is_not_deleted() {
         let widget = |version: &str, namespace: &str| ObjectId {
             api_version: format!("a.example/{version}"),
             ..core_id("Widget", namespace, "w")
@@ -150,11 +167,13 @@ mod tests {
         for (stale, is_namespaced, expected) in [
             (widget("v1", "team"), true, Removal::Keep),
             (widget("v2", "default"), false, Removal::Keep),
-            (widget("v2", "default"), true, Removal::Delete),
+            (widget("v2", "default"), true, Removal::UnlessOwner),
             (core_id("Widget", "team", "w"), true, Removal::Delete),
             (core_id("Namespace", "default", "team"), false, Removal::Release),
             (core_id("Namespace", "default", "kube-system"), false, Removal::Release),
-            (core_id("Namespace", "default", "other"), false, Removal::Delete),
+            (core_id("Namespace", "default", "other"), false, Removal::OnRequest),
+            (core_id("PersistentVolumeClaim", "team", "a"), true, Removal::OnRequest),
+            (core_id("PersistentVolume", "default", "a"), false, Removal::OnRequest),
         ] {
             assert_eq!(removal(&stale, is_namespaced, &wanted), expected, "{stale:?}");
         }

@@ -110,15 +110,17 @@ impl ObjectSyncer {
             objects.confine(namespace);
         }
         let (clock, mut applier) = (self.host.clock.clone(), Applier::new(api.clone()));
-        let (mut backoff, mut last_error) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
+        let (mut backoff, mut last_outcome) = (Backoff::new(RETRY_MIN, RETRY_MAX), None);
         while self.health.wait_for(|health| health.ready).await.is_ok() {
             let passed = timeout(&*clock, PASS_TIMEOUT, applier.pass(&objects, inventory)).await;
             let result =
                 passed.unwrap_or_else(|_elapsed| Err("the API server is too slow to apply all objects".to_owned()));
             let is_settled = result.is_ok() && applier.is_watching_all();
-            let error = result.err().unwrap_or_default();
-            let has_changed = last_error.replace(error.clone()).is_some_and(|last| last != error);
-            self.report(target, error);
+            let outcome = (result.err().unwrap_or_default(), applier.retained());
+            let has_changed = last_outcome
+                .replace(outcome.clone())
+                .is_some_and(|last| last != outcome);
+            self.report(target, outcome.0, outcome.1);
             let pause = if has_changed { REPORT_INTERVAL } else { PASS_INTERVAL };
             applier.observe_for(pause).await;
             if is_settled {
@@ -130,10 +132,11 @@ impl ObjectSyncer {
         }
     }
 
-    fn report(&self, (_, digest): &Target, error: String) {
+    fn report(&self, (_, digest): &Target, error: String, retained: String) {
         let result = ApplyResult {
             digest: digest.clone(),
             error,
+            retained,
         };
         let result = Some(result).filter(|result| *result != ApplyResult::default());
         self.host.status_cache.set_objects(&self.tenant, result);
@@ -154,6 +157,7 @@ impl ObjectSyncer {
                     self.report(
                         target,
                         format!("the agent cannot get the objects from a server: {reason}"),
+                        String::new(),
                     );
                 }
                 Err(_transient) => {}

@@ -32,6 +32,13 @@ const OBJECTS: &str = "
 ---
 {apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {key: desired}}
 ---
+{apiVersion: v1, kind: Namespace, metadata: {name: old}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data, namespace: apps}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
 {apiVersion: v1, kind: Namespace, metadata: {name: apps}}
 ";
 
@@ -125,6 +132,10 @@ fn check_objects(installation: &Installation) -> Result<()> {
 /// Removes objects from the definition while no agent runs, so only the inventory in the tenant cluster has them.
 fn check_pruning(installation: &Installation) -> Result<()> {
     installation.kubectl(TENANT, "create configmap own")?;
+    let uid = installation.kubectl(TENANT, "get widget w -n apps -o=jsonpath={.metadata.uid}")?;
+    let owner = json!({ "apiVersion": "a.example/v1", "kind": "Widget", "name": "w", "uid": uid });
+    let patch = json!({ "metadata": { "ownerReferences": [owner] } });
+    installation.kubectl(TENANT, &format!("patch pvc data -n apps -p {patch}"))?;
     installation.process("agent", "eu")?.kill()?;
     let objects = "{apiVersion: v1, kind: Secret, metadata: {name: s, namespace: apps}}";
     let values = VALUES.replace("limitRange: {enabled: true", "limitRange: {enabled: false");
@@ -135,7 +146,6 @@ fn check_pruning(installation: &Installation) -> Result<()> {
     installation.ensure_up()?;
     for line in [
         "get configmap c --ignore-not-found",
-        "get crd widgets.a.example --ignore-not-found",
         "get gadgets.a.example -o=name",
         "get limitranges -A -o=name",
     ] {
@@ -148,10 +158,34 @@ fn check_pruning(installation: &Installation) -> Result<()> {
         installation.kubectl(TENANT, "get namespace apps -o=jsonpath={.status.phase}")
     })?;
     installation.kubectl(TENANT, "get configmap own")?;
+    check_retention(installation)?;
 
     patch_definition(installation, &json!({ "objects": null }))?;
     wait_for_output("", || {
         installation.kubectl(TENANT, "get secrets,configmaps -A -l hanse.dev/applied -o=name")
     })?;
     wait_for_output("", || sync_message(installation))
+}
+
+/// Checks that objects with data outlive their entries, and each way to end that.
+fn check_retention(installation: &Installation) -> Result<()> {
+    let line = "get vci team -o=jsonpath={.status.conditions[?(@.type=='ObjectsPruned')].message}";
+    let message = installation.management(line)?;
+    for kept in [
+        "Namespace old",
+        "Definition widgets.a.example",
+        "Claim apps/data",
+        "Widget apps/w",
+    ] {
+        ensure!(message.contains(kept), "{kept}: {message}");
+    }
+    ensure!(installation.management("get events")?.contains("DataRetained"));
+    let tenant = |line: &str| installation.kubectl(TENANT, line);
+    tenant("label namespace old hanse.dev/applied-")?;
+    tenant("delete pvc data -n apps")?;
+    tenant("annotate crd widgets.a.example hanse.dev/prune=true")?;
+    wait_for_output("", || tenant("get crd widgets.a.example --ignore-not-found"))?;
+    wait_for_output("", || installation.management(line))?;
+    ensure!(tenant("get namespace old -o=jsonpath={.status.phase}")? == "Active");
+    Ok(())
 }

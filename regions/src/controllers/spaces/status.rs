@@ -14,6 +14,7 @@ use crate::conditions::{self, ObservedCondition, SCHEDULED, SUMMARY};
 use crate::space_cache::host;
 use crate::template_conditions::{TEMPLATE_RESOLVED, awaits_template};
 use crate::tenant_placement::{self, INVALID_POLICY};
+use crate::tenant_settings::{OBJECTS_PRUNED, objects_pruned};
 
 /// The namespace, its roles and its quotas are as the intent demands.
 const SYNCED: &str = "SpaceSynced";
@@ -207,6 +208,10 @@ pub(super) fn observe(cache: &ManagementCache, space: &mut SpaceInstance, now: T
         _ => (Phase::Ready, "", String::new()),
     };
     set(space, [synced, objects], now);
+    match objects_pruned(report(cache, space).and_then(|report| report.objects.as_ref())) {
+        Some(retained) => set(space, [retained], now),
+        None => conditions::clear(&mut space.status.conditions, OBJECTS_PRUNED),
+    }
     observe_quota(space, &intent, now);
     summarize(space, (phase, reason, message), now);
 }

@@ -69,6 +69,7 @@ impl Scenario {
             objects: Some(ApplyResult {
                 digest: intent.objects_digest,
                 error: objects_error.to_owned(),
+                ..ApplyResult::default()
             }),
         };
         self.put(OBSERVATIONS, "us", json!({ "spaces": [report] }));

@@ -14,11 +14,13 @@ impl Worker<'_> {
         let rolled_back = self.record.failure.as_ref().map(|failure| ApplyResult {
             digest: failure.digest.clone(),
             error: failure.error.clone(),
+            ..ApplyResult::default()
         });
         let start_failure = desired.filter(|_| state == TenantState::Failed && !self.record.proven);
         let start_failure = start_failure.map(|intent| ApplyResult {
             digest: intent.config_digest(),
             error: message.clone(),
+            ..ApplyResult::default()
         });
         let working = self.record.active.as_ref().filter(|_| self.record.proven);
         self.host.status_cache.set(TenantReport {

@@ -36,6 +36,7 @@ impl Worker {
         let start_failure = start_failure.map(|intent| ApplyResult {
             digest: intent.config_digest(),
             error: message.clone(),
+            ..ApplyResult::default()
         });
         self.host.status_cache.set(TenantReport {
             tenant: self.tenant.clone(),
@@ -61,6 +62,7 @@ impl Worker {
         Some(ApplyResult {
             digest: digest.clone(),
             error: error.to_owned(),
+            ..ApplyResult::default()
         })
     }
 
