@@ -19,6 +19,7 @@ const FREE_ANNOTATIONS: &[&str] = &[
     crate::kinds::ANNOTATION_IGNORE_WATCHERS,
     crate::kinds::ANNOTATION_KUBERNETES_VERSION,
     ANNOTATION_REQUESTED_REGION,
+    crate::resources::app_instance::ANNOTATION_PRUNE_APPS,
     crate::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY,
 ];
 

@@ -14,6 +14,15 @@ use std::collections::BTreeMap;
 pub const FINALIZER_APP: &str = "hanse.dev/app";
 /// Annotation of an instance. Each change of its value deploys the instance again.
 pub const ANNOTATION_REDEPLOY: &str = "hanse.dev/redeploy";
+/// Annotation of a tenant cluster or space: `true` uninstalls the charts and apps that leave its definition.
+pub const ANNOTATION_PRUNE_APPS: &str = "hanse.dev/prune-apps";
+/// Condition of an instance that has left the definition of its destination, and stays until a user deletes it.
+pub const CONDITION_RETAINED: &str = "Retained";
+
+/// Returns true if the instance has the condition [`CONDITION_RETAINED`].
+pub fn is_retained(instance: &AppInstance) -> bool {
+    instance.status.conditions.iter().any(|c| c.kind == CONDITION_RETAINED)
+}
 
 /// An installed app.
 pub type AppInstance = Object<AppInstanceSpec, AppInstanceStatus>;

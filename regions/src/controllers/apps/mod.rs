@@ -19,7 +19,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::kinds::{APP_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::app_instance::{AppInstanceSpec, AppPhase, DestinationKind, FINALIZER_APP};
+use hanse_api::resources::app_instance::{
+    ANNOTATION_PRUNE_APPS, AppInstanceSpec, AppPhase, CONDITION_RETAINED, DestinationKind, FINALIZER_APP, is_retained,
+};
 use hanse_api::resources::sleep_status::WakeCause;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{AppInstance, VirtualClusterInstance};
@@ -34,6 +36,7 @@ use self::progress::Next;
 use crate::app_cache::{AppChange, DestinationKey, destination_key};
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
+use crate::conditions::{self, ObservedCondition};
 use crate::object_events::Event;
 use crate::tenant_events::update_tenant;
 
@@ -335,11 +338,11 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
                 .map(|owner| ("owner".to_owned(), owner.clone())),
         );
     }
-    let write = |instance, revision| Step::Write {
+    let write = |instance, revision, warning| Step::Write {
         instance: Box::new(instance),
         revision,
         destination: Some((key.clone(), destination.revision)),
-        warning: None,
+        warning,
     };
     let mut plan = Plan::converged();
     for cached in cache
@@ -349,25 +352,72 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
     {
         let (old, spec) = (cached.object.as_ref(), wanted.remove(&cached.object.metadata.name));
         let is_own = old.status.from_template && old.status.destination_uid == parent.metadata.uid;
-        if !is_own || old.metadata.deletion_timestamp.is_some() || spec.as_ref() == Some(&old.spec) {
-            continue;
+        let may_change = spec.is_some() || destination.availability == Availability::Ready;
+        if is_own && old.metadata.deletion_timestamp.is_none() && may_change {
+            let (instance, warning) = follow_entry(old, spec, parent, now);
+            if instance != *old {
+                plan = plan.then(
+                    "an entry was changed or removed",
+                    write(instance, cached.revision, warning),
+                );
+            }
         }
-        let mut instance = old.clone();
-        instance.metadata.generation += 1;
-        match spec {
-            Some(spec) => instance.spec = spec,
-            None if destination.availability == Availability::Ready => instance.metadata.deletion_timestamp = Some(now),
-            None => continue,
-        }
-        plan = plan.then("an entry was changed or removed", write(instance, cached.revision));
     }
     for (name, spec) in wanted {
         plan = plan.then(
             "an entry was added",
-            write(new_instance(&parent.metadata, name, spec, now), 0),
+            write(new_instance(&parent.metadata, name, spec, now), 0, None),
         );
     }
     Some(plan)
+}
+
+/// Returns an instance as its entry in the definition of `parent` demands, and the warning if it becomes retained.
+///
+/// An entry also disappears when its name depends on an owner or a parameter that changes. Uninstalling deletes the
+/// release's volume claims, so that needs a request.
+fn follow_entry(
+    old: &AppInstance,
+    entry: Option<AppInstanceSpec>,
+    parent: &VirtualClusterInstance,
+    now: Timestamp,
+) -> (AppInstance, Option<Event>) {
+    let (mut instance, mut warning) = (old.clone(), None);
+    let may_prune = parent
+        .metadata
+        .annotations
+        .get(ANNOTATION_PRUNE_APPS)
+        .is_some_and(|value| value == "true");
+    if let Some(spec) = entry {
+        instance.spec = spec;
+        conditions::clear(&mut instance.status.conditions, CONDITION_RETAINED);
+    } else if may_prune || old.status.release_namespace.is_empty() {
+        instance.metadata.deletion_timestamp = Some(now);
+    } else {
+        // A former owner must not be able to uninstall it.
+        match parent.spec.other.get("owner") {
+            Some(owner) => instance.spec.other.insert("owner".to_owned(), owner.clone()),
+            None => instance.spec.other.remove("owner"),
+        };
+        if !is_retained(old) {
+            let message = format!(
+                "no longer in the definition of {}, but kept because it may hold data; remove it with `hanse app \
+                 uninstall {}`",
+                old.spec.destination.label(),
+                old.metadata.name
+            );
+            let reason = "DataRetained";
+            let retained = ObservedCondition::yes(CONDITION_RETAINED, reason, &message);
+            conditions::set(&mut instance.status.conditions, old.metadata.generation, now, retained);
+            warning = Some(Event {
+                is_warning: true,
+                reason,
+                message,
+            });
+        }
+    }
+    instance.metadata.generation += i64::from(instance.spec != old.spec);
+    (instance, warning)
 }
 
 fn new_instance(parent: &ObjectMeta, name: String, spec: AppInstanceSpec, now: Timestamp) -> AppInstance {

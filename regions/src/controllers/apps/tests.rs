@@ -220,7 +220,7 @@ fn one_destination_or_project_cannot_take_all_tasks() {
 }
 
 #[test]
-fn instances_follow_the_definition() {
+fn instances_follow_the_definition_and_are_uninstalled_only_on_request() {
     let mut world = World::new();
     let with_chart = |version: &'static str| {
         move |tenant: &mut Value| {
@@ -236,6 +236,18 @@ fn instances_follow_the_definition() {
     world.tenant("p-a", "shop", sleep);
     assert_eq!(world.phase(), Some(AppPhase::Ready));
     world.tenant("p-a", "shop", |_| {});
+    assert_eq!((world.phase(), world.warnings.len()), (Some(AppPhase::Ready), 1));
+    world.tenant("p-a", "shop", with_chart("1.0.1"));
+    assert!(!is_retained(world.first().unwrap()));
+    world.tenant("p-a", "shop", |tenant| tenant["spec"]["owner"]["user"] = "bob".into());
+    assert!(
+        world
+            .first()
+            .is_some_and(|kept| is_retained(kept) && kept.spec.owner().user == "bob")
+    );
+    world.tenant("p-a", "shop", |tenant| {
+        tenant["metadata"]["annotations"][ANNOTATION_PRUNE_APPS] = "true".into()
+    });
     world.report(AppResult::default());
     assert_eq!(world.phase(), None);
 }

@@ -12,7 +12,7 @@ use hanse_api::kinds::{APP_INSTANCES, APPS, KindName};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::app::{App, AppSpec};
 use hanse_api::resources::app_instance::{
-    AppDestination, AppInstance, AppInstanceSpec, AppInstanceStatus, FINALIZER_APP,
+    AppDestination, AppInstance, AppInstanceSpec, AppInstanceStatus, FINALIZER_APP, is_retained,
 };
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
@@ -146,7 +146,9 @@ impl KindHooks for AppInstances {
         object: &Value,
     ) -> Result<DeletePlan, Box<Status>> {
         if let (Some(authz_context), Ok(instance)) = (authz_context, typed::<AppInstance>(object)) {
-            require_editable(&instance)?;
+            if !is_retained(&instance) {
+                require_editable(&instance)?;
+            }
             // A project's administrator must not remove releases from a cluster with another user's rights.
             let caller = authz_context.principal;
             if !(instance.spec.owner().is_only(caller) && caller.scope.is_everything()) {
