@@ -126,6 +126,8 @@ pub const OIDC_KEYS: KindName = hanse("OidcKey", "oidckeys", false);
 pub const TENANT_STORES: KindName = hanse("TenantStore", "tenantstores", true);
 /// Deleted tenant clusters that can be restored.
 pub const DELETED_VIRTUAL_CLUSTERS: KindName = hanse("DeletedVirtualCluster", "deletedvirtualclusters", true);
+/// Deleted projects that can be restored.
+pub const DELETED_PROJECTS: KindName = hanse("DeletedProject", "deletedprojects", false);
 /// Snapshots of tenant clusters.
 pub const SNAPSHOTS: KindName = hanse("VirtualClusterSnapshot", "virtualclustersnapshots", true);
 /// `TenantStore` of each deleted tenant cluster whose key space is not dropped yet. Never served.

@@ -506,6 +506,19 @@ tests:
               runbook_url: docs/guides/alerts.md#hanseprojectsnapshotschedulefailing
   - interval: 1m
     input_series:
+      - series: 'hanse_orphaned_tenants{instance="a"}'
+        values: 0+0x15 1+0x6
+    alert_rule_test:
+      - {alertname: HanseTenantDataOrphaned, eval_time: 20m, exp_alerts: []}
+      - alertname: HanseTenantDataOrphaned
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The data of a tenant cluster has lost its owner.
+              runbook_url: docs/guides/alerts.md#hansetenantdataorphaned
+  - interval: 1m
+    input_series:
       - series: 'hanse_restores_in_progress{instance="a"}'
         values: 0+0x70 1+0x61
     alert_rule_test:

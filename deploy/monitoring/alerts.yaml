@@ -249,6 +249,13 @@ groups:
         annotations:
           summary: "Scheduled snapshots to the bucket of a project fail."
           runbook_url: docs/guides/alerts.md#hanseprojectsnapshotschedulefailing
+      - alert: HanseTenantDataOrphaned
+        expr: max(hanse_orphaned_tenants) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The data of a tenant cluster has lost its owner."
+          runbook_url: docs/guides/alerts.md#hansetenantdataorphaned
       - alert: HanseRestoreStuck
         expr: max(hanse_restores_in_progress) > 0
         for: 60m

@@ -3,8 +3,8 @@
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
 use hanse_api::kinds::{
-    ACCESS_KEYS, ANNOTATION_REGION, BOOTSTRAP_KEYS, CLUSTERS, ENROLMENT_TOKENS, KindName, PROJECTS, REGIONS, SERVERS,
-    USERS,
+    ACCESS_KEYS, ANNOTATION_REGION, BOOTSTRAP_KEYS, CLUSTERS, DELETED_PROJECTS, ENROLMENT_TOKENS, KindName, PROJECTS,
+    REGIONS, SERVERS, USERS,
 };
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::resources::project::{AllowedCluster, AllowedTemplate};
@@ -128,18 +128,7 @@ pub async fn bootstrap(objects: &Objects, clock: &dyn Clock, rng: &dyn Rng, seed
             annotations.insert(ANNOTATION_VERSION.to_owned(), hanse_runtime::version().to_owned());
         })
         .await?;
-    bootstrapper
-        .ensure::<ProjectSpec, ProjectStatus>(PROJECTS, DEFAULT_PROJECT, |project, new| {
-            if new {
-                "Default".clone_into(&mut project.spec.display_name);
-                project.spec.allowed_clusters = vec![AllowedCluster { name: "*".to_owned() }];
-                project.spec.allowed_templates = vec![AllowedTemplate::new("*")];
-                // Members could not create any tenant cluster if a project without templates required one.
-                let optional = serde_json::json!({ "disabled": true });
-                project.spec.other.insert("requireTemplate".to_owned(), optional);
-            }
-        })
-        .await?;
+    bootstrapper.ensure_default_project().await?;
     if let Some(admin) = &seed.admin {
         bootstrapper.ensure_admin(admin).await?;
     }
@@ -159,6 +148,34 @@ impl Bootstrapper<'_> {
     async fn ensure_region(&self, region: &str) -> Result<(), BootstrapError> {
         self.ensure::<RegionSpec, RegionStatus>(REGIONS, region, |_, _| {})
             .await
+    }
+
+    /// Creates the default project, unless a deleted one can still be restored. A new one would get its objects.
+    async fn ensure_default_project(&self) -> Result<(), BootstrapError> {
+        for kind in [PROJECTS, DELETED_PROJECTS] {
+            let found = self
+                .objects
+                .get(&ObjectRef::cluster_scoped(DEFAULT_PROJECT).key(kind))
+                .await;
+            let what = format!("{} {DEFAULT_PROJECT}", kind.kind);
+            if found
+                .map_err(|source| BootstrapError::Management { what, source })?
+                .is_some()
+            {
+                return Ok(());
+            }
+        }
+        self.ensure::<ProjectSpec, ProjectStatus>(PROJECTS, DEFAULT_PROJECT, |project, new| {
+            if new {
+                "Default".clone_into(&mut project.spec.display_name);
+                project.spec.allowed_clusters = vec![AllowedCluster { name: "*".to_owned() }];
+                project.spec.allowed_templates = vec![AllowedTemplate::new("*")];
+                // Members could not create any tenant cluster if a project without templates required one.
+                let optional = serde_json::json!({ "disabled": true });
+                project.spec.other.insert("requireTemplate".to_owned(), optional);
+            }
+        })
+        .await
     }
 
     /// Creates the administrator's key, at most once per configured key.
@@ -402,6 +419,16 @@ mod tests {
             ("127.0.1.9:8444", 2)
         );
         assert_eq!(objects.store().revision(), revision + 1);
+    }
+
+    #[tokio::test]
+    async fn default_project_is_not_recreated_while_it_can_be_restored() {
+        let (objects, clock, rng) = (objects(), ManualClock::new(START), SeededRng::new(1));
+        let name = ObjectRef::cluster_scoped(DEFAULT_PROJECT);
+        let (key, value) = (name.key(DELETED_PROJECTS), "{}".into());
+        objects.commit(vec![Op::Create { key, value }]).await.unwrap();
+        bootstrap(&objects, &clock, &rng, &seed()).await.unwrap();
+        assert!(objects.get(&name.key(PROJECTS)).await.unwrap().is_none());
     }
 
     #[tokio::test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use hanse_api::Timestamp;
 use hanse_api::deletion::retention::{record_name, restored};
 use hanse_api::kinds::{
-    ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName, PROJECTS, RETAINED_STORES,
-    TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_NON_DELETABLE, AUDIT_EVENTS, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, EVENTS, KindName, PROJECTS,
+    RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::resources::deletion::ANNOTATION_DELETE_AFTER;
 use hanse_api::resources::{DeletedVirtualCluster, Phase, Project, TenantStore, VirtualClusterInstance};
@@ -374,6 +374,54 @@ async fn deletion_during_creation_retains_only_what_has_run() {
             "after {writes} writes"
         );
     }
+}
+
+#[tokio::test]
+async fn key_space_without_its_object_is_kept_until_it_is_restored() {
+    let sim = two_regions().await;
+    set_limit(&sim, "deleted-tenants", "0").await;
+    let uid = running(&sim, "demo", None).await;
+    edit(&sim, "demo", |vci| vci.metadata.finalizers.clear()).await;
+    sim.delete_vci("demo").await;
+    sim.run_until_quiet().await;
+    jump(&sim, 30 * DAY).await;
+    assert!(has_data(&sim, &uid).await);
+    assert_eq!(list(&sim, DELETED_VIRTUAL_CLUSTERS).await[0]["spec"]["orphaned"], true);
+    restore(&sim, ("demo", &uid), "found").await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("found").await.unwrap().status.phase, Phase::Ready);
+    assert!(assert_no_orphans(&sim, &[uid]).await.is_empty());
+}
+
+#[tokio::test]
+async fn all_tenants_of_a_deleted_project_are_kept_until_the_project_expires() {
+    let sim = two_regions().await;
+    set_limit(&sim, "deleted-tenants", "1").await;
+    let uids = [running(&sim, "a", None).await, running(&sim, "b", None).await];
+    let name = ObjectRef::cluster_scoped("default");
+    let (mut project, expected): (Project, i64) = sim.get(PROJECTS, &name).await.unwrap();
+    project.metadata.deletion_timestamp = Some(sim.clock.wall());
+    let record = hanse_api::deletion::project::record(&serde_json::json!(project), sim.clock.wall(), 3 * DAY);
+    let ops = vec![
+        Op::Delete {
+            key: name.key(PROJECTS),
+            expected,
+        },
+        Op::Create {
+            key: name.key(DELETED_PROJECTS),
+            value: encode(&record).unwrap(),
+        },
+    ];
+    sim.objects.commit(ops).await.unwrap();
+    sim.delete_vci("a").await;
+    sim.delete_vci("b").await;
+    sim.run_until_quiet().await;
+    let is_purging = async || list(&sim, DELETED_PROJECTS).await[0]["metadata"]["deletionTimestamp"].is_string();
+    jump(&sim, 2 * DAY).await;
+    assert_eq!(assert_no_orphans(&sim, &uids).await, ["a", "b"]);
+    assert!(!is_purging().await);
+    jump(&sim, DAY).await;
+    assert!(is_purging().await);
 }
 
 /// Lets the server of eu make `writes` more writes, and then restarts it.

@@ -4,15 +4,16 @@
 
 use super::subject::Subject;
 use crate::kinds::{
-    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_VIRTUAL_CLUSTERS,
-    IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, SNAPSHOTS,
-    SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_PROJECTS,
+    DELETED_VIRTUAL_CLUSTERS, IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS,
+    SIGN_OUTS, SNAPSHOTS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_TEMPLATES,
 };
 use serde_json::Value;
 
 /// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
 /// others are being removed.
-pub const REFERRING_KINDS: [KindName; 21] = [
+pub const REFERRING_KINDS: [KindName; 22] = [
     PASSWORDS,
     IDENTITIES,
     ACCESS_KEYS,
@@ -20,6 +21,7 @@ pub const REFERRING_KINDS: [KindName; 21] = [
     SIGN_OUTS,
     TEAMS,
     PROJECTS,
+    DELETED_PROJECTS,
     CLUSTER_ACCESSES,
     CLUSTERS,
     VIRTUAL_CLUSTER_TEMPLATES,
@@ -85,6 +87,9 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     }
     if let Some(instance) = spec.get_mut("instance").filter(|_| *kind == DELETED_VIRTUAL_CLUSTERS) {
         changed |= remove_references(&VIRTUAL_CLUSTER_INSTANCES, instance, subject) == Cleanup::Update;
+    }
+    if let Some(project) = spec.get_mut("project").filter(|_| *kind == DELETED_PROJECTS) {
+        changed |= remove_references(&PROJECTS, project, subject) == Cleanup::Update;
     }
     for list in RULE_LISTS {
         changed |= remove_from_rules(spec.pointer_mut(list), many, name);

@@ -1,9 +1,11 @@
 //! Rules for deleting tenant clusters and for restoring them (docs/design/0039-deletion.md).
 //!
 //! - [`auto`]: deletion after inactivity, and its warnings.
+//! - [`project`]: what is kept of a deleted project.
 //! - [`retention`]: what is kept of a deleted tenant cluster, and how many are kept.
 
 pub mod auto;
+pub mod project;
 pub mod retention;
 
 use crate::kinds::ANNOTATION_NON_DELETABLE;

@@ -1,11 +1,13 @@
 //! What is kept of a deleted tenant cluster, what a restore makes of it, and how many are kept.
 
 use crate::access::ObjectAccess;
+use crate::intent::{HelmIntent, Runtime};
 use crate::json;
 use crate::kinds::{DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::{Object, ObjectMeta};
 use crate::resources::deletion::{ANNOTATION_FIRST_OWNER, DeletionStatus};
-use crate::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, VirtualClusterInstance};
+use crate::resources::helm_status::HelmStatus;
+use crate::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, TenantStore, VirtualClusterInstance};
 use crate::time::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -30,7 +32,31 @@ pub fn record_name(name: &str, uid: &str) -> String {
 
 /// Returns true if the control plane of a tenant cluster has ever run, so that it may have data.
 pub const fn has_run(vci: &VirtualClusterInstance) -> bool {
-    !vci.status.kubernetes_version.is_empty()
+    !vci.status.kubernetes_version.is_empty() || vci.status.deletion.restores > 0
+}
+
+/// Returns the tenant cluster as which a key space without one is retained. `release` is what its host has installed.
+pub fn stand_in(store: &TenantStore, release: Option<&HelmIntent>) -> VirtualClusterInstance {
+    let mut vci = VirtualClusterInstance::default();
+    vci.metadata.name.clone_from(&store.metadata.name);
+    vci.metadata.namespace.clone_from(&store.metadata.namespace);
+    vci.metadata.uid.clone_from(&store.spec.tenant);
+    vci.metadata.generation = 1;
+    let status = &mut vci.status;
+    status.deletion.previous_cluster.clone_from(&store.spec.cluster);
+    // Each deletion raises the epoch, so no scoped key is bound to this number of restores.
+    status.deletion.restores = store.spec.epoch.cast_signed();
+    status.encryption = store.spec.encryption.as_ref().map(|keys| Box::new(keys.status.clone()));
+    status.runtime = Some(release.map_or(Runtime::Process, |_| Runtime::Helm));
+    status.helm = release.map(|release| {
+        Box::new(HelmStatus {
+            namespace: release.namespace.clone(),
+            release: release.release.clone(),
+            backing_store: release.backing_store,
+            ..HelmStatus::default()
+        })
+    });
+    vci
 }
 
 /// Returns the record of a tenant cluster that is deleted at `now`. The caller sets its UID.
@@ -50,8 +76,10 @@ pub fn record(
     let mut kept = json!({
         "kubernetesVersion": status.kubernetes_version, "deletion": { "restores": status.deletion.restores },
     });
+    if let Some(runtime) = status.runtime {
+        kept["runtime"] = json!(runtime);
+    }
     if let Some(helm) = &status.helm {
-        kept["runtime"] = json!(status.runtime);
         kept["helm"] = json!(helm);
     }
     if !status.service_cidr.is_empty() {
@@ -88,7 +116,9 @@ pub fn record(
             project_uid: project_uid.to_owned(),
             cluster: cluster.to_owned(),
             automatic: status.deletion.automatic,
-            expires: now.plus(period),
+            with_project: false,
+            orphaned: false,
+            expires: Some(now.plus(period)),
             other,
         },
         status: (),

@@ -1,4 +1,4 @@
-//! `hanse.dev/v1` DeletedVirtualCluster, and the fields of a tenant cluster that concern its deletion.
+//! `hanse.dev/v1` DeletedVirtualCluster and DeletedProject, and the status fields that concern deletion.
 
 use super::invalid;
 use crate::meta::{Object, ObjectMeta, add_preserved_fields};
@@ -84,8 +84,15 @@ pub struct DeletedVirtualClusterSpec {
     pub cluster: String,
     /// True if it was deleted for inactivity.
     pub automatic: bool,
-    /// Time at which its data is purged.
-    pub expires: Timestamp,
+    /// True if it was deleted with its project. It is then kept as long as the project, and restored with it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub with_project: bool,
+    /// True if its object or its project was missing. It is then kept until an administrator restores or purges it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub orphaned: bool,
+    /// Time at which its data is purged. Absent if it is orphaned.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
     /// The `owner`, and the `instance` to restore.
     #[serde(flatten)]
     #[schemars(skip)]
@@ -106,4 +113,26 @@ fn extend_spec_schema(schema: &mut Schema) {
             ),
         ],
     );
+}
+
+/// A deleted project that can still be restored. It has the project's name, which no other project can take.
+pub type DeletedProject = Object<DeletedProjectSpec, ()>;
+
+/// A deleted project, and the time until which it can be restored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DeletedProjectSpec {
+    /// Time at which its tenant clusters, secrets and snapshots are purged.
+    pub expires: Timestamp,
+    /// The project as it was when it was deleted.
+    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
+    pub project: Value,
+}
+
+/// Earlier deletions of a project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ProjectDeletionStatus {
+    /// Number of times that it was restored after a deletion.
+    pub restores: i64,
 }

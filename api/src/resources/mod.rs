@@ -51,7 +51,7 @@ pub use app::App;
 pub use app_instance::AppInstance;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
-pub use deletion::{DeletedVirtualCluster, DeletedVirtualClusterSpec};
+pub use deletion::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster, DeletedVirtualClusterSpec};
 pub use drill::{Drill, DrillPhase, DrillSpec, DrillStatus, ProbeResult};
 pub use gpu_reservation::GpuReservation;
 pub use hanse_meta::{GroupProgress, StoreLimits};

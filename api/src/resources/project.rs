@@ -134,6 +134,9 @@ pub struct ProjectStatus {
     /// Set while `spec.argoCD` is enabled. The condition `ArgoCDSynced` reports the state of the integration.
     #[serde(rename = "argoCD", skip_serializing_if = "Option::is_none")]
     pub argo_cd: Option<super::argocd::ArgoCdStatus>,
+    /// Set if it was restored after a deletion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deletion: Option<super::deletion::ProjectDeletionStatus>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

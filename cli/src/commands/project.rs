@@ -1,5 +1,6 @@
 //! `hanse project`: manages projects.
 
+mod deleted;
 mod template_policy;
 
 use super::delete::remove_tenant_contexts;
@@ -50,6 +51,8 @@ pub(crate) enum ProjectCommand {
     },
     /// Delete a project and everything in it, including its tenant clusters
     Delete(ProjectDeleteArgs),
+    /// Restore a deleted project with its members, tenant clusters, secrets and snapshots (administrators only)
+    Undelete(deleted::ProjectUndeleteArgs),
 }
 
 /// Options of `project delete`.
@@ -57,9 +60,12 @@ pub(crate) enum ProjectCommand {
 pub(crate) struct ProjectDeleteArgs {
     /// Name of the project
     pub(crate) name: String,
-    /// Delete the project's tenant clusters and spaces without prompting for confirmation
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub(crate) yes: bool,
+    /// Also drop its data and snapshots for good, and free its name; works on a deleted project too
+    #[arg(long, conflicts_with = "no_wait")]
+    pub(crate) purge: bool,
     /// Do not wait for the project to be deleted
     #[arg(long)]
     pub(crate) no_wait: bool,
@@ -125,6 +131,7 @@ pub(crate) async fn project(app: &App, command: ProjectCommand) -> Result<()> {
             app.output.line(&format!("{name} updated"))
         }
         ProjectCommand::Delete(args) => delete(app, &management, &args).await,
+        ProjectCommand::Undelete(args) => deleted::undelete(app, &management, &args).await,
     }
 }
 
@@ -153,16 +160,18 @@ fn is_terminating(object: &Value) -> bool {
 
 async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteArgs) -> Result<()> {
     let name = &args.name;
+    if args.purge && deleted::find(management, name).await?.is_some() {
+        confirm(app, args, &[], &[])?;
+        return deleted::purge(app, management, name, args.timeout.timeout).await;
+    }
     tenant::require_project(management, name).await?;
     let tenants = tenants(management, name).await?;
     let spaces: Vec<Value> = management
         .list(&SPACE_INSTANCES, Some(&project_namespace(name)))
         .await?;
-    if tenants.len() + spaces.len() > 0 && !args.yes {
-        confirm(app, name, &tenants, &spaces)?;
-    }
+    confirm(app, args, &tenants, &spaces)?;
     let mut step = Step::start(app.output, &app.clock, &format!("deleting project {name}"));
-    management.delete(&PROJECTS, None, name).await?;
+    let notes = management.delete_with_warnings(&PROJECTS, None, name).await?;
     if args.no_wait {
         step.done("deletion requested");
     } else {
@@ -178,6 +187,10 @@ async fn delete(app: &App, management: &ManagementClient, args: &ProjectDeleteAr
         .chain(spaces.iter().map(super::space::context_target))
         .collect();
     remove_tenant_contexts(app, management, &deleted, args.kubeconfig.path()).await?;
+    if args.purge {
+        return deleted::purge(app, management, name, args.timeout.timeout).await;
+    }
+    notes.iter().flatten().for_each(|note| app.output.note(note));
     app.output.line(&format!(
         "{name} {}",
         if args.no_wait { "is being deleted" } else { "deleted" }
@@ -190,7 +203,7 @@ async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Val
 }
 
 /// Lists the tenant clusters and spaces that would be deleted, and asks the user to confirm.
-fn confirm(app: &App, project: &str, tenants: &[Value], spaces: &[Value]) -> Result<()> {
+fn confirm(app: &App, args: &ProjectDeleteArgs, tenants: &[Value], spaces: &[Value]) -> Result<()> {
     let contents = [("tenant cluster", tenants), ("space", spaces)]
         .into_iter()
         .filter(|(_, all)| !all.is_empty());
@@ -201,11 +214,13 @@ fn confirm(app: &App, project: &str, tenants: &[Value], spaces: &[Value]) -> Res
             objects::name_list(all)
         )
     });
-    let warning = format!(
-        "deleting project {project} also deletes {}",
-        Vec::from_iter(parts).join("; and ")
-    );
-    app.output.confirm(&warning, "project", project)
+    let purged = "all its secrets, snapshots and deleted tenant clusters, with no way to restore anything";
+    let parts = Vec::from_iter(parts.chain(args.purge.then(|| purged.to_owned())));
+    if args.yes || parts.is_empty() {
+        return Ok(());
+    }
+    let warning = format!("deleting project {} also deletes {}", args.name, parts.join("; and "));
+    app.output.confirm(&warning, "project", &args.name)
 }
 
 /// Waits until the project is deleted, and shows its remaining contents in `step`.

@@ -136,6 +136,10 @@ async fn list(app: &App, management: &ManagementClient, project: Option<&str>, f
         };
         let reason = if record["spec"]["automatic"] == true {
             "Inactive"
+        } else if record["spec"]["orphaned"] == true {
+            "Orphaned"
+        } else if record["spec"]["withProject"] == true {
+            "ProjectDeleted"
         } else {
             "Deleted"
         };
@@ -147,7 +151,7 @@ async fn list(app: &App, management: &ManagementClient, project: Option<&str>, f
             owner.to_owned(),
             reason.to_owned(),
             objects::age(record, now),
-            text(record, "/spec/expires").to_owned(),
+            record["spec"]["expires"].as_str().unwrap_or("never").to_owned(),
             objects::name(record).to_owned(),
         ]
     })

@@ -6,6 +6,7 @@ use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
 use crate::kinds::cost;
 use crate::kinds::credentials::{self, TenantRef};
+use crate::kinds::deleted_project;
 use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
 use crate::kinds::nodes::token::{self, NODE_TOKEN};
 use crate::kinds::nodes::views;
@@ -68,6 +69,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
     is_subresource
         || creates_key
         || is_restore(info)
+        || deleted_project::is_restore(info)
         || snapshot_restore::handles(info)
         || views::is_log(info)
         || drain::is_drain_plan(info)
@@ -155,6 +157,7 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
 async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
     let SpecialRequest { info, principal, .. } = *request;
     match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
+        ("deletedprojects", "restore", "create") => Box::pin(deleted_project::restore(context, request)).await,
         _ if is_restore(info) => restore(context, request).await,
         ("virtualclusterinstances", "nodetoken", _) => Box::pin(token::create(context, request)).await,
         _ if drain::is_drain_plan(info) => Box::pin(drain::plan(context, principal, info)).await,

@@ -43,6 +43,7 @@ fn schema_of(resource: &str, subresource: &str) -> Value {
             ("skipSafetySnapshot", "boolean"),
             ("snapshot", "string"),
         ])),
+        ("deletedprojects", "restore") => strict(fields(&[])),
         (_, "restore") => strict(fields(&[("name", "string")])),
         (_, "nodetoken") => strict(node_token_spec()),
         (_, "keyrotation") => strict(fields(&[])),

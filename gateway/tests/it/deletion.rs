@@ -3,7 +3,7 @@
 use crate::fixture::{API, Client, Fixture};
 use hanse_api::deletion::retention::record;
 use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::resources::{DeletedVirtualClusterSpec, VirtualClusterInstance};
 use hanse_gateway::access_key;
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::rng::SystemRng;
@@ -19,6 +19,7 @@ use std::time::Duration;
 const PROJECT: &str = "/kubernetes/management/apis/management.loft.sh/v1/projects/lab";
 const VCIS: &str = "/kubernetes/management/apis/management.loft.sh/v1/namespaces/p-lab/virtualclusterinstances";
 const DELETED: &str = "/kubernetes/management/apis/hanse.dev/v1/namespaces/p-lab/deletedvirtualclusters";
+const DELETED_PROJECT: &str = "/kubernetes/management/apis/hanse.dev/v1/deletedprojects/lab";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 fn project() -> Value {
@@ -51,15 +52,25 @@ async fn create(fixture: &Fixture, name: &str, verbs: &[&str]) -> String {
 
 /// Replaces a tenant cluster with its record as the controllers would, and returns the path of the record.
 async fn retain(fixture: &Fixture, name: &str, period: Duration) -> String {
+    retain_with(fixture, name, period, |_| {}).await
+}
+
+async fn retain_with(
+    fixture: &Fixture,
+    name: &str,
+    period: Duration,
+    edit: fn(&mut DeletedVirtualClusterSpec),
+) -> String {
     let admin = fixture.admin();
     let vci: VirtualClusterInstance = serde_json::from_value(admin.get(&format!("{VCIS}/{name}")).await.ok()).unwrap();
     let project = admin.get(PROJECT).await.ok();
-    let record = record(
+    let mut record = record(
         &vci,
         project["metadata"]["uid"].as_str().unwrap(),
         SystemClock::new().wall(),
         period,
     );
+    edit(&mut record.spec);
     let id = &record.metadata.name;
     let store = json!({ "tenant": vci.metadata.uid, "epoch": 2, "sealedPki": "sealed-keys" });
     fixture.put(&RETAINED_STORES, "p-lab", id, store).await;
@@ -173,6 +184,8 @@ async fn restore_revives_neither_scoped_keys_nor_the_grants_of_deleted_users() {
         .fails(403);
     admin.delete(PROJECT).await.ok();
     admin.wait_for_code(PROJECT, 404).await;
+    admin.delete(DELETED_PROJECT).await.ok();
+    admin.wait_for_code(DELETED_PROJECT, 404).await;
     admin.get(&path).await.fails(404);
 }
 
@@ -306,4 +319,79 @@ async fn no_update_removes_the_finalizer_before_the_deletion() {
     admin.delete(&path).await.ok();
     fixture.bob().merge(&path, &free).await.fails(403);
     admin.get(&path).await.ok();
+}
+
+#[tokio::test]
+async fn only_administrators_restore_or_purge_an_orphaned_key_space() {
+    let fixture = start().await;
+    let pat = user(&fixture, "pat").await;
+    create(&fixture, "dev", &["get"]).await;
+    let path = retain_with(&fixture, "dev", DAY, |spec| {
+        (spec.orphaned, spec.expires, spec.project_uid) = (true, None, String::new());
+    })
+    .await;
+    pat.delete(&path).await.fails(403);
+    pat.post(&format!("{path}/restore"), &json!({})).await.fails(403);
+    fixture.admin().post(&format!("{path}/restore"), &json!({})).await.ok();
+}
+
+#[tokio::test]
+async fn deleted_project_keeps_its_name_and_is_restored_without_ended_grants() {
+    let fixture = start().await;
+    let (admin, bob, pat) = (fixture.admin(), fixture.bob(), user(&fixture, "pat").await);
+    let secrets = format!("{API}/namespaces/p-lab/projectsecrets");
+    bob.post(
+        &secrets,
+        &json!({ "metadata": { "name": "s" }, "spec": { "data": { "a": "YQ==" } } }),
+    )
+    .await
+    .ok();
+    let scope = json!({ "projects": [{ "project": "lab" }] });
+    let key = json!({ "metadata": { "name": "k" }, "spec": { "user": "bob", "scope": scope } });
+    let key = bob.post(&format!("{API}/ownedaccesskeys"), &key).await.ok();
+    let scoped = fixture.client(key["spec"]["key"].as_str().map(str::to_owned));
+    create(&fixture, "earlier", &["get"]).await;
+    let earlier = retain(&fixture, "earlier", DAY).await;
+    for name in ["a", "b"] {
+        create(&fixture, name, &["get"]).await;
+        retain_with(&fixture, name, Duration::ZERO, |spec| spec.with_project = true).await;
+    }
+    let quotas = json!({ "spec": { "quotas": { "project": { "virtualclusterinstances": "1" } } } });
+    admin.merge(PROJECT, &quotas).await.ok();
+    admin.delete(PROJECT).await.ok();
+    admin.wait_for_code(PROJECT, 404).await;
+
+    for api in [API.to_owned(), API.replace("management.loft.sh", "storage.loft.sh")] {
+        admin.post(&format!("{api}/projects"), &project()).await.fails(409);
+    }
+    let (restore, secret) = (format!("{DELETED_PROJECT}/restore"), format!("{secrets}/s"));
+    for former in [&bob, &pat] {
+        assert!(former.get(&secret).await.code.is_client_error());
+        former.delete(&earlier).await.fails(403);
+        former.delete(DELETED_PROJECT).await.fails(403);
+        former.post(&restore, &json!({})).await.fails(403);
+    }
+    admin.delete(&format!("{API}/users/pat")).await.ok();
+    admin.post(&format!("{restore}?dryRun=All"), &json!({})).await.ok();
+    let result = admin.post(&restore, &json!({})).await.ok();
+    let tenants = result["status"]["tenants"].as_array().unwrap();
+    let outcomes = Vec::from_iter(
+        tenants
+            .iter()
+            .map(|t| (t["name"].as_str().unwrap(), t["error"].is_null())),
+    );
+    assert_eq!(outcomes, [("a", true), ("b", false)], "{result}");
+    admin.post(&restore, &json!({})).await.fails(404);
+
+    bob.get(&format!("{VCIS}/a")).await.ok();
+    assert_eq!(bob.get(DELETED).await.ok()["items"].as_array().unwrap().len(), 2);
+    assert_eq!(bob.get(&secret).await.ok()["spec"]["data"]["a"], "YQ==");
+    assert_eq!(
+        admin.get(PROJECT).await.ok()["spec"]["members"]
+            .as_array()
+            .unwrap()
+            .len(),
+        1
+    );
+    scoped.get(PROJECT).await.fails(401);
 }

@@ -95,14 +95,12 @@ async fn terminating_project_rejects_new_objects_and_waits_for_its_contents() {
     );
 
     finalize_tenant(&admin, "a").await;
-    eventually("the secrets to be gone", async || {
-        admin.get(SECRETS).await.ok()["items"] == json!([])
-    })
-    .await
-    .unwrap();
     admin.get(SHOP).await.ok();
     finalize_tenant(&admin, "b").await;
     admin.wait_for_code(SHOP, 404).await;
+    let record = "/kubernetes/management/apis/hanse.dev/v1/deletedprojects/shop";
+    admin.delete(record).await.ok();
+    admin.wait_for_code(record, 404).await;
     // A new project with the same name starts empty.
     admin.post(&format!("{API}/projects"), &named("shop")).await.ok();
     for kind in ["events", "configmaps", "secrets", "serviceaccounts"] {

@@ -1,8 +1,8 @@
-//! The `retention` controller: purges deleted tenant clusters.
+//! The `retention` controller: purges deleted tenant clusters and projects.
 //!
 //! **Flow.** A `DeletedVirtualCluster` that has expired, or exceeds its project's limits, is deleted. Users and the
 //! garbage collector delete these records too. The key space of a `RetainedStore` without a record is dropped, and the
-//! `RetainedStore` is deleted last.
+//! `RetainedStore` is deleted last. An expired `DeletedProject` is marked, and the garbage collector empties it.
 //!
 //! **Guarantees.** A key space is dropped only after linearizable reads have shown that it cannot be restored.
 //!
@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::deletion::retention::{Owners, excess};
-use hanse_api::kinds::{DELETED_VIRTUAL_CLUSTERS, KindName, RETAINED_STORES};
+use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, FINALIZER_CONTENTS, KindName, RETAINED_STORES};
 use hanse_api::limits::{DELETED_TENANTS, DELETED_TENANTS_PER_OWNER, Limit};
-use hanse_api::resources::{DeletedVirtualCluster, TenantStore};
+use hanse_api::name::project_namespace;
+use hanse_api::resources::{DeletedProject, DeletedVirtualCluster, TenantStore};
 use hanse_controller::limits::project_limits;
 use hanse_controller::{Cache, ObjectRef, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, IntGauge, Registry};
@@ -33,6 +34,7 @@ pub struct DeletionMetrics {
     purges: IntCounterVec,
     dropped: IntCounter,
     retained: IntGauge,
+    orphaned: IntGauge,
 }
 
 impl Default for DeletionMetrics {
@@ -52,6 +54,10 @@ impl Default for DeletionMetrics {
                 "hanse_deleted_tenants",
                 "Restorable tenant clusters, on the holder of the fleet lease.",
             ),
+            orphaned: metrics::gauge(
+                "hanse_orphaned_tenants",
+                "Key spaces without a tenant cluster or project, on the holder of the fleet lease.",
+            ),
         }
     }
 }
@@ -63,6 +69,7 @@ impl DeletionMetrics {
         metrics::register(registry, self.purges.clone());
         metrics::register(registry, self.dropped.clone());
         metrics::register(registry, self.retained.clone());
+        metrics::register(registry, self.orphaned.clone());
     }
 }
 
@@ -73,16 +80,19 @@ pub struct Record {
     revision: i64,
     created: Option<Timestamp>,
     expires: Timestamp,
+    with_project: bool,
     owners: Owners,
 }
 
 /// What is retained in one project, by name.
 #[derive(Debug, Default)]
 struct Retained {
-    /// The records. `None` for one that cannot be decoded, which is kept until a user deletes it.
+    /// The records. `None` for one that is orphaned or cannot be decoded, which is kept until a user deletes it.
     records: BTreeMap<String, Option<Record>>,
     /// Revisions of the `RetainedStore` objects.
     stores: BTreeMap<String, i64>,
+    /// The record of the project and its revision, if it is deleted and not being purged yet.
+    project: Option<(Box<DeletedProject>, i64)>,
 }
 
 /// Cache of the retained tenant clusters, by namespace.
@@ -90,6 +100,7 @@ struct Retained {
 pub struct RetentionCache {
     namespaces: BTreeMap<String, Retained>,
     count: IntGauge,
+    orphaned: IntGauge,
 }
 
 impl RetentionCache {
@@ -98,13 +109,23 @@ impl RetentionCache {
         Self {
             namespaces: BTreeMap::new(),
             count: metrics.retained.clone(),
+            orphaned: metrics.orphaned.clone(),
         }
+    }
+}
+
+/// Returns the namespace of the project that an object belongs to.
+fn namespace_of(kind: KindName, raw: &RawObject) -> String {
+    match kind.namespaced {
+        true => raw.object_ref.namespace.clone(),
+        false => project_namespace(&raw.object_ref.name),
     }
 }
 
 impl Drop for RetentionCache {
     fn drop(&mut self) {
         self.count.set(0);
+        self.orphaned.set(0);
     }
 }
 
@@ -113,11 +134,12 @@ impl Cache for RetentionCache {
     type Change = String;
 
     fn kinds(&self) -> Vec<KindName> {
-        vec![DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES]
+        vec![DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES]
     }
 
     fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<String> {
         self.namespaces.clear();
+        self.orphaned.set(0);
         self.count.set(0);
         for (kind, raw) in objects {
             self.on_put(*kind, raw);
@@ -126,37 +148,51 @@ impl Cache for RetentionCache {
     }
 
     fn on_put(&mut self, kind: KindName, raw: &RawObject) -> Vec<String> {
-        let ObjectRef { namespace, name } = raw.object_ref.clone();
+        let (namespace, name) = (namespace_of(kind, raw), raw.object_ref.name.clone());
         let retained = self.namespaces.entry(namespace.clone()).or_default();
         if kind == RETAINED_STORES {
             retained.stores.insert(name, raw.revision);
             return vec![namespace];
         }
+        if kind == DELETED_PROJECTS {
+            let project = hanse_api::json::from_slice::<Box<DeletedProject>>(&raw.value).ok();
+            let project = project.filter(|project| project.metadata.deletion_timestamp.is_none());
+            retained.project = project.map(|project| (project, raw.revision));
+            return vec![namespace];
+        }
         let decoded = hanse_api::json::from_slice::<DeletedVirtualCluster>(&raw.value).ok();
-        let record = decoded.map(|record| Record {
-            name: name.clone(),
-            revision: raw.revision,
-            created: record.metadata.creation_timestamp,
-            expires: record.spec.expires,
-            owners: Owners::of(&record),
+        let record = decoded.and_then(|record| {
+            Some(Record {
+                name: name.clone(),
+                revision: raw.revision,
+                created: record.metadata.creation_timestamp,
+                expires: record.spec.expires?,
+                with_project: record.spec.with_project,
+                owners: Owners::of(&record),
+            })
         });
-        if retained.records.insert(name, record).is_none() {
-            self.count.inc();
+        self.orphaned.add(record.is_none().into());
+        match retained.records.insert(name, record) {
+            Some(previous) => self.orphaned.sub(previous.is_none().into()),
+            None => self.count.inc(),
         }
         vec![namespace]
     }
 
     fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<String> {
-        let ObjectRef { namespace, name } = &raw.object_ref;
+        let (namespace, name) = (&namespace_of(kind, raw), &raw.object_ref.name);
         let Some(retained) = self.namespaces.get_mut(namespace) else {
             return Vec::new();
         };
         if kind == RETAINED_STORES {
             retained.stores.remove(name);
-        } else if retained.records.remove(name).is_some() {
+        } else if kind == DELETED_PROJECTS {
+            retained.project = None;
+        } else if let Some(record) = retained.records.remove(name) {
+            self.orphaned.sub(record.is_none().into());
             self.count.dec();
         }
-        if retained.stores.is_empty() && retained.records.is_empty() {
+        if retained.stores.is_empty() && retained.records.is_empty() && retained.project.is_none() {
             self.namespaces.remove(namespace);
         }
         vec![namespace.clone()]
@@ -177,8 +213,10 @@ pub struct Retention {
 pub enum Step {
     /// Drops the key space of the `RetainedStore` with this revision, and deletes that.
     DropSpace(ObjectRef, i64),
-    /// Deletes the expired record with this revision.
-    Expire(ObjectRef, i64),
+    /// Deletes an expired record of this namespace, unless it is kept with its deleted project.
+    Expire(String, Record),
+    /// Starts the purge of the expired project with this revision.
+    ExpireProject(Box<DeletedProject>, i64),
     /// Deletes those of a namespace's records that exceed the project's limits. They are ordered oldest first.
     Trim(String, Vec<Record>),
 }
@@ -207,11 +245,23 @@ impl Reconciler for Retention {
         let records = retained.records.values().flatten().cloned();
         let (expired, mut kept): (Vec<Record>, Vec<Record>) = records.partition(|record| record.expires <= now);
         for record in expired {
-            let step = Step::Expire(ObjectRef::new(namespace, record.name), record.revision);
+            let step = Step::Expire(namespace.clone(), record);
             plan = plan.then("its retention has expired", step);
         }
         kept.sort_by_key(|record| (record.created, record.revision));
-        let next_expiry = kept.iter().map(|record| record.expires).min();
+        let mut expiries = Vec::from_iter(kept.iter().map(|record| record.expires));
+        match &retained.project {
+            Some((project, revision)) if project.spec.expires <= now => {
+                plan = plan.then(
+                    "the deleted project has expired",
+                    Step::ExpireProject(project.clone(), *revision),
+                );
+            }
+            Some((project, _)) => expiries.push(project.spec.expires),
+            None => {}
+        }
+        // The project's limit on tenant clusters bounds those that are deleted with it.
+        kept.retain(|record| !record.with_project);
         if !kept.is_empty() {
             plan = plan.then("the project retains too many", Step::Trim(namespace.clone(), kept));
         }
@@ -221,13 +271,35 @@ impl Reconciler for Retention {
                 plan = plan.then("it cannot be restored: drop its key space", step);
             }
         }
-        plan.with_requeue(next_expiry)
+        plan.with_requeue(expiries.into_iter().min())
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
             Step::DropSpace(object_ref, revision) => self.drop_space(ctx, object_ref, *revision).await,
-            Step::Expire(object_ref, revision) => self.purge(ctx, object_ref, *revision, "expired").await,
+            Step::Expire(namespace, record) => {
+                if record.with_project && project_limits(ctx, namespace).await?.0.deletion_timestamp.is_some() {
+                    return Ok(StepOutcome::Converged);
+                }
+                self.purge(
+                    ctx,
+                    &ObjectRef::new(namespace, &record.name),
+                    record.revision,
+                    "expired",
+                )
+                .await
+            }
+            Step::ExpireProject(project, revision) => {
+                let (mut project, key) = (
+                    project.clone(),
+                    ObjectRef::cluster_scoped(&project.metadata.name).key(DELETED_PROJECTS),
+                );
+                project.metadata.deletion_timestamp = Some(ctx.clock.wall());
+                project.metadata.finalizers = vec![FINALIZER_CONTENTS.to_owned()];
+                with_deletion_reason(ctx, &self.server, &key, "expired")
+                    .update(key, project.as_ref(), *revision)
+                    .await
+            }
             Step::Trim(namespace, records) => self.trim(ctx, namespace, records).await,
         }
     }
@@ -249,7 +321,11 @@ impl Retention {
     }
 
     async fn trim(&self, ctx: &StepCtx, namespace: &str, records: &[Record]) -> Result<StepOutcome, StepError> {
-        let (_, limits) = project_limits(ctx, namespace).await?;
+        let (project, limits) = project_limits(ctx, namespace).await?;
+        // The defaults may be lower than the limits of a project that cannot be read.
+        if project.name.is_empty() {
+            return Ok(StepOutcome::Converged);
+        }
         let count = |limit: &Limit| usize::try_from(limits.get(limit)).unwrap_or(usize::MAX);
         let owners: Vec<&Owners> = records.iter().map(|record| &record.owners).collect();
         let mut outcome = StepOutcome::Converged;

@@ -72,7 +72,7 @@ fn snapshots_in_a_project_bucket_survive_faults_and_are_deleted_with_the_project
     wait_for_output("Completed2", || shop.management(&progress("resumed")))?;
     wait_for_output("", || shop.management("get vcs cancelled --ignore-not-found"))?;
 
-    shop.hanse("project delete shop --yes")?;
+    shop.hanse("project delete shop --purge --yes")?;
     ensure!(files()? == 0);
     shop.finish()
 }

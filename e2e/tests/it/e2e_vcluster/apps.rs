@@ -110,7 +110,8 @@ fn start(name: &'static str) -> Result<(User, User)> {
         name,
     };
     admin.fixture.defer(&admin.expand(
-        "rm -rf \"$CHARTS/NAME\"; kubectl --context hanse_management delete --ignore-not-found project/NAME user/NAME \
+        "rm -rf \"$CHARTS/NAME\"; hanse project delete NAME --purge --yes
+         kubectl --context hanse_management delete --ignore-not-found user/NAME \
          app/NAME spacetemplate/NAME virtualclustertemplate/NAME",
     ));
     admin.run(PUBLISH)?;

@@ -65,7 +65,7 @@ fn member(admin: &Installation, name: &str) -> Result<Installation> {
     admin.hanse(&["user", "create", name])?;
     admin.defer(&format!("hanse user delete {name}"));
     admin.hanse(&["project", "create", name])?;
-    admin.defer(&format!("hanse project delete {name} --yes"));
+    admin.defer(&format!("hanse project delete {name} --purge --yes"));
     admin.hanse(&["members", "add", "-p", name, "--user", name, "--role", "user"])?;
     admin.as_user(admin.hanse(&["key", "create", "--user", name])?.trim())
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<()> {
     let admin = Installation::attach()?;
     admin.hanse("project create restores")?;
-    admin.defer("hanse project delete restores --yes");
+    admin.defer("hanse project delete restores --purge --yes");
     let container = json!({
         "name": "web", "image": BUSYBOX, "command": ["sleep", "3600"],
         "envFrom": [{ "configMapRef": { "name": "settings" } }],

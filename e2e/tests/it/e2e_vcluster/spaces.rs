@@ -57,7 +57,8 @@ fn start(name: &str) -> Result<(Installation, Installation)> {
     let admin = Installation::attach()?;
     let objects = format!("user/{name} spacetemplate/{name} sharedsecret/{name} project/{name}");
     admin.defer(&format!(
-        "kubectl --context {MANAGEMENT} -n vcluster-platform delete --ignore-not-found {objects}"
+        "kubectl --context {MANAGEMENT} -n vcluster-platform delete --ignore-not-found {objects}
+         kubectl --context {MANAGEMENT} delete --ignore-not-found deletedproject/{name}"
     ));
     admin.apply(MANAGEMENT, SETUP.replace("NAME", name))?;
     let member = admin.as_user(admin.hanse(&["key", "create", "--user", name])?.trim())?;
@@ -130,7 +131,7 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
     member.wait_for("kubectl exec deployment/web -- true")?;
 
     ensure_fails(admin.run("hanse project delete space-life </dev/null"), "1 space(s)")?;
-    admin.run("hanse project delete space-life --yes")?;
+    admin.run("hanse project delete space-life --purge --yes")?;
     ensure_fails(admin.run(&format!("{host} get namespace {namespace}")), "NotFound").map(drop)
 }
 

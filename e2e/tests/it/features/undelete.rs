@@ -1,8 +1,8 @@
-//! Deletes a tenant cluster, restores it under another name, and purges it.
+//! Deletes a tenant cluster, restores it under another name and with its project, and purges it.
 
 use super::{control_plane, uid};
 use anyhow::{Result, ensure};
-use hanse_e2e::Installation;
+use hanse_e2e::{Installation, ensure_fails};
 use serde_json::{Value, json};
 
 #[test]
@@ -35,6 +35,18 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let result = installation.kubectl(context, &["create", "-o=json", "-f", &review])?;
     let status = &serde_json::from_str::<Value>(&result)?["status"];
     ensure!(status["authenticated"] == true, "{status}");
+
+    installation.hanse("snapshot create again")?;
+    installation.run("hanse project delete undelete --yes; hanse project undelete --list | grep undelete")?;
+    ensure!(control_plane(&work).is_empty());
+    ensure_fails(
+        installation.run("hanse project create undelete"),
+        "hanse project undelete",
+    )?;
+    installation.run("hanse project undelete undelete")?;
+    installation.hanse("connect again")?;
+    installation.kubectl(context, "get configmap kept new")?;
+    ensure!(installation.hanse("snapshot list again")?.contains("Completed"));
 
     // The same works with kubectl.
     installation.management("delete vci again")?;

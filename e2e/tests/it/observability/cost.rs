@@ -79,7 +79,7 @@ fn usage_is_priced_outlives_its_project_and_is_visible_only_to_members() -> Resu
     }
     ensure_fails(visible(&hanse("key create --only-tenant=lab/*")?, ""), "Forbidden")?;
 
-    installation.management("delete projects.management.loft.sh lab")?;
+    hanse("project delete lab --purge --yes")?;
     installation.apply(MANAGEMENT, &lab)?;
     ensure!(visible(&member, "&project=lab")?.is_empty());
     ensure!(hanse("cost --since=1h --project=lab")?.contains("\nlab "));

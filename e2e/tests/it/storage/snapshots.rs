@@ -131,7 +131,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     shop.management("wait vcs first --for=jsonpath={.status.expires} --timeout=3m")?;
     ensure!(ann.hanse("snapshot list dev")?.contains("kept until"));
     ann.hanse("snapshot delete dev first")?;
-    shop.hanse("project delete shop --yes")?;
+    shop.hanse("project delete shop --purge --yes")?;
     ensure!(files(&shop)?.is_empty());
     shop.finish()
 }

@@ -8,6 +8,7 @@ use super::virtual_cluster_instance::VirtualClusterInstances;
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use crate::request::SpecialRequest;
+use async_trait::async_trait;
 use hanse_api::deletion::retention;
 use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, HANSE_GROUP, KindName, PROJECTS, RETAINED_STORES, TENANT_STORES,
@@ -18,7 +19,7 @@ use hanse_api::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, Pro
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed, stored_json};
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
-use hanse_apiserver::hooks::Hooks;
+use hanse_apiserver::hooks::{DeletePlan, Hooks};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
 use hanse_apiserver::object;
@@ -113,7 +114,29 @@ impl Kind for DeletedVirtualClusters {
     }
 }
 
-impl KindHooks for DeletedVirtualClusters {}
+#[async_trait]
+impl KindHooks for DeletedVirtualClusters {
+    async fn admit_delete(
+        &self,
+        _backend: &Backend,
+        authz_context: Option<AuthzContext<'_>>,
+        object: &Value,
+    ) -> Result<DeletePlan, Box<Status>> {
+        if let Some(authz_context) = authz_context.filter(|_| object["spec"]["orphaned"] == true) {
+            admit_orphan(authz_context, object::name(object))?;
+        }
+        Ok(DeletePlan::default())
+    }
+}
+
+/// Leaves an orphaned key space to administrators. It may come from an earlier project with the same name.
+fn admit_orphan(authz_context: AuthzContext<'_>, id: &str) -> Result<(), Box<Status>> {
+    if authz_context.is_admin() {
+        return Ok(());
+    }
+    let reason = "its owner is not known; ask an administrator of the installation to restore or purge it";
+    Err(Box::new(Status::forbidden(KIND.group, KIND.plural, id, reason)))
+}
 
 /// Returns true if the request is for the `restore` subresource.
 pub(crate) fn is_restore(info: &RequestInfo) -> bool {
@@ -161,6 +184,9 @@ async fn prepare(
     let (record_key, retained_key) = (key(KIND, &info.name), key(&RETAINED_STORES, &info.name));
     let (record, record_revision) = read::<DeletedVirtualCluster>(backend, &record_key).await?;
     let (mut store, store_revision) = read::<TenantStore>(backend, &retained_key).await?;
+    if record.spec.orphaned {
+        admit_orphan(AuthzContext::new(context, request.principal), &info.name)?;
+    }
     check_record(backend, &record, &info.namespace).await?;
     let name = requested.unwrap_or(&record.spec.name);
     let tenant = retention::restored(&record, name, backend.clock.wall()).map_err(|_| unreadable(&info.name))?;
@@ -215,7 +241,8 @@ async fn prepare(
 async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> Result<(), Box<Status>> {
     let spec = &record.spec;
     let project: Project = get_typed(backend, &PROJECTS, project_of_namespace(namespace).unwrap_or_default()).await?;
-    if spec.expires <= backend.clock.wall() || spec.project_uid != project.metadata.uid {
+    let has_expired = spec.expires.is_some_and(|expires| expires <= backend.clock.wall());
+    if has_expired || !spec.orphaned && spec.project_uid != project.metadata.uid {
         let mut status = Status::not_found(KIND.group, KIND.plural, &record.metadata.name);
         status.message.push_str(": it has expired");
         return Err(Box::new(status));

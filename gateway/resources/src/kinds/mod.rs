@@ -13,6 +13,7 @@ mod cluster_access;
 mod cluster_role_template;
 pub(crate) mod cost;
 pub(crate) mod credentials;
+pub(crate) mod deleted_project;
 pub(crate) mod deleted_virtual_cluster;
 mod deletion_protection;
 pub(crate) mod dispatch;
@@ -77,6 +78,7 @@ static KINDS: &[&dyn KindHooks] = &[
     &builtin::rbac::ROLE_BINDINGS,
     &builtin::custom_resource_definition::Definitions,
     &project::Projects,
+    &deleted_project::DeletedProjects,
     &cluster::Clusters,
     &virtual_cluster_instance::VirtualClusterInstances,
     // The garbage collector empties a project in this order, and deleting a tenant cluster can create one of these.

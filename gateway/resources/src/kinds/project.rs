@@ -1,6 +1,6 @@
 //! Projects. As with a Kubernetes namespace, deletion marks the project, which blocks new objects in it, and the
-//! garbage collector deletes its contents first. An empty project is deleted immediately, in a transaction that
-//! requires it to be empty.
+//! garbage collector deletes what runs in it, and replaces it with a `DeletedProject`. An empty project is deleted
+//! immediately, in a transaction that requires it to be empty.
 
 pub(super) mod argocd;
 pub(crate) mod contents;
@@ -180,6 +180,10 @@ impl KindHooks for Projects {
         }
         super::tenant_helm::admit_quotas(authz_context.backend, old, new).await?;
         admit_owner(authz_context, Some(object::name(new)), Some(old), new).await
+    }
+
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+        super::deleted_project::require_free_name(backend, object::name(object)).await
     }
 
     async fn decorate(&self, context: &Context, _caller: Caller<'_>, objects: &mut [Value]) {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
+use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::ownership::{DeletionState, OwnerReference};
 use hanse_controller::{Cache, RawObject};
@@ -161,7 +161,7 @@ impl Graph {
         };
         let before = self.take(&key);
         let (state, is_tracked) = (meta.state(), meta.is_tracked());
-        let awaits_contents = key.kind == PROJECTS && meta.is_terminating_project();
+        let awaits_contents = [PROJECTS, DELETED_PROJECTS].contains(&key.kind) && meta.is_terminating_project();
         let PartialMeta {
             uid,
             owner_references: owners,
@@ -241,9 +241,13 @@ impl Graph {
 
     /// Returns the project that contains the object, if that project is terminating.
     fn terminating_project_of(&self, key: &ObjectKey) -> Option<ObjectKey> {
-        let project = ObjectKey::new(&PROJECTS, "", project_of_namespace(&key.namespace)?);
-        let node = self.nodes.get(&project)?;
-        (node.state != DeletionState::Live).then_some(project)
+        let name = project_of_namespace(&key.namespace)?;
+        let keys = [DELETED_PROJECTS, PROJECTS].map(|kind| ObjectKey::new(&kind, "", name));
+        keys.into_iter().find(|key| {
+            self.nodes
+                .get(key)
+                .is_some_and(|node| node.state != DeletionState::Live)
+        })
     }
 
     fn dependents_of(&self, uid: &str) -> impl Iterator<Item = ObjectKey> + use<'_> {

@@ -19,14 +19,14 @@ const WORKERS: usize = 8;
 /// Maximum number of delete batches for a kind that clients keep writing.
 const MAX_BATCHES: usize = 50;
 
-/// Deletes all objects in a terminating project, and returns true if none remain.
+/// Deletes the objects of `kinds` in a terminating project, and returns true if none remain.
 ///
 /// No new objects can be created in the project. Those that remain have finalizers, and the graph queues the project
 /// again when they are gone. A failure to delete one object does not prevent the deletion of the others.
 pub(super) async fn delete_contents(
     ctx: &StepCtx,
     api_server: &dyn ApiServer,
-    kinds: &[ServedKind],
+    kinds: &[&ServedKind],
     project: &str,
 ) -> Result<bool, StepError> {
     let namespace = project_namespace(project);
@@ -48,6 +48,22 @@ pub(super) async fn delete_contents(
         }
     }
     first_error.map_or(Ok(is_empty), Err)
+}
+
+/// Returns true if `namespace` has an object of one of `kinds`.
+pub(super) async fn has_contents(ctx: &StepCtx, kinds: &[&ServedKind], namespace: &str) -> Result<bool, StepError> {
+    for kind in kinds {
+        let mut pages = ctx.objects.pager(&kind.stored_as, Some(namespace)).page_size(1);
+        if pages
+            .next()
+            .await
+            .map_err(StepError::Management)?
+            .is_some_and(|list| !list.items.is_empty())
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Deletes all objects of a kind with the API server's admission. Returns true if none remain.

@@ -3,20 +3,25 @@
 //! Each step reads its object again, and does nothing if the graph was out of date. The object is queued again when
 //! the graph catches up.
 
-use hanse_api::kinds::{FINALIZER_CONTENTS, PROJECTS};
-use hanse_api::name::project_of_namespace;
+use std::time::Duration;
+
+use hanse_api::deletion::project;
+use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, PROJECTS};
+use hanse_api::limits::UNDELETE_SECONDS;
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::ownership::{
     DeletionState, FINALIZER_FOREGROUND, FINALIZER_ORPHAN, GcAction, GcInput, OwnerReference, OwnerState, ServedKind,
     decide_action, owners, policy_of,
 };
 use hanse_api::status::Reason;
-use hanse_controller::{StepCtx, StepError, StepOutcome};
+use hanse_controller::limits::project_limits;
+use hanse_controller::{StepCtx, StepError, StepOutcome, encode};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::Value;
 
 use super::api_server::ApiServer;
 use super::graph::PartialObject;
-use super::project_contents::delete_contents;
+use super::project_contents::{delete_contents, has_contents};
 
 /// An action on one object, and the state of the object that it was planned for.
 #[derive(Debug)]
@@ -83,14 +88,47 @@ pub(super) async fn execute(
             finalize(ctx, step, FINALIZER_ORPHAN).await
         }
         Action::FinishForeground => object.update(ctx, |o| remove_finalizer(o, FINALIZER_FOREGROUND)).await,
-        Action::DeleteContents => {
-            if delete_contents(ctx, api_server, kinds, &step.key.name).await? {
-                finalize(ctx, step, FINALIZER_CONTENTS).await
-            } else {
-                Ok(StepOutcome::Converged)
-            }
-        }
+        Action::DeleteContents => empty_project(ctx, api_server, kinds, step).await,
     }
+}
+
+/// Empties a terminating project, or a deleted one that is being purged. If the former has objects that are kept, a
+/// `DeletedProject` takes its place in the same commit, so that its name is never free while they exist.
+async fn empty_project(
+    ctx: &StepCtx,
+    api_server: &dyn ApiServer,
+    kinds: &[ServedKind],
+    step: &Step,
+) -> Result<StepOutcome, StepError> {
+    let (name, namespace) = (&step.key.name, project_namespace(&step.key.name));
+    let period = Duration::from_secs(project_limits(ctx, &namespace).await?.1.get(&UNDELETE_SECONDS));
+    let is_purge = step.key.kind == DELETED_PROJECTS || period.is_zero();
+    let (kept, deleted): (Vec<&ServedKind>, Vec<&ServedKind>) = kinds
+        .iter()
+        .partition(|kind| !is_purge && project::is_kept(&kind.stored_as));
+    if !delete_contents(ctx, api_server, &deleted, name).await? {
+        return Ok(StepOutcome::Converged);
+    }
+    let Some(mut object) = JsonObject::read(ctx, &step.key)
+        .await?
+        .filter(|object| object.uid() == step.uid)
+    else {
+        return Ok(StepOutcome::Converged);
+    };
+    if !remove_finalizer(&mut object.value, FINALIZER_CONTENTS) {
+        return Ok(StepOutcome::Converged);
+    }
+    let mut record = project::record(&object.value, ctx.clock.wall(), period);
+    record.metadata.uid = ctx.rng.uuid();
+    let (mut ops, key) = (vec![object.into_op()], ObjectKey::new(&DELETED_PROJECTS, "", name));
+    // The record exists if another finalizer has held the project, and it was deleted again.
+    if has_contents(ctx, &kept, &namespace).await? && JsonObject::read(ctx, &key).await?.is_none() {
+        ops.push(Op::Create {
+            key,
+            value: encode(&record)?,
+        });
+    }
+    ctx.commit(ops).await
 }
 
 /// Carries out the decision about an object that is not being deleted yet.
@@ -206,14 +244,17 @@ impl JsonObject {
         if !edit(&mut self.value) {
             return Ok(StepOutcome::Converged);
         }
+        ctx.commit(vec![self.into_op()]).await
+    }
+
+    fn into_op(self) -> Op {
         let (key, expected) = (self.key, self.revision);
-        let op = if is_terminating(&self.value) && finalizers(&self.value).is_empty() {
+        if is_terminating(&self.value) && finalizers(&self.value).is_empty() {
             Op::Delete { key, expected }
         } else {
             let value = self.value.to_string().into();
             Op::Update { key, value, expected }
-        };
-        ctx.commit(vec![op]).await
+        }
     }
 }
 

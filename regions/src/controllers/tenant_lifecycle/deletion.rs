@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hanse_api::Timestamp;
 use hanse_api::deletion::retention;
+use hanse_api::intent::HelmIntent;
 use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -36,6 +37,8 @@ pub enum Step {
         tenant: Option<CachedObject<VirtualClusterInstance>>,
         /// Its `TenantStore`.
         store: CachedObject<TenantStore>,
+        /// The release that its host keeps, if it is a vCluster.
+        release: Option<Box<HelmIntent>>,
     },
     /// Removes the finalizer, and the object itself if no other remains.
     Finalize {
@@ -63,6 +66,7 @@ pub(super) fn plan_deletion(
             object_ref: object_ref.clone(),
             tenant: tenant.cloned(),
             store: store.clone(),
+            release: None,
         };
         return Plan::one(
             "its host has stopped it: retire its key space",
@@ -161,7 +165,8 @@ pub(super) async fn execute(ctx: &StepCtx, step: &Step) -> Result<StepOutcome, S
             object_ref,
             tenant,
             store,
-        } => retire(ctx, object_ref, tenant.as_ref(), store).await,
+            release,
+        } => retire(ctx, object_ref, tenant.as_ref(), store, release.as_deref()).await,
         Step::Finalize { object_ref, tenant } => finalize(ctx, object_ref, tenant).await,
     }
 }
@@ -171,6 +176,7 @@ async fn retire(
     object_ref: &ObjectRef,
     tenant: Option<&CachedObject<VirtualClusterInstance>>,
     store: &CachedObject<TenantStore>,
+    release: Option<&HelmIntent>,
 ) -> Result<StepOutcome, StepError> {
     let mut retained = TenantStore::clone(&store.object);
     let spec = &mut retained.spec;
@@ -200,17 +206,21 @@ async fn retire(
             value: encode(&retained)?,
         },
     ];
-    if let Some(tenant) = tenant {
+    let record = if let Some(tenant) = tenant {
         ops.push(Op::Require {
             key: object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
             revision: tenant.revision,
         });
-        if let Some(record) = record(ctx, &object_ref.namespace, &tenant.object).await? {
-            ops.push(Op::Create {
-                key: target.key(DELETED_VIRTUAL_CLUSTERS),
-                value: encode(&record)?,
-            });
-        }
+        record(ctx, &object_ref.namespace, &tenant.object).await?
+    } else {
+        Some(orphan_record(ctx, &retention::stand_in(&store.object, release)))
+    };
+    if let Some(mut record) = record {
+        record.metadata.uid = ctx.rng.uuid();
+        ops.push(Op::Create {
+            key: target.key(DELETED_VIRTUAL_CLUSTERS),
+            value: encode(&record)?,
+        });
     }
     ctx.commit(ops).await
 }
@@ -239,13 +249,23 @@ async fn record(
 ) -> Result<Option<DeletedVirtualCluster>, StepError> {
     let (project, limits) = project_limits(ctx, namespace).await?;
     let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
-    let has_project = !project.name.is_empty() && project.deletion_timestamp.is_none();
-    if period.is_zero() || !has_project || !retention::has_run(tenant) || tenant.status.has_state_in_cluster() {
+    if !retention::has_run(tenant) || tenant.status.has_state_in_cluster() {
         return Ok(None);
     }
+    if project.name.is_empty() {
+        return Ok(Some(orphan_record(ctx, tenant)));
+    }
     let mut record = retention::record(tenant, &project.uid, ctx.clock.wall(), period);
-    record.metadata.uid = ctx.rng.uuid();
-    Ok(Some(record))
+    record.spec.with_project = project.deletion_timestamp.is_some();
+    Ok((!period.is_zero()).then_some(record))
+}
+
+/// Returns the record of a key space whose tenant cluster or project is missing. Nothing shows that its deletion was
+/// intended, so it does not expire.
+fn orphan_record(ctx: &StepCtx, tenant: &VirtualClusterInstance) -> DeletedVirtualCluster {
+    let mut record = retention::record(tenant, "", ctx.clock.wall(), Duration::ZERO);
+    (record.spec.orphaned, record.spec.expires) = (true, None);
+    record
 }
 
 async fn finalize(

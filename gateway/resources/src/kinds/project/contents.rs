@@ -4,7 +4,8 @@ use crate::admission::AuthzContext;
 use crate::kinds::REGISTRY;
 use crate::kinds::builtin::lease::LEASES;
 use crate::kinds::deletion_protection::check_deletion_protection;
-use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName};
+use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, PROJECTS};
+use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::InstanceKind;
 use hanse_api::status::Status;
@@ -16,6 +17,7 @@ use hanse_apiserver::object;
 use hanse_apiserver::undecodable::parse_or_placeholder;
 use hanse_state::objects::{Op, Page};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 /// Maximum number of tenant clusters to name in a warning.
 const MAX_NAMES_IN_WARNING: usize = 5;
@@ -40,7 +42,7 @@ pub(crate) fn is_ephemeral(kind: &dyn Kind) -> bool {
 
 /// Plans the deletion of a project with all its contents. Fails if the caller may not delete them or a tenant cluster
 /// is protected.
-pub(super) async fn delete_plan(
+pub(crate) async fn delete_plan(
     backend: &Backend,
     authz_context: Option<AuthzContext<'_>>,
     project: &str,
@@ -65,6 +67,16 @@ pub(super) async fn delete_plan(
     let mut warnings = Vec::new();
     for kind in [InstanceKind::Tenant, InstanceKind::Space] {
         warnings.extend(instance_warning(backend, kind, project, &namespace).await?);
+    }
+    if !warnings.is_empty() {
+        let limits = crate::limits::load(&backend.objects, &PROJECTS, project).await;
+        warnings.push(match limits.map_err(|e| registry_error(&e))?.get(&UNDELETE_SECONDS) {
+            0 => "this cannot be undone".to_owned(),
+            seconds => {
+                let until = backend.clock.wall().plus(Duration::from_secs(seconds));
+                format!("until {until}, `hanse project undelete {project}` restores tenant clusters, but not spaces")
+            }
+        });
     }
     Ok(DeletePlan {
         finalizer: Some(FINALIZER_CONTENTS),

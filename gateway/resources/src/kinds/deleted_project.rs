@@ -1,0 +1,221 @@
+//! Deleted projects, and their restore (docs/design/0039-deletion.md).
+//!
+//! The objects that are kept stay in the project's namespace, so the record reserves the name. Deleting the record
+//! purges them. Until then, the project has no members.
+
+use super::deleted_virtual_cluster;
+use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
+use crate::request::SpecialRequest;
+use async_trait::async_trait;
+use hanse_api::deletion::project;
+use hanse_api::json;
+use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, KindName, PROJECTS};
+use hanse_api::name::project_namespace;
+use hanse_api::resources::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster};
+use hanse_api::status::{Cause, Reason, Status};
+use hanse_apiserver::backend::{Backend, stored_json};
+use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::hooks::DeletePlan;
+use hanse_apiserver::kind::schema::KindSchemas;
+use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column};
+use hanse_apiserver::object;
+use hanse_apiserver::request_info::RequestInfo;
+use hanse_state::objects::{ObjectError, ObjectKey, Op};
+use serde_json::Value;
+
+const KIND: &KindName = &DELETED_PROJECTS;
+const RESTORE: Subresource = Subresource {
+    name: "restore",
+    kind: "ProjectRestore",
+    verbs: &["create"],
+    description: "Restores the project, and then each tenant cluster that was deleted with it. `status.tenants` has \
+         their `id` and `name`, and an `error` for each one that is still deleted. The caller must also be allowed to \
+         create them and the project.",
+};
+
+pub(super) struct DeletedProjects;
+
+impl Kind for DeletedProjects {
+    fn names(&self) -> &'static KindName {
+        KIND
+    }
+
+    fn singular(&self) -> &'static str {
+        "deletedproject"
+    }
+
+    fn description(&self) -> &'static str {
+        "A deleted project that can be restored with its members, tenant clusters, secrets and snapshots until \
+         `spec.expires`. Only the server creates these objects. Deleting one purges the data, and frees the name."
+    }
+
+    fn verbs(&self) -> &'static [&'static str] {
+        &["delete", "deletecollection", "get", "list", "watch"]
+    }
+
+    fn has_status(&self) -> bool {
+        false
+    }
+
+    fn subresources(&self) -> &'static [Subresource] {
+        &[RESTORE]
+    }
+
+    fn schemas(&self) -> KindSchemas {
+        KindSchemas {
+            spec: KindSchemas::of::<DeletedProjectSpec, ()>().spec,
+            ..KindSchemas::default()
+        }
+    }
+
+    fn columns(&self) -> &'static [Column] {
+        const COLUMNS: &[Column] = &[column("Expires", "Time at which its data is purged")];
+        COLUMNS
+    }
+
+    fn cells(&self, object: &Value) -> Vec<Value> {
+        vec![cell(object, "/spec/expires")]
+    }
+
+    fn validate(&self, _object: &Value) -> Vec<Cause> {
+        Vec::new()
+    }
+}
+
+#[async_trait]
+impl KindHooks for DeletedProjects {
+    async fn admit_delete(
+        &self,
+        backend: &Backend,
+        authz_context: Option<AuthzContext<'_>>,
+        object: &Value,
+    ) -> Result<DeletePlan, Box<Status>> {
+        let plan = super::project::contents::delete_plan(backend, authz_context, object::name(object)).await?;
+        Ok(DeletePlan { warning: None, ..plan })
+    }
+}
+
+/// Returns the precondition for creating the project `name`: no deleted project has objects in its namespace.
+pub(super) async fn require_free_name(backend: &Backend, name: &str) -> Result<Vec<Op>, Box<Status>> {
+    let key = ObjectKey::new(KIND, "", name);
+    if backend
+        .objects
+        .get(&key)
+        .await
+        .map_err(|e| registry_error(&e))?
+        .is_none()
+    {
+        return Ok(vec![Op::Require { key, revision: 0 }]);
+    }
+    let message = format!(
+        "the name {name:?} belongs to a deleted project whose data is still kept; choose another name, restore it \
+         with `hanse project undelete {name}`, or drop its data with `hanse project delete {name} --purge`"
+    );
+    Err(Box::new(Status::new(Reason::Conflict, message)))
+}
+
+/// Returns true if the request is for the `restore` subresource.
+pub(crate) fn is_restore(info: &RequestInfo) -> bool {
+    (info.group.as_str(), info.version.as_str()) == (KIND.group, KIND.version)
+        && (info.resource.as_str(), info.subresource.as_str()) == (KIND.plural, RESTORE.name)
+}
+
+/// Handles an authorized request to restore a project.
+pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+    let (backend, name) = (&context.backend, &request.info.name);
+    AuthzContext::new(context, request.principal)
+        .require("create", &PROJECTS, None, ("", None))
+        .await?;
+    request.json()?;
+    let (key, project_key) = (ObjectKey::new(KIND, "", name), ObjectKey::new(&PROJECTS, "", name));
+    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, name)))?;
+    let record: DeletedProject = json::from_slice(&stored.value).map_err(|e| Backend::decode_error(&stored, &e))?;
+    let refuse = |reason: &str| Box::new(Status::new(Reason::Conflict, format!("project {name:?} {reason}")));
+    if record.metadata.deletion_timestamp.is_some() || record.spec.expires <= backend.clock.wall() {
+        return Err(refuse("is being purged, and can no longer be restored"));
+    }
+    if backend
+        .objects
+        .get(&project_key)
+        .await
+        .map_err(|e| registry_error(&e))?
+        .is_some()
+    {
+        return Err(refuse(
+            "is still terminating; it can be restored once its finalizers are removed",
+        ));
+    }
+    let restored = project::restored(&record).ok_or_else(|| refuse("cannot be read; restore a backup instead"))?;
+    let tenants = renew_tenants(backend, &record).await?;
+    let ops = vec![
+        Op::Create {
+            key: project_key,
+            value: stored_json(&restored)?,
+        },
+        Op::Delete {
+            key,
+            expected: stored.revision,
+        },
+    ];
+    commit(backend, name, ops).await?;
+    let mut results = Vec::new();
+    for (id, tenant) in tenants {
+        let mut result = serde_json::json!({ "id": id, "name": tenant });
+        let info = RequestInfo {
+            namespace: project_namespace(name),
+            name: id,
+            ..request.info.clone()
+        };
+        let request = SpecialRequest {
+            info: &info,
+            body: &[],
+            ..*request
+        };
+        // After a dry run, there is no project to admit it to.
+        if !backend.objects.is_dry_run()
+            && let Err(status) = deleted_virtual_cluster::restore(context, &request).await
+        {
+            result["error"] = status.message.into();
+        }
+        results.push(result);
+    }
+    Ok(serde_json::json!({
+        "kind": RESTORE.kind, "apiVersion": KIND.api_version(),
+        "metadata": { "name": name }, "status": { "tenants": results },
+    }))
+}
+
+/// Starts the retention of the tenant clusters that were deleted with a project again, so that there is time to restore
+/// those that fail. Returns their IDs and names.
+async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> Result<Vec<(String, String)>, Box<Status>> {
+    let (name, now) = (&project.metadata.name, backend.clock.wall());
+    let period = project
+        .spec
+        .expires
+        .since(project.metadata.creation_timestamp.unwrap_or(now));
+    let (namespace, mut tenants) = (project_namespace(name), Vec::new());
+    let mut pages = backend.objects.pager(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace));
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        for stored in list.items {
+            let record = json::from_slice::<DeletedVirtualCluster>(&stored.value).ok();
+            if let Some(mut record) = record.filter(|record| record.spec.with_project) {
+                record.spec.expires = Some(now.plus(period));
+                let key = ObjectKey::new(&DELETED_VIRTUAL_CLUSTERS, &namespace, &stored.name);
+                let (value, expected) = (stored_json(&record)?, stored.revision);
+                commit(backend, name, vec![Op::Update { key, value, expected }]).await?;
+                tenants.push((stored.name, record.spec.name));
+            }
+        }
+    }
+    Ok(tenants)
+}
+
+async fn commit(backend: &Backend, name: &str, ops: Vec<Op>) -> Result<(), Box<Status>> {
+    match backend.objects.commit(ops).await {
+        Ok(_) => Ok(()),
+        Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::conflict(KIND.group, KIND.plural, name))),
+        Err(error) => Err(registry_error(&error)),
+    }
+}
