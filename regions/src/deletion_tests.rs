@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::controllers::auto_deletion::{AUTO_DELETION_BLOCKED, AUTO_DELETION_SCHEDULED};
 use crate::simulation_tests::put;
-use crate::testing::simulation::Simulation;
+use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -422,6 +422,54 @@ async fn all_tenants_of_a_deleted_project_are_kept_until_the_project_expires() {
     assert!(!is_purging().await);
     jump(&sim, DAY).await;
     assert!(is_purging().await);
+}
+
+#[tokio::test]
+async fn host_keeps_the_release_of_a_deleted_vcluster_until_it_is_purged() {
+    let sim = two_regions().await;
+    for agent in sim.agents.values() {
+        *agent.behaviour.lock() = AgentBehaviour::Helm;
+    }
+    jump(&sim, Duration::ZERO).await;
+    let uid = running(&sim, "demo", None).await;
+    let release = || {
+        let mut listed = sim.agents["eu"].last_intent().unwrap().tenants.into_iter();
+        listed
+            .find(|tenant| tenant.tenant == uid)?
+            .helm
+            .map(|release| (release.namespace, release.sleeping))
+    };
+    let (namespace, _) = release().unwrap();
+    sim.delete_vci("demo").await;
+    sim.run_until_quiet().await;
+    assert_eq!(release(), Some((namespace.clone(), true)));
+    running(&sim, "demo", Some("us")).await;
+    assert_ne!(sim.vci("demo").await.unwrap().status.helm.unwrap().namespace, namespace);
+
+    let host = ObjectRef::cluster_scoped("eu").key(hanse_api::kinds::CLUSTERS);
+    sim.edit(host.clone(), |cluster| cluster["spec"]["unusable"] = true.into())
+        .await;
+    sim.run_until_quiet().await;
+    restore(&sim, ("demo", &uid), "again").await;
+    sim.run_until_quiet().await;
+    assert_eq!(sim.vci("again").await.unwrap().status.reason, "HasVolumes");
+    sim.edit(host, |cluster| cluster["spec"]["unusable"] = false.into())
+        .await;
+    sim.run_until_quiet().await;
+    assert_eq!(release(), Some((namespace.clone(), false)));
+
+    // The release also outlives the loss of its object.
+    edit(&sim, "again", |vci| vci.metadata.finalizers.clear()).await;
+    sim.delete_vci("again").await;
+    sim.run_until_quiet().await;
+    restore(&sim, ("again", &uid), "found").await;
+    sim.run_until_quiet().await;
+    assert_eq!(release(), Some((namespace, false)));
+
+    sim.delete_vci("found").await;
+    sim.run_until_quiet().await;
+    jump(&sim, DAY).await;
+    assert_eq!(release(), None);
 }
 
 /// Lets the server of eu make `writes` more writes, and then restarts it.

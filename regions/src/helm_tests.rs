@@ -148,7 +148,7 @@ fn check_move(fixture: &Fixture, to: &str) -> Result<(), String> {
 }
 
 #[test]
-fn sleeping_release_stays_listed_until_it_is_reassigned_or_deleted() {
+fn sleeping_release_stays_listed_until_it_is_reassigned() {
     let (mut fixture, digest) = running();
     edit(&mut fixture, |tenant| {
         tenant.status.sleep.sleeping_since = Some(START);
@@ -161,7 +161,7 @@ fn sleeping_release_stays_listed_until_it_is_reassigned_or_deleted() {
     settle(fixture.store("demo", "b"));
     assert!(release(&fixture, "a").is_none() && release(&fixture, "b").unwrap().sleeping);
     edit(&mut fixture, |tenant| tenant.metadata.deletion_timestamp = Some(START));
-    assert_eq!(release(&fixture, "b"), None);
+    assert!(release(&fixture, "b").unwrap().sleeping);
 }
 
 #[test]

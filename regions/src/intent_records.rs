@@ -227,6 +227,28 @@ pub(crate) async fn remove(ctx: &StepCtx, cluster: &str, revision: i64) -> Resul
     commit_in_order(ctx, &index, revision, ops).await
 }
 
+/// Returns the operations that remove a purged tenant from every intent that keeps its release. The next write of such
+/// an intent deletes the tenant's record.
+pub(crate) async fn remove_tenant(ctx: &StepCtx, tenant: &str) -> Result<Vec<Op>, StepError> {
+    let (mut pages, mut ops) = (ctx.objects.pager(&INTENTS, None), Vec::new());
+    while let Some(page) = pages.next().await.map_err(StepError::Management)? {
+        for stored in page.items {
+            // An intent that cannot be decoded is never sent, and must not block the purges on other clusters.
+            let intent = hanse_api::json::from_slice::<IntentObject>(&stored.value).ok();
+            if let Some(mut intent) = intent.filter(|intent| intent.spec.tenant_ids().any(|id| id == tenant)) {
+                intent.spec.tenants.retain(|listed| listed.tenant != tenant);
+                intent.spec.records.tenants.retain(|(id, _)| id != tenant);
+                ops.push(put(
+                    ObjectKey::new(&INTENTS, "", stored.name),
+                    encode(&intent)?,
+                    stored.revision,
+                ));
+            }
+        }
+    }
+    Ok(ops)
+}
+
 /// Reads the records of `cluster` from the local replica, which is never behind the cached index.
 async fn read_records(ctx: &StepCtx, cluster: &str) -> Result<BTreeMap<String, StoredObject>, StepError> {
     let mut pages = ctx.objects.pager(&INTENT_RECORDS, Some(cluster)).local();

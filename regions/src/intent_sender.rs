@@ -175,6 +175,8 @@ fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent>
             cache
                 .host_of(&tenant.tenant)
                 .map(|store| store.object.spec.sealed_pki.clone())
+                // The release of a deleted tenant is only kept, which needs no keys.
+                .or_else(|| tenant.is_sleeping().then(String::new))
         })
         .collect::<Option<Vec<_>>>()?;
     Some(SealedIntent { intent, keys })
@@ -185,6 +187,9 @@ fn unseal_tenants(sealer: &Sealer, sealed: &SealedIntent) -> Result<Vec<TenantIn
     tenants
         .zip(&sealed.keys)
         .map(|(tenant, keys)| {
+            if keys.is_empty() {
+                return Ok(tenant.clone());
+            }
             let pki = tenant_pki::open(sealer, &tenant.tenant, keys)?;
             Ok(TenantIntent {
                 pki: Some(pki),

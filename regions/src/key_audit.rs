@@ -101,7 +101,12 @@ impl KeyAudit {
                 format!("{}/{}", tenant.project, tenant.name),
             )
         };
-        let mut current: BTreeMap<String, String> = tenants.iter().zip(keys).map(named).collect();
+        let mut current: BTreeMap<String, String> = tenants
+            .iter()
+            .zip(keys)
+            .filter(|(_, keys)| !keys.is_empty())
+            .map(named)
+            .collect();
         deliveries.recorded.retain(|digest| current.remove(digest).is_some());
         deliveries.waiting = current;
         deliveries.waiting.is_empty()

@@ -1,10 +1,12 @@
 //! Tenant clusters under the `helm` runtime: the release in their intent, and the status of its upgrades.
 //!
 //! An agent uninstalls a release that its intent does not list, which deletes the tenant's volumes. A tenant that must
-//! not run, because it sleeps, is being restored or has no acceptable configuration, is listed as sleeping.
+//! not run, because it sleeps, is being restored or has no acceptable configuration, is listed as sleeping. So is
+//! a deleted one, until it is purged.
 
 use std::collections::BTreeSet;
 
+use hanse_api::deletion::retention::has_run;
 use hanse_api::intent::{BackingStore, HelmConfig, HelmIntent, Runtime, TenantIntent, TenantReport, UpgradeStage};
 use hanse_api::resources::helm_status::{HelmStatus, host_namespace, release_name};
 use hanse_api::resources::virtual_cluster_instance::{custom_roles, template_name};
@@ -47,14 +49,8 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
         return None;
     }
     let mut kept = old.clone();
-    // Its record is missing, which is no reason to give up its volumes.
-    if old.name.is_empty() && is_helm_host(cache, cluster) {
-        return Some(kept);
-    }
     let release = kept.helm.as_mut()?;
     (release.sleeping, release.config, release.previous) = (true, HelmConfig::default(), None);
-    // It has no account any more. Its namespace keeps the limits that it had.
-    release.has_quota = false;
     Some(kept)
 }
 
@@ -76,7 +72,16 @@ pub(crate) fn assign(
         .iter()
         .filter(|(_, other)| other.object.metadata.uid != meta.uid);
     let releases = others.filter_map(|(_, other)| other.object.status.helm.as_ref());
-    let taken: BTreeSet<&str> = releases.map(|release| release.namespace.as_str()).collect();
+    let mut taken: BTreeSet<&str> = releases.map(|release| release.namespace.as_str()).collect();
+    // A deleted tenant cluster keeps its namespace too.
+    let intents = cache
+        .clusters
+        .iter()
+        .filter_map(|(key, _)| cache.intents.get_by_name(&key.name));
+    let listed = intents
+        .flat_map(|intent| &intent.object.spec.tenants)
+        .filter(|other| other.tenant != meta.uid);
+    taken.extend(listed.filter_map(|other| Some(other.helm.as_ref()?.namespace.as_str())));
     // A restored tenant cluster already has a release.
     let release = tenant.status.helm.get_or_insert_with(|| {
         Box::new(HelmStatus {

@@ -15,6 +15,13 @@ pub fn runtime_problem(
 ) -> Option<(&'static str, &'static str)> {
     const RECREATE: &str = "create a new tenant cluster there";
     if tenant.status.has_state_in_cluster() {
+        // After a deletion, it returns to the host that has kept its state.
+        if tenant.status.placement.cluster.is_empty()
+            && tenant.status.deletion.previous_cluster == cluster.metadata.name
+        {
+            let reason = "the project now has compute quotas, which do not work with backingStore: Cluster";
+            return (!project.spec.quotas.compute_limits().names().is_empty()).then_some((reason, "remove them"));
+        }
         let reason = "the tenant cluster cannot move, because its state is stored in its host (backingStore: Cluster)";
         return Some((reason, RECREATE));
     }

@@ -36,6 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::{Change, ManagementCache};
 use crate::controllers::key_rotation::{key_version, set_key_version, total_key_version};
+use crate::observation::MAX_TENANTS;
 use crate::template_conditions::awaits_template;
 use crate::{intent_limits, intent_records, tenant_helm};
 
@@ -235,7 +236,13 @@ fn desired_tenants(cache: &ManagementCache, cluster: &str, before: &[TenantInten
     // Waking a tenant does not involve placement, so the capacity is also enforced here. No running tenant is stopped.
     let is_running = |tenant: &TenantIntent| running.contains_key(tenant.tenant.as_str());
     let (mut tenants, starting): (Vec<_>, Vec<_>) = tenants.into_iter().partition(is_running);
-    let free = cache.capacity_of(cluster).saturating_sub(tenants.len());
+    let staying: BTreeSet<&String> = tenants.iter().map(|tenant| &tenant.tenant).collect();
+    let leaving = before.iter().filter(|old| !staying.contains(&old.tenant));
+    let kept = Vec::from_iter(leaving.filter_map(|old| tenant_helm::kept_release(cache, cluster, old)));
+    // The releases of deleted tenants need no capacity, but the agent reports them.
+    let capacity = cache.capacity_of(cluster).min(MAX_TENANTS.saturating_sub(kept.len()));
+    let free = capacity.saturating_sub(tenants.len());
+    tenants.extend(kept);
     tenants.extend(starting.into_iter().take(free));
     tenants.sort_by(|a, b| a.tenant.cmp(&b.tenant));
     tenants

@@ -5,7 +5,8 @@
 //! and limited by the project's `allowedClusters`, the placement policies, drains and each cluster's capacity.
 //! The key space's fence is first raised to 1. One commit then sets the
 //! host, finalizer and condition on the tenant cluster, and creates its `TenantStore` with epoch 1 and the sealed PKI.
-//! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host.
+//! A restored tenant cluster already has a `TenantStore` without a host. It prefers its previous host, and waits for it
+//! if that keeps its volumes.
 //!
 //! **Guarantees.** Only the holder of the fleet lease places tenants, so two regions never place the same tenant and
 //! the tenant count per cluster is accurate. A tenant has both a host and keys, or neither.
@@ -242,15 +243,7 @@ fn find_host<'a>(
         message,
     })?;
     let candidates = tenant_placement::candidates(cache, (object_ref, tenant), &project.object, &rules);
-    let previous = PlacementRequest {
-        cluster: request
-            .cluster
-            .clone()
-            .or_else(|| Some(tenant.status.deletion.previous_cluster.clone())),
-        region: request.region.clone(),
-    };
-    let chosen = choose(&previous, &candidates).or_else(|_| choose(&request, &candidates));
-    let chosen = chosen.map_err(|error| explain(&request, &candidates, &error))?;
+    let chosen = choose_host(cache, tenant, &request, &candidates)?;
     let vanished = || Unschedulable {
         reason: "NoClusterFits",
         message: format!("cluster {} no longer exists", chosen.cluster),
@@ -262,6 +255,35 @@ fn find_host<'a>(
         backing_store: rules.backing_store.unwrap_or_default(),
         external: None,
     })
+}
+
+fn choose_host<'a>(
+    cache: &ManagementCache,
+    tenant: &VirtualClusterInstance,
+    request: &PlacementRequest,
+    candidates: &'a [Candidate],
+) -> Result<&'a Candidate, Unschedulable> {
+    let host = &tenant.status.deletion.previous_cluster;
+    let has_volumes =
+        request.cluster.is_none() && crate::tenant_helm::listed_release(cache, host, &tenant.metadata.uid).is_some();
+    let previous = PlacementRequest {
+        cluster: request.cluster.clone().or_else(|| Some(host.clone())),
+        region: request.region.clone().filter(|_| !has_volumes),
+    };
+    match choose(&previous, candidates) {
+        Ok(chosen) => Ok(chosen),
+        Err(error) if has_volumes => {
+            let alternative = match tenant.status.has_state_in_cluster() {
+                true => "",
+                false => "; to start it elsewhere and delete its volumes, set spec.clusterRef.cluster",
+            };
+            Err(Unschedulable {
+                reason: "HasVolumes",
+                message: format!("{error}. It waits for cluster {host}, which keeps its volumes{alternative}"),
+            })
+        }
+        Err(_) => choose(request, candidates).map_err(|error| explain(request, candidates, &error)),
+    }
 }
 
 fn find_external_host<'a>(

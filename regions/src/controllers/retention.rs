@@ -354,10 +354,13 @@ impl Retention {
             source,
         })?;
         let staging = store.spec.staging.map(|staging| staging.id);
-        for space in staging.into_iter().chain([store.spec.tenant]) {
+        for space in staging.into_iter().chain([store.spec.tenant.clone()]) {
             ctx.tenants.drop_space(&space).await.map_err(StepError::TenantStore)?;
         }
-        let outcome = ctx.commit(vec![Op::Delete { key, expected }]).await?;
+        // The host of a vCluster then deletes its namespace and its volumes.
+        let mut ops = crate::intent_records::remove_tenant(ctx, &store.spec.tenant).await?;
+        ops.push(Op::Delete { key, expected });
+        let outcome = ctx.commit(ops).await?;
         self.metrics.dropped.inc();
         Ok(outcome)
     }

@@ -5,7 +5,7 @@
 //!
 //! On deletion, the `intents` controller first removes the tenant from its host's intent. Once the agent applies that
 //! intent and no longer reports the tenant, the `deletion` module hands its key space to the `retention` controller and
-//! removes the finalizer.
+//! removes the finalizer. A vCluster is scaled to zero instead, so that its volumes stay.
 //!
 //! **Guarantees.** A tenant's key space is never fenced while its host may still run it, unless the host's `Cluster`
 //! object was removed or the deletion is forced. In that case, the fence rejects the host's writes, and the host
@@ -394,7 +394,9 @@ fn synced_condition(
     let cluster = &store.spec.cluster;
     let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);
     let is_full = running.is_some_and(|running| {
-        running.len() >= cache.capacity_of(cluster) && running.iter().all(|other| other.tenant != desired.tenant)
+        let live = running.iter().filter(|other| cache.host_of(&other.tenant).is_some());
+        (live.count() >= cache.capacity_of(cluster) || running.len() >= crate::observation::MAX_TENANTS)
+            && running.iter().all(|other| other.tenant != desired.tenant)
     });
     if is_full && !tenant.status.is_asleep() && cache.clusters.get_by_name(cluster).is_some() {
         let message = format!(

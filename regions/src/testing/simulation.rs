@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hanse_api::intent::{AgentReport, ApplyResult, Intent, TenantReport, TenantState};
+use hanse_api::intent::{AgentReport, ApplyResult, Intent, Runtime, TenantReport, TenantState};
 use hanse_api::kinds::{
     CLUSTERS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -64,6 +64,8 @@ pub(crate) enum AgentBehaviour {
     IgnoresObjects,
     /// Reports that it cannot apply a tenant's new objects.
     FailsObjects,
+    /// Has the `helm` runtime.
+    Helm,
 }
 
 /// Fake agent that keeps the newest intent and reports according to its behaviour.
@@ -128,12 +130,17 @@ impl Agent {
             objects: objects(tenant),
             tenant: tenant.clone(),
             epoch: *epoch,
-            state,
+            state: desired(tenant)
+                .filter(|t| t.is_sleeping())
+                .map_or(state, |_| TenantState::Sleeping),
             kubernetes_version: "v1.36.3".into(),
             ..Default::default()
         });
+        let is_helm = behaviour == AgentBehaviour::Helm;
         let report = AgentReport {
             cluster: self.cluster.clone(),
+            runtime: if is_helm { Runtime::Helm } else { Runtime::Process },
+            default_chart_version: if is_helm { "0.36.1" } else { "" }.into(),
             version: "test".into(),
             kubernetes_versions: vec!["1.36.3".into()],
             intent_epoch: intent.epoch,

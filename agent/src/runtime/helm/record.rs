@@ -89,6 +89,16 @@ impl Record {
         }
     }
 
+    /// Returns true if a tenant that is being removed has the same namespace.
+    pub(super) fn is_being_vacated(&self, layout: &Layout) -> Result<bool, AgentError> {
+        for tenant in Self::list(layout)? {
+            if Self::load(layout, &tenant)?.is_some_and(|other| other.removing && other.namespace == self.namespace) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     fn path(layout: &Layout, tenant: &str) -> PathBuf {
         layout.releases().join(format!("{tenant}{FILE_SUFFIX}"))
     }

@@ -150,8 +150,9 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     create_order(&fixture, "after-loss")?;
 
     fixture.hanse("delete survivor --purge --wait")?;
-    let left = fixture.kubectl(CLUSTER, &["get", "namespace", &namespace, "--ignore-not-found"])?;
-    ensure!(left.is_empty(), "the deleted tenant left its namespace:\n{left}");
+    hanse_e2e::wait_for_output("", || {
+        fixture.kubectl(CLUSTER, &["get", "namespace", &namespace, "--ignore-not-found"])
+    })?;
     fixture
         .hanse(&["cluster", "disconnect", FIRST, "--keep-agent"])
         .map(drop)

@@ -200,10 +200,38 @@ fn tenant_keeps_its_objects_through_upgrade_rollback_and_undelete() -> Result<()
     user.run(&format!("{upgrade} {NEXT_CHART_VERSION}; kubectl get service kept"))?;
 
     user.run("hanse sleep app -p charts; hanse delete app -p charts --wait")?;
-    ensure_fails(
-        admin.run(&format!("kubectl --context {CLUSTER} get ns loft-charts-v-app")),
-        "NotFound",
-    )?;
     user.run("hanse undelete app -p charts; hanse connect app -p charts; kubectl get service kept")?;
     admin.run(&is_upgraded).map(drop)
+}
+
+#[test]
+fn volume_claims_outlive_a_deletion_until_the_purge() -> Result<()> {
+    let admin = Installation::attach()?;
+    let user = member(&admin, "keeper")?;
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": "data" },
+        "spec": { "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "1Mi" } } },
+    });
+    user.run(&format!(
+        "hanse create app -p keeper --cluster {CLUSTER} --timeout 10m; hanse connect app -p keeper
+         kubectl apply -f - <<<'{claim}'"
+    ))?;
+    let host = format!("kubectl --context {CLUSTER} -n loft-keeper-v-app");
+    let identify =
+        format!("{host} get pvc data-x-default-x-app -o jsonpath={{.metadata.uid}}{{.metadata.deletionTimestamp}}");
+    let uid = admin.wait_for(&identify)?;
+    user.run("hanse delete app -p keeper --wait --yes")?;
+    ensure!(admin.run(&format!("{host} get pods -o name"))?.trim().is_empty());
+    user.run(
+        "hanse undelete app --as again -p keeper --timeout 10m; hanse connect again -p keeper
+         kubectl annotate pvc data restored=true",
+    )?;
+    admin.wait_for(&format!("{host} get pvc -o yaml | grep 'restored: '"))?;
+    ensure!(admin.run(&identify)? == uid);
+    user.run("hanse delete again -p keeper --purge --yes")?;
+    admin
+        .wait_for(&format!(
+            "({host} get ns loft-keeper-v-app 2>&1 || true) | grep NotFound"
+        ))
+        .map(drop)
 }

@@ -67,11 +67,6 @@ pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> Result
     if hanse_api::external::is_external(&vci) {
         return Ok(Some("it is external, so its vCluster keeps running".to_owned()));
     }
-    if vci.status.has_state_in_cluster() {
-        return Ok(Some(
-            "its state is stored in its host, so it cannot be restored".to_owned(),
-        ));
-    }
     let project = project_of_namespace(object::meta_str(object, "namespace")).unwrap_or_default();
     let values = limits::load(&backend.objects, &PROJECTS, project).await;
     let seconds = values.map_err(|e| registry_error(&e))?.get(&UNDELETE_SECONDS);
@@ -80,6 +75,5 @@ pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> Result
         backend.clock.wall().plus(Duration::from_secs(seconds)),
     );
     let notice = format!("its data is kept until {until}; restore it with `hanse undelete {name} --project {project}`");
-    let exception = vci.status.helm.map_or("", |_| "; its persistent volumes are not kept");
-    Ok((seconds > 0).then_some(notice + exception))
+    Ok((seconds > 0).then_some(notice))
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use hanse_api::Timestamp;
 use hanse_api::deletion::retention;
-use hanse_api::intent::HelmIntent;
+use hanse_api::external::is_external;
+use hanse_api::intent::{HelmIntent, TenantState};
 use hanse_api::kinds::{
     DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, RETAINED_STORES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
 };
@@ -25,6 +26,7 @@ use crate::audit::already_audited;
 use crate::cache::ManagementCache;
 use crate::conditions::{self, CLEANED_UP, ObservedCondition};
 use crate::tenant_conditions::HostState;
+use crate::tenant_helm::listed_release;
 
 /// A step of a tenant cluster's deletion.
 #[derive(Debug)]
@@ -66,7 +68,9 @@ pub(super) fn plan_deletion(
             object_ref: object_ref.clone(),
             tenant: tenant.cloned(),
             store: store.clone(),
-            release: None,
+            release: listed_release(cache, &store.object.spec.cluster, &store.object.spec.tenant)
+                .cloned()
+                .map(Box::new),
         };
         return Plan::one(
             "its host has stopped it: retire its key space",
@@ -95,7 +99,13 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
             "preparing the agent's configuration",
         ));
     };
-    if intent.object.spec.tenants.iter().any(|t| t.tenant == spec.tenant) {
+    if intent
+        .object
+        .spec
+        .tenants
+        .iter()
+        .any(|t| t.tenant == spec.tenant && !t.is_sleeping())
+    {
         return Some(ObservedCondition::no(
             CLEANED_UP,
             "IntentPending",
@@ -105,7 +115,7 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
     let observation = cache.observations.get_by_name(&spec.cluster);
     let up_to_date = observation.is_some_and(|o| o.object.spec.intent_revision >= intent.revision);
     let report = observation.and_then(|o| o.object.spec.tenant(&spec.tenant));
-    if spec.force_deletion || up_to_date && report.is_none() {
+    if spec.force_deletion || up_to_date && report.is_none_or(|report| report.state == TenantState::Sleeping) {
         return None;
     }
     let meta = &store.object.metadata;
@@ -249,7 +259,7 @@ async fn record(
 ) -> Result<Option<DeletedVirtualCluster>, StepError> {
     let (project, limits) = project_limits(ctx, namespace).await?;
     let period = Duration::from_secs(limits.get(&UNDELETE_SECONDS));
-    if !retention::has_run(tenant) || tenant.status.has_state_in_cluster() {
+    if !retention::has_run(tenant) || is_external(tenant) {
         return Ok(None);
     }
     if project.name.is_empty() {
@@ -305,7 +315,6 @@ mod tests {
     use super::super::tests::{EU, hosted, observed, plan};
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
-    use hanse_api::intent::TenantState;
     use hanse_api::kinds::CLUSTERS;
     use hanse_api::resources::Phase;
     use hanse_controller::{Reconciler, Scope};

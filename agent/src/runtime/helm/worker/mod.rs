@@ -253,6 +253,10 @@ impl<'a> Worker<'a> {
     /// Lets the vCluster use the store, if the namespace allows it to run.
     async fn admit(&mut self, intent: &TenantIntent, helm: &HelmIntent) -> Result<(), Error> {
         let obstacle = match self.observed.namespace {
+            // A purge frees the name of a namespace before this agent has deleted it.
+            NamespaceState::Foreign if self.record.is_being_vacated(&self.host.info.layout)? => {
+                Some(NamespaceError::Terminating(self.record.namespace.clone()))
+            }
             NamespaceState::Foreign => Some(NamespaceError::Foreign(self.record.namespace.clone())),
             NamespaceState::Terminating(_) => Some(NamespaceError::Terminating(self.record.namespace.clone())),
             _ => None,
