@@ -42,6 +42,14 @@ pub const APP_INSTANCES: KindName = loft("AppInstance", "appinstances", true);
 pub const PROJECT_SECRETS: KindName = loft("ProjectSecret", "projectsecrets", true);
 /// Secrets of the installation, in [`PLATFORM_NAMESPACE`].
 pub const SHARED_SECRETS: KindName = loft("SharedSecret", "sharedsecrets", true);
+/// The caller's invitations to projects. They are stored in the projects.
+pub const PROJECT_INVITATIONS: KindName = KindName {
+    group: HANSE_GROUP,
+    version: "v1",
+    kind: "ProjectInvitation",
+    plural: "projectinvitations",
+    namespaced: false,
+};
 /// Users.
 pub const USERS: KindName = loft("User", "users", false);
 /// Teams.

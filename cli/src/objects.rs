@@ -11,7 +11,7 @@ use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS};
 use serde_json::{Value, json};
 
 /// Maximum number of attempts of an update that conflicts with concurrent writers.
-const MAX_UPDATE_ATTEMPTS: usize = 5;
+pub(crate) const MAX_UPDATE_ATTEMPTS: usize = 5;
 /// Kinds that can be created with `hanse KIND create NAME`.
 const CREATABLE_KINDS: [&KindName; 3] = [&PROJECTS, &TEAMS, &USERS];
 /// Maximum number of names listed in a message.

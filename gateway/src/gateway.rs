@@ -108,10 +108,9 @@ impl Gateway {
         listener::serve(Arc::clone(&self.state), listener, tls).await
     }
 
-    /// Returns the authenticator and the authorizer, for controllers that act with a user's permissions.
-    pub fn access_control(&self) -> (Arc<Authenticator>, Arc<Authorizer>) {
-        let context = &self.state.context;
-        (Arc::clone(&context.authenticator), Arc::clone(&context.authorizer))
+    /// Returns the authorizer, for controllers that act with a user's permissions.
+    pub fn authorizer(&self) -> Arc<Authorizer> {
+        Arc::clone(&self.state.context.authorizer)
     }
 
     /// Returns true if a stored access key would authenticate an administrator now.

@@ -1,7 +1,7 @@
 //! Syncs project secrets to the tenant clusters that request them (`hanse_api::secret_sync`). Spaces are treated in
 //! the same way, and may also request shared secrets.
 //!
-//! A tenant cluster receives only the secrets that its owner may use, because the owner can read everything inside it.
+//! A tenant cluster receives only the secrets that both its owner and its project may use.
 //! As for long-running requests, the owner and the owner's permissions are checked again whenever permissions or
 //! secrets change.
 //!
@@ -12,7 +12,8 @@ use crate::gateway::Gateway;
 use crate::state::GatewayState;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
-use hanse_api::access::{Action, ObjectAccess, Principal, Target};
+use hanse_api::access::grantors::REGISTRATION;
+use hanse_api::access::{ObjectAccess, Owner, Target};
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::InstanceKind;
@@ -49,7 +50,7 @@ struct Subscription {
     requested: BTreeSet<String>,
     /// Secrets that remain to be checked in this pass, against `owner`.
     pending: Vec<String>,
-    owner: Option<Principal>,
+    owner: Option<Owner>,
     /// Last revision sent for each secret, or 0 if the secret is missing or not allowed.
     sent_revisions: BTreeMap<String, i64>,
 }
@@ -209,16 +210,21 @@ impl Subscription {
         false
     }
 
-    /// Returns the owner of the tenant cluster, if that owner exists and is enabled.
-    async fn owner(&self) -> Option<Principal> {
+    /// Returns the owner of the tenant cluster, unless it is external and its registration has ended.
+    async fn owner(&self) -> Option<Owner> {
         let key = ObjectKey::new(self.kind.instances(), &self.namespace, &self.tenant);
         let stored = self.state.context.backend.objects.get_local(&key).await.ok()??;
         let object = hanse_api::stored::parse(&key.kind, &stored.value).ok()?;
-        let owner = ObjectAccess::from_spec(&object["spec"]).owner;
-        self.state.context.authenticator.owner_principal(&owner).await.ok()
+        let (access, authorizer) = (ObjectAccess::from_object(&object), &self.state.context.authorizer);
+        if let Some(grantor) = access.grantors.get(REGISTRATION) {
+            authorizer
+                .grantor_in(grantor, project_of_namespace(&self.namespace)?)
+                .await?;
+        }
+        Some(access.owner)
     }
 
-    /// Returns the revision and data of a secret, or `(0, None)` unless the owner may use it.
+    /// Returns the revision and data of a secret, or `(0, None)` unless the owner and the project may use it.
     async fn read(&self, secret: &str) -> (i64, Option<BTreeMap<String, String>>) {
         match self.read_if_allowed(secret).await {
             Some((revision, data)) => (revision, Some(data)),
@@ -236,12 +242,10 @@ impl Subscription {
             name: Some(secret),
         };
         let authorizer = &self.state.context.authorizer;
-        let decision = authorizer
-            .decision(self.owner.as_ref()?, &Action { verb: "use" }, &target)
-            .await;
-        if !decision.allowed {
-            return None;
-        }
+        let actor = (self.owner.as_ref()?, project_of_namespace(&self.namespace)?);
+        Box::pin(authorizer.authorize_in_project(actor, "use", &target))
+            .await
+            .ok()?;
         let key = ObjectKey::new(kind, namespace, secret);
         let stored = backend.objects.get_local(&key).await.ok()??;
         let served_kind = backend.registry.find(kind.group, kind.version, kind.plural)?;

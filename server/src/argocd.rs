@@ -13,10 +13,8 @@ pub(crate) fn controller(
     gateway: &Gateway,
     clusters: Arc<TunnelClusterApi>,
 ) -> ArgoCd {
-    let (authenticator, authorizer) = gateway.access_control();
     ArgoCd {
-        authenticator,
-        authorizer,
+        authorizer: gateway.authorizer(),
         clusters,
         external_url: config.gateway.external_url.clone(),
         ca_pem: secrets.ca_pem.clone(),

@@ -429,7 +429,15 @@ fn start_nodes(
 }
 
 fn webhook_dispatcher(context: &ProcessContext, gateway: Gateway) -> Dispatcher {
-    let unseal: Unseal = Box::new(move |stored| gateway.unseal(&WEBHOOKS, stored).map_err(|status| status.message));
+    let unseal: Unseal = Box::new(move |stored| {
+        let gateway = gateway.clone();
+        Box::pin(async move {
+            let allowed = gateway.authorizer().authorize_webhook(&stored).await;
+            allowed
+                .and_then(|()| gateway.unseal(&WEBHOOKS, &stored))
+                .map_err(|status| status.message)
+        })
+    });
     let (guard, clock) = (context.outbound.clone(), Arc::clone(&context.clock));
     Dispatcher::new(guard, unseal, clock, &context.metrics)
 }

@@ -101,6 +101,9 @@ impl SecretScope {
 
     fn not_found_message(&self) -> &'static str {
         match self.namespace {
+            Some(_) if self.shared => {
+                "there is no such secret that lists this project in spec.projects and that the space's owner may use"
+            }
             Some(_) => "there is no such secret that the owner of this space may use",
             None => NOT_FOUND_MESSAGE,
         }

@@ -67,6 +67,8 @@ pub struct Roles {
     pub cluster: Option<String>,
     /// ClusterRoles that ClusterAccess objects grant in that cluster.
     pub cluster_roles: BTreeSet<String>,
+    /// Name of the former member who registered the target, if that is an external tenant cluster.
+    pub ended_registration: Option<String>,
 }
 
 /// Result of an authorization check.
@@ -242,6 +244,7 @@ pub(super) const SELF_RESOURCES: &[(&str, &str)] = &[
     ("management.loft.sh", "selfsubjectaccessreviews"),
     ("management.loft.sh", "ownedaccesskeys"),
     ("management.loft.sh", "rendervirtualclustertemplates"),
+    ("hanse.dev", "projectinvitations"),
     ("hanse.dev", "scopedtokens"),
     ("authorization.k8s.io", "selfsubjectaccessreviews"),
     ("authorization.k8s.io", "selfsubjectrulesreviews"),

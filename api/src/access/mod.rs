@@ -1,6 +1,7 @@
 //! Authorization model: principals, roles and scopes. The decision itself is one pure function, [`decide`].
 
 mod decision;
+pub mod grantors;
 mod membership;
 mod object;
 mod policy;
@@ -11,11 +12,14 @@ mod scope;
 mod subject;
 
 pub use decision::{Action, Decision, Roles, Target, cluster_roles, decide, tenant_roles};
+pub use grantors::Grantor;
 pub use membership::{
     Member, Membership, PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER, ProjectAccess, ProjectRole, changes_roles,
 };
 pub(crate) use object::canonical_role_name;
-pub use object::{CLUSTER_ADMIN, MAX_CUSTOM_ROLES, ObjectAccess, Owner, TENANT_ROLES, changes_grants, is_role_name};
+pub use object::{
+    CLUSTER_ADMIN, MAX_CUSTOM_ROLES, OWNERSHIP_OFFER, ObjectAccess, Owner, TENANT_ROLES, changes_grants, is_role_name,
+};
 pub use policy::{PolicyRule, Role};
 pub use principal::{
     GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TEAM_PREFIX, GROUP_TENANT_ADMINS,

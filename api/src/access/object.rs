@@ -1,12 +1,15 @@
 //! Per-object access control: the owner, the access list and, for tenant clusters, the roles inside the cluster.
 
 use super::decision::Target;
+use super::grantors::{Grantors, Grants};
 use super::policy::PolicyRule;
-use super::principal::Principal;
+use super::principal::{GROUP_TEAM_PREFIX, Principal};
+use super::subject::Subject;
 use crate::json;
 use crate::kinds::{KindName, SPACE_INSTANCES};
 use serde::Deserialize;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
 /// Role with all permissions in a tenant cluster.
@@ -18,6 +21,8 @@ pub const TENANT_ROLES: &[&str] = &["admin", "edit", "view"];
 
 /// Maximum number of custom roles that the rules of one tenant cluster may refer to.
 pub const MAX_CUSTOM_ROLES: usize = 64;
+/// Name of an entry in an access list that lets its subjects take the object over. A change of owner removes it.
+pub const OWNERSHIP_OFFER: &str = "ownership-offer";
 /// Maximum length of a role name.
 const MAX_ROLE_NAME_LEN: usize = 253;
 
@@ -39,6 +44,14 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// Returns the user that `principal` is or, for a team's key, the team.
+    pub fn of(principal: &Principal) -> Self {
+        match principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
+            Some(team) => Subject::Team(team.to_owned()).into(),
+            None => Subject::User(principal.user.clone()).into(),
+        }
+    }
+
     /// Returns the kind and name of the team or, if there is none, of the user.
     pub fn kind_and_name(&self) -> (&'static KindName, &str) {
         match self.team.as_str() {
@@ -88,6 +101,12 @@ pub struct ObjectAccess {
     entries: Vec<AccessEntry>,
     rules: Vec<RoleRule>,
     default_role: String,
+    /// The grantors of the object.
+    pub grantors: Grantors,
+    /// Number of rules at the end of `rules` that come from a template, and so have no grantor.
+    template_rules: usize,
+    /// True if a rule for the caller has ended. It still replaces the default role, which may be stronger.
+    has_ended_rule: bool,
 }
 
 /// Returns true if the lists of users and teams include the principal. `*` matches every user.
@@ -109,10 +128,18 @@ impl ObjectAccess {
     /// Reads the settings of a stored object. The roles inside a tenant cluster that has a `templateRef` come from the
     /// definition that was rendered from the template.
     pub fn from_object(object: &Value) -> Self {
-        Self::from_fields(|name| match name {
+        let mut access = Self::from_fields(|name| match name {
             "template" => Some(definition(object)),
             _ => object["spec"].get(name),
-        })
+        });
+        access.grantors = Grantors::of(object);
+        if object["spec"]["templateRef"]["name"]
+            .as_str()
+            .is_some_and(|name| !name.is_empty())
+        {
+            access.template_rules = parse_list::<RoleRule>(definition(object).pointer("/access/rules")).len();
+        }
+        access
     }
 
     /// Reads the settings that an object's `spec` states itself. Use [`Self::from_object`] to authorize a request.
@@ -134,6 +161,7 @@ impl ObjectAccess {
             entries: parse_list(field("access")),
             rules,
             default_role: parse_or_default(template_access.and_then(|access| access.get("defaultClusterRole"))),
+            ..Self::default()
         }
     }
 
@@ -219,6 +247,44 @@ impl ObjectAccess {
         (users.map(String::as_str), teams.map(String::as_str))
     }
 
+    /// Returns what the access list and the rules give to each user and team.
+    pub fn shares(&self) -> Grants {
+        let entries = self
+            .entries
+            .iter()
+            .map(|e| (&e.users, &e.teams, format!("{:?}", (&e.verbs, &e.subresources))));
+        let rules = self.rules.iter().map(|r| (&r.users, &r.teams, r.cluster_role.clone()));
+        let mut shares = Grants::new();
+        for (users, teams, content) in entries.chain(rules) {
+            // A digest, because one large entry can name many subjects.
+            let digest = Value::from(format!("{:.32x}", Sha256::digest(content)));
+            let users = users.iter().cloned().map(Subject::User);
+            for subject in users.chain(teams.iter().cloned().map(Subject::Team)) {
+                shares.entry(subject.to_string()).or_default().push(digest.clone());
+            }
+        }
+        shares
+    }
+
+    /// Removes what was shared with `subject`, which must match the principal whom these settings are used for.
+    pub fn end_share(&mut self, subject: &Subject) {
+        let remove = |users: &mut Vec<String>, teams: &mut Vec<String>| {
+            let (names, name) = match subject {
+                Subject::User(name) => (users, name),
+                Subject::Team(name) => (teams, name),
+            };
+            let was_named = names.contains(name);
+            names.retain(|other| other != name);
+            was_named
+        };
+        for entry in &mut self.entries {
+            remove(&mut entry.users, &mut entry.teams);
+        }
+        for rule in self.rules.iter_mut().rev().skip(self.template_rules) {
+            self.has_ended_rule |= remove(&mut rule.users, &mut rule.teams);
+        }
+    }
+
     /// Parses an `owner` field.
     pub(super) fn parse_owner(value: &Value) -> Owner {
         parse_or_default(Some(value))
@@ -273,7 +339,7 @@ impl ObjectAccess {
     /// reduce the owner's permissions.
     pub(super) fn tenant_roles(&self, principal: &Principal) -> Vec<String> {
         let mut roles: Vec<String> = self.matching_roles(principal).map(canonical_role_name).collect();
-        if roles.is_empty() || self.owner.is(principal) {
+        if (roles.is_empty() && !self.has_ended_rule) || self.owner.is(principal) {
             roles.push(canonical_role_name(match self.default_role.as_str() {
                 "" => CLUSTER_ADMIN,
                 role => role,
@@ -299,10 +365,11 @@ pub(crate) fn canonical_role_name(role: &str) -> String {
     if role == SPACE_ADMIN { "admin" } else { role }.to_owned()
 }
 
-/// Fields of a tenant cluster's `spec` that grant permissions. What a definition installs may include role bindings.
+/// Fields of a `spec` that grant permissions. What a definition installs may include role bindings.
 const GRANT_FIELDS: &[&str] = &[
     "/owner",
     "/access",
+    "/projects",
     "/extraAccessRules",
     "/template/access",
     "/template/objects",

@@ -100,6 +100,7 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     if *kind == PROJECTS {
         let is_subject = |member: &Value| member["kind"] == member_kind && member["name"] == name;
         changed |= remove_items(spec.get_mut("members"), is_subject);
+        changed |= remove_items(spec.get_mut("invitations"), is_subject);
     }
     if let Some(local) = spec.pointer_mut(LOCAL_ACCESS) {
         changed |= remove_items(local.get_mut("users"), |entry| entry[one] == name);

@@ -260,7 +260,7 @@ impl Scope {
     ) -> bool {
         if SELF_RESOURCES.contains(&(group, resource)) {
             return match resource {
-                "ownedaccesskeys" => false,
+                "ownedaccesskeys" | "projectinvitations" => false,
                 // The review lists the owner's permissions regardless of the scope.
                 "selfsubjectrulesreviews" => !self.projects.is_empty(),
                 _ => true,

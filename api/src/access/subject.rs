@@ -1,7 +1,7 @@
 //! Users and teams that an object refers to. They are the keys of an index that finds the objects a caller may see
 //! without a full scan.
 
-use super::membership::ProjectAccess;
+use super::membership::{Member, ProjectAccess};
 use super::object::{ObjectAccess, Owner};
 use super::principal::Principal;
 
@@ -12,6 +12,34 @@ pub enum Subject {
     User(String),
     /// A team.
     Team(String),
+}
+
+impl std::fmt::Display for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::User(name) => write!(f, "user:{name}"),
+            Self::Team(name) => write!(f, "team:{name}"),
+        }
+    }
+}
+
+impl From<&Member> for Subject {
+    fn from(member: &Member) -> Self {
+        match member.kind.as_str() {
+            "User" => Self::User(member.name.clone()),
+            _ => Self::Team(member.name.clone()),
+        }
+    }
+}
+
+impl From<Subject> for Owner {
+    fn from(subject: Subject) -> Self {
+        let (user, team) = match subject {
+            Subject::User(name) => (name, String::new()),
+            Subject::Team(name) => (String::new(), name),
+        };
+        Self { user, team }
+    }
 }
 
 impl Subject {
@@ -35,10 +63,7 @@ impl Subject {
     pub fn in_project<'a>(spec: impl Into<ProjectAccess<'a>>) -> Vec<Self> {
         let spec = spec.into();
         let owner = spec.owner.map(ObjectAccess::parse_owner).unwrap_or_default();
-        let members = spec.members.iter().map(|member| match member.kind.as_str() {
-            "User" => Self::User(member.name.clone()),
-            _ => Self::Team(member.name.clone()),
-        });
+        let members = spec.members.iter().map(Self::from);
         let (users, teams) = ObjectAccess::listed_subjects(spec.access);
         let listed = users
             .into_iter()

@@ -15,6 +15,7 @@ const RESERVED_PREFIX: &str = "hanse.dev/";
 /// Reserved annotations that cost nothing. Any other one needs the permission to change limits, unless it is a
 /// [`Setting`], so that a new annotation is protected from the start.
 const FREE_ANNOTATIONS: &[&str] = &[
+    crate::access::grantors::ANNOTATION_GRANTORS,
     crate::kinds::ANNOTATION_CHART_VERSION,
     crate::kinds::ANNOTATION_IGNORE_WATCHERS,
     crate::kinds::ANNOTATION_KUBERNETES_VERSION,

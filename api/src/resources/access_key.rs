@@ -1,6 +1,6 @@
 //! Stored form of access keys.
 
-use crate::access::{Owner, Scope};
+use crate::access::{Grantor, Owner, Scope};
 use crate::meta::{Object, add_preserved_fields, is_zero};
 use crate::time::Timestamp;
 use schemars::{JsonSchema, Schema};
@@ -91,7 +91,7 @@ pub struct KeyBinding {
     /// The user or team that created the key for another owner. The key is valid only while its creator could create it
     /// again.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub creator: Option<KeyCreator>,
+    pub creator: Option<Grantor>,
 }
 
 /// A reference to an access key.
@@ -102,30 +102,6 @@ pub struct KeyReference {
     pub name: String,
     /// UID of the key.
     pub uid: String,
-}
-
-/// The user or team that created an access key.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct KeyCreator {
-    /// Name of the user.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub user: String,
-    /// Name of the team, if the creator used a team's key.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub team: String,
-    /// UID of the user or team.
-    pub uid: String,
-}
-
-impl KeyCreator {
-    /// Returns the user or team, without its UID.
-    pub fn subject(&self) -> Owner {
-        Owner {
-            user: self.user.clone(),
-            team: self.team.clone(),
-        }
-    }
 }
 
 /// A secret that was replaced by rotation.

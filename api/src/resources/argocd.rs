@@ -1,10 +1,9 @@
 //! The fields of a project that register its tenant clusters with Argo CD (docs/guides/gitops.md).
 
 use super::invalid;
-use crate::access::Target;
+use crate::access::{Grantor, Target};
 use crate::meta::add_ignored_fields;
 use crate::name;
-use crate::resources::KeyCreator;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -41,7 +40,7 @@ pub struct ArgoCdSpec {
 #[serde(rename_all = "camelCase", default)]
 pub struct ArgoCdStatus {
     /// The user or team that last changed `spec.argoCD`. The cluster Secrets are written with its permissions.
-    pub enabled_by: KeyCreator,
+    pub enabled_by: Grantor,
 }
 
 impl ArgoCdSpec {

@@ -3,6 +3,7 @@
 //! They come from `instanceTemplate.metadata` and from `metadata`. vCluster Platform puts the latter on an object in
 //! the host cluster, which does not exist here.
 
+use crate::access::grantors::{ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER};
 use crate::meta::ObjectMeta;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -26,7 +27,8 @@ pub fn entries(definition: &Value, part: &str) -> BTreeMap<String, String> {
     let sources = [&definition["metadata"], &definition["instanceTemplate"]["metadata"]];
     let maps = sources.into_iter().filter_map(|metadata| metadata[part].as_object());
     let entry = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
-    maps.flatten().filter_map(entry).collect()
+    let is_allowed = |(key, _): &(String, String)| ![ANNOTATION_GRANTORS, ANNOTATION_TAKE_OVER].contains(&key.as_str());
+    maps.flatten().filter_map(entry).filter(is_allowed).collect()
 }
 
 /// Updates the labels and annotations of a tenant cluster whose definition changes from `old` to `new`. A key keeps

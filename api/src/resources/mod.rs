@@ -44,8 +44,7 @@ pub mod virtual_cluster_instance;
 pub mod webhook;
 
 pub use access_key::{
-    AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, KeyBinding, KeyCreator, KeyReference,
-    PreviousSecret,
+    AccessKey, AccessKeySpec, AccessKeyStatus, KeyActivity, KeyActivitySpec, KeyBinding, KeyReference, PreviousSecret,
 };
 pub use app::App;
 pub use app_instance::AppInstance;

@@ -12,6 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
+/// Maximum number of pending invitations of a project.
+const MAX_INVITATIONS: usize = 100;
+
 /// A project.
 pub type Project = Object<ProjectSpec, ProjectStatus>;
 
@@ -102,6 +105,9 @@ pub struct ProjectSpec {
     /// Users and teams that are members of the project.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<Member>,
+    /// Users and teams that become members if they accept their ProjectInvitation. At most 100.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub invitations: Vec<Member>,
     /// Connected clusters that the project's tenant clusters may run on. An empty list allows none, and `*` allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_clusters: Vec<AllowedCluster>,
@@ -212,10 +218,30 @@ pub fn validate(project: &Project) -> Vec<Cause> {
             });
         }
     }
+    errors.extend(validate_invitations(&project.spec.invitations));
     errors.extend(project.spec.quotas.validate());
     errors.extend(validate_allowed_templates(&project.spec.allowed_templates));
     errors.extend(validate_node_restrictions(&project.spec));
     errors
+}
+
+fn validate_invitations(invitations: &[Member]) -> Option<Cause> {
+    if invitations.len() > MAX_INVITATIONS {
+        return Some(invalid(
+            "spec.invitations",
+            format!("Too many: must have at most {MAX_INVITATIONS} items"),
+        ));
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    let index = invitations.iter().position(|entry| {
+        !matches!(entry.kind.as_str(), "User" | "Team")
+            || [&entry.name, &entry.cluster_role]
+                .iter()
+                .any(|name| name::check_subdomain(name).is_err())
+            || !seen.insert((&entry.kind, &entry.name))
+    })?;
+    let message = "Invalid value: must have a role, and the name of one User or Team that is not invited yet";
+    Some(invalid(&format!("spec.invitations[{index}]"), message))
 }
 
 fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {

@@ -35,10 +35,23 @@ pub struct SecretSpec {
     /// Base64-encoded values by key. They are stored sealed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<String, String>,
+    /// Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub projects: Vec<GrantedProject>,
     /// All other fields, such as `owner` and `access`, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
+}
+
+/// A project that a SharedSecret is granted to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct GrantedProject {
+    /// Name of an existing project.
+    pub name: String,
+    /// UID of the project. The server sets it, so that a later project of the same name receives nothing.
+    pub uid: String,
 }
 
 /// Validates the keys, base64 encoding and total size of the data by the rules for a Kubernetes Secret, and returns all

@@ -7,7 +7,8 @@ use crate::flags::{OutputArgs, ProjectArgs};
 use crate::objects::{self, require_exists, update_with_retry};
 use crate::tenant;
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, PROJECTS, TEAMS, USERS};
+use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, PROJECT_INVITATIONS, PROJECTS, TEAMS, USERS};
+use hanse_api::name::check_subdomain;
 use serde_json::{Value, json};
 
 /// Name prefix of the built-in project roles.
@@ -31,7 +32,30 @@ pub(crate) enum MembersCommand {
         #[arg(long, default_value = "user", value_name = "NAME")]
         role: String,
     },
-    /// Remove a member and all of its roles from a project
+    /// Invite a user or team from outside the project
+    Invite {
+        #[command(flatten)]
+        member: MemberArgs,
+        /// Role to grant: admin, user, viewer, or a custom role
+        #[arg(long, default_value = "user", value_name = "NAME")]
+        role: String,
+    },
+    /// List the invitations for you and your teams
+    Invitations {
+        #[command(flatten)]
+        output: OutputArgs,
+    },
+    /// Accept an invitation
+    Accept {
+        /// Name of the invitation: PROJECT, or PROJECT.TEAM
+        name: String,
+    },
+    /// Decline an invitation
+    Decline {
+        /// Name of the invitation: PROJECT, or PROJECT.TEAM
+        name: String,
+    },
+    /// Remove a member and all of its roles from a project, or withdraw an invitation
     Remove {
         #[command(flatten)]
         member: MemberArgs,
@@ -59,39 +83,73 @@ pub(crate) async fn members(app: &App, command: MembersCommand) -> Result<()> {
             tenant::require_project(&management, &project.project).await?;
             let object: Option<Value> = management.get(&PROJECTS, None, &project.project).await?;
             let object = object.unwrap_or_default();
-            let members = object["spec"]["members"]
-                .as_array()
-                .map(Vec::as_slice)
-                .unwrap_or_default();
-            let row = |member: &Value| {
-                let role = objects::text(member, "/clusterRole");
-                vec![
-                    objects::text(member, "/kind").to_owned(),
-                    objects::text(member, "/name").to_owned(),
-                    role.strip_prefix(ROLE_PREFIX).unwrap_or(role).to_owned(),
-                ]
-            };
-            objects::print_objects(app, members, output.output, &["KIND", "NAME", "ROLE"], row)
+            let entries = |list: &str| object["spec"][list].as_array().cloned().unwrap_or_default();
+            let mut members = entries("members");
+            for mut invitation in entries("invitations") {
+                invitation["invited"] = true.into();
+                members.push(invitation);
+            }
+            objects::print_objects(app, &members, output.output, &["KIND", "NAME", "ROLE"], member_row)
         }
         MembersCommand::Add { member, role } => {
-            let role = match role.as_str() {
-                "admin" | "user" | "viewer" => format!("{ROLE_PREFIX}{role}"),
-                _ => {
-                    require_exists(&management, &CLUSTER_ROLE_TEMPLATES, "role", &role).await?;
-                    role
-                }
+            let role = role_name(&management, role).await?;
+            set_project_role(app, &management, &member, Some(("members", &role))).await
+        }
+        MembersCommand::Invite { member, role } => {
+            let role = role_name(&management, role).await?;
+            set_project_role(app, &management, &member, Some(("invitations", &role))).await
+        }
+        MembersCommand::Invitations { output } => {
+            let all: Vec<Value> = management.list(&PROJECT_INVITATIONS, None).await?;
+            let row = |item: &Value| {
+                let cells = ["/metadata/name", "/spec/invitedBy"].map(|field| objects::text(item, field).to_owned());
+                [cells.to_vec(), member_row(&item["spec"]["member"])].concat()
             };
-            set_project_role(app, &management, &member, Some(&role)).await
+            objects::print_objects(app, &all, output.output, &["NAME", "FROM", "KIND", "FOR", "ROLE"], row)
+        }
+        MembersCommand::Accept { name } => {
+            let all: Vec<Value> = management.list(&PROJECT_INVITATIONS, None).await?;
+            let Some(item) = all.iter().find(|item| objects::name(item) == name) else {
+                return Err(objects::not_found_error(&management, &PROJECT_INVITATIONS, "invitation", &name).await);
+            };
+            management.replace(&PROJECT_INVITATIONS, None, &name, item).await?;
+            app.output
+                .line(&format!("joined project {}", objects::text(item, "/spec/project")))
+        }
+        MembersCommand::Decline { name } => {
+            if check_subdomain(&name).is_err() || !management.delete(&PROJECT_INVITATIONS, None, &name).await? {
+                return Err(objects::not_found_error(&management, &PROJECT_INVITATIONS, "invitation", &name).await);
+            }
+            app.output.line(&format!("invitation {name} declined"))
         }
         MembersCommand::Remove { member } => set_project_role(app, &management, &member, None).await,
     }
 }
 
+fn member_row(member: &Value) -> Vec<String> {
+    let role = objects::text(member, "/clusterRole");
+    let state = if member["invited"] == true { " (invited)" } else { "" };
+    vec![
+        objects::text(member, "/kind").to_owned(),
+        objects::text(member, "/name").to_owned(),
+        format!("{}{state}", role.strip_prefix(ROLE_PREFIX).unwrap_or(role)),
+    ]
+}
+
+async fn role_name(management: &ManagementClient, role: String) -> Result<String> {
+    if matches!(role.as_str(), "admin" | "user" | "viewer") {
+        return Ok(format!("{ROLE_PREFIX}{role}"));
+    }
+    require_exists(management, &CLUSTER_ROLE_TEMPLATES, "role", &role).await?;
+    Ok(role)
+}
+
+/// Gives `member` a role in the list `members` or `invitations`, or removes it from both.
 async fn set_project_role(
     app: &App,
     management: &ManagementClient,
     member: &MemberArgs,
-    role: Option<&str>,
+    role: Option<(&str, &str)>,
 ) -> Result<()> {
     let project = &member.project.project;
     tenant::require_project(management, project).await?;
@@ -105,14 +163,23 @@ async fn set_project_role(
         require_exists(management, names, &kind.to_ascii_lowercase(), name).await?;
     }
     update_with_retry(management, &PROJECTS, "project", project, |object| {
-        let members = objects::list_mut(object, "members")?;
-        members.retain(|m| m["kind"] != kind || m["name"] != name.as_str());
-        if let Some(role) = role {
-            members.push(json!({ "kind": kind, "name": name, "clusterRole": role }));
+        for list in ["invitations", role.map_or("members", |(list, _)| list)] {
+            if let Some(entries) = object["spec"].get_mut(list).and_then(Value::as_array_mut) {
+                entries.retain(|m| m["kind"] != kind || m["name"] != name.as_str());
+            }
+        }
+        if let Some((list, role)) = role {
+            objects::list_mut(object, list)?.push(json!({ "kind": kind, "name": name, "clusterRole": role }));
         }
         Ok(())
     })
     .await?;
+    if let Some(("invitations", _)) = role {
+        let suffix = member.team.as_ref().map(|team| format!(".{team}")).unwrap_or_default();
+        return app.output.line(&format!(
+            "invited {name}, who can join with `hanse members accept {project}{suffix}`"
+        ));
+    }
     let relation = if role.is_some() { "is" } else { "is no longer" };
     app.output.line(&format!(
         "{} {name} {relation} a member of {project}",

@@ -28,6 +28,7 @@ mod members;
 mod move_tenant;
 mod node;
 mod node_process;
+mod owner;
 mod placement_policy;
 mod project;
 mod quota;
@@ -200,6 +201,9 @@ pub(crate) enum Command {
     /// Manage the members of a project
     #[command(subcommand)]
     Members(members::MembersCommand),
+    /// Hand over a tenant cluster, space or secret
+    #[command(subcommand)]
+    Owner(owner::OwnerCommand),
     /// List, verify and export the audit log (administrators only)
     #[command(subcommand)]
     Audit(audit::AuditCommand),
@@ -289,6 +293,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Quota(args) => block_on(quota::quota(app, args)),
         Command::Project(command) => block_on(project::project(app, command)),
         Command::Members(command) => block_on(members::members(app, command)),
+        Command::Owner(command) => block_on(owner::owner(app, command)),
         Command::Audit(command) => block_on(audit::audit(app, &command)),
         Command::Backup(args) => block_on(backup::backup(app, &args)),
         Command::Restore(args) => block_on(restore::restore(app, &args)),

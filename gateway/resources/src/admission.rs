@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use async_trait::async_trait;
-use hanse_api::access::{Owner, PolicyRule, Principal, Roles, Target};
+use hanse_api::access::{PolicyRule, Principal, Roles, Target};
 use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::status::{Reason, Status};
@@ -105,7 +105,7 @@ pub(crate) fn added<'a>(
 #[derive(Clone, Copy)]
 pub(crate) struct AuthzContext<'a> {
     pub(crate) backend: &'a Backend,
-    authorizer: &'a Authorizer,
+    pub(crate) authorizer: &'a Authorizer,
     pub(crate) oidc: Option<&'a Oidc>,
     pub(crate) outbound: &'a Guard,
     pub(crate) principal: &'a Principal,
@@ -151,19 +151,10 @@ impl<'a> AuthzContext<'a> {
         roles.for_object(Some(project), Some(object)).await
     }
 
-    /// Returns true if `owner` already has a role in `project`.
-    pub(crate) async fn has_member(&self, project: Option<&str>, owner: &Owner) -> bool {
-        // If both a user and a team were accepted, the membership of one could make the other an owner.
-        let is_unambiguous = owner.user.is_empty() || owner.team.is_empty();
-        let (Some(project), true, Ok(principal)) = (
-            project,
-            is_unambiguous,
-            self.authorizer.rbac().principal_of(owner).await,
-        ) else {
-            return false;
-        };
-        let mut roles = RoleCache::new(self.authorizer, &principal);
-        !roles.membership(project).await.roles.is_empty()
+    /// Fails with 403 unless both the caller and `project` may use `target`, to which the caller writes a reference.
+    pub(crate) async fn require_reference(&self, project: &str, target: &Target<'_>) -> Result<(), Box<Status>> {
+        self.require_use(target).await?;
+        self.authorizer.authorize_project(project, target).await
     }
 
     /// Returns true if the caller's management roles cover all of `rule`.

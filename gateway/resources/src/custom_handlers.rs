@@ -11,6 +11,7 @@ use crate::kinds::deleted_virtual_cluster::{is_restore, restore};
 use crate::kinds::nodes::token::{self, NODE_TOKEN};
 use crate::kinds::nodes::views;
 use crate::kinds::placement::{drain, moves};
+use crate::kinds::project::invitations;
 use crate::kinds::project::subresources::{project_clusters, project_templates};
 use crate::kinds::snapshot_restore;
 use crate::kinds::special::ALL;
@@ -90,7 +91,8 @@ pub fn issues_credentials(info: &RequestInfo) -> bool {
 /// Returns true if the request changes stored objects. A review or a preview does not, although it is a `POST`.
 pub fn is_write(info: &RequestInfo) -> bool {
     let is_read = matches!(info.verb.as_str(), "get" | "list" | "watch");
-    let is_computed = find(info).is_some_and(|special| special.plural != "resetaccesskeys");
+    let is_computed =
+        find(info).is_some_and(|special| !matches!(special.plural, "resetaccesskeys" | "projectinvitations"));
     info.is_resource && (issues_credentials(info) || !(is_read || is_computed))
 }
 
@@ -163,6 +165,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
         _ if drain::is_drain_plan(info) => Box::pin(drain::plan(context, principal, info)).await,
         ("costreports", _, _) => Box::pin(cost::report(context, request)).await,
         ("gpucapacities", _, _) => views::gpu_capacities(context, principal, info).await,
+        ("projectinvitations", _, _) => Box::pin(invitations::serve(context, request)).await,
         ("selves", _, _) => self_review::serve(context, request).await,
         ("users" | "teams", _, _) => user::subresources::serve(context, request).await,
         (

@@ -4,7 +4,7 @@ use super::headers::{response_headers, sandbox};
 use super::redirect::rewrite_location;
 use super::retry::{Failure, RetryDecision, decide};
 use super::stream::{GuardedBody, RetryableBody, StreamEnd};
-use super::{Upstream, UpstreamRequest};
+use super::{Credential, Upstream, UpstreamRequest};
 use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, StreamPermit};
 use futures::FutureExt;
@@ -212,7 +212,7 @@ pub(super) fn check_response(
         ));
     }
     // The gateway has accepted the caller's credentials. This 401 is about the agent's, which the caller cannot renew.
-    if status == StatusCode::UNAUTHORIZED && outgoing.grant.is_some() && !outgoing.info.is_app_proxy() {
+    if status == StatusCode::UNAUTHORIZED && !outgoing.credential.is_token() && !outgoing.info.is_app_proxy() {
         return reject(format!(
             "{} does not accept its agent's credentials",
             outgoing.upstream_name
@@ -226,7 +226,11 @@ pub(super) fn check_response(
 /// Loss of authorization aborts the stream. A drain ends watches cleanly at once, and aborts other streams after a
 /// grace period. Sleep and a change of host do the same without one.
 pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) -> BoxFuture<'static, StreamEnd> {
-    let (state, grant, upstream) = (Arc::clone(state), outgoing.grant.clone(), outgoing.upstream.clone());
+    let (state, credential, upstream) = (
+        Arc::clone(state),
+        outgoing.credential.clone(),
+        outgoing.upstream.clone(),
+    );
     let watch = outgoing.info.verb == "watch";
     let stream = outgoing.tracked.as_ref().map(TrackedRequest::open_stream);
     let (tracked, host) = (outgoing.tracked.clone(), outgoing.cluster.clone());
@@ -245,10 +249,12 @@ pub(super) fn stream_end(state: &Arc<GatewayState>, outgoing: &UpstreamRequest) 
         };
         let revoked = async {
             let authorizer = &state.context.authorizer;
-            match (grant, upstream) {
-                (Some(grant), _) => authorizer.revoked(grant).await,
-                (None, Upstream::Tenant { project, name }) => authorizer.tenant_token_revoked(&project, &name).await,
-                (None, Upstream::Cluster { .. } | Upstream::Space { .. } | Upstream::Logs { .. }) => {
+            match (credential, upstream) {
+                (Credential::User(grant), _) => authorizer.revoked(*grant).await,
+                (Credential::Token(token), Upstream::Tenant { project, name }) => {
+                    authorizer.tenant_token_revoked(&project, &name, &token).await
+                }
+                (Credential::Token(_), Upstream::Cluster { .. } | Upstream::Space { .. } | Upstream::Logs { .. }) => {
                     EndReason::Terminated
                 }
             }

@@ -14,6 +14,7 @@ pub(crate) mod service_account;
 mod space;
 mod stream;
 mod switch;
+mod token_grants;
 mod upgrade;
 mod wake;
 
@@ -28,6 +29,7 @@ use axum::extract::State;
 use axum::response::IntoResponse as _;
 use futures::FutureExt as _;
 use hanse_api::access::Principal;
+use hanse_api::access::grantors::Tokens;
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
@@ -75,6 +77,21 @@ pub(crate) enum Upstream {
     },
 }
 
+/// What a request was admitted with.
+#[derive(Clone)]
+enum Credential {
+    /// The authorization of a user or team.
+    User(Box<Grant>),
+    /// A service account token, which the API server authenticates itself.
+    Token(Tokens),
+}
+
+impl Credential {
+    const fn is_token(&self) -> bool {
+        matches!(self, Self::Token(_))
+    }
+}
+
 /// A request that may be forwarded.
 struct AdmittedRequest {
     audit: Arc<AuditContext>,
@@ -88,8 +105,7 @@ struct AdmittedRequest {
     principal: Principal,
     info: RequestInfo,
     protocol: Option<upgrade::Protocol>,
-    /// `None` if the API server authenticates the request itself.
-    grant: Option<Grant>,
+    credential: Credential,
     seat: Seat,
     /// `None` unless the upstream is the API server of a tenant cluster.
     tracked: Option<TrackedRequest>,
@@ -106,7 +122,7 @@ struct UpstreamRequest {
     upstream_name: String,
     /// Path at which the gateway serves the upstream's root. `None` if the upstream may not redirect the caller.
     prefix: Option<String>,
-    grant: Option<Grant>,
+    credential: Credential,
     /// The identity whose limit on streams applies.
     account: Account,
     /// Seat in the concurrency limit for short requests.
@@ -209,7 +225,7 @@ pub(crate) async fn forward(
         principal,
         info,
         protocol,
-        grant: Some(authorized.grant),
+        credential: Credential::User(Box::new(authorized.grant)),
         seat,
         tracked,
     };
@@ -240,8 +256,22 @@ fn is_write(info: &RequestInfo) -> bool {
     changes && info.is_resource && !info.resource.ends_with("reviews") && !info.may_upgrade() && !info.is_app_proxy()
 }
 
-/// Forwards an admitted request, and records it in the audit log.
+/// Forwards an admitted request. A response that may contain tokens is held back until their grantor is recorded.
 async fn dispatch(
+    state: Arc<GatewayState>,
+    admitted: AdmittedRequest,
+    request: Request<Body>,
+) -> Result<Response, Box<Status>> {
+    let token_request = token_grants::TokenRequest::of(&state, &admitted);
+    let mut response = send_audited(state, admitted, request).await?;
+    if let Some(token_request) = token_request {
+        response = token_request.record(response).boxed().await?;
+    }
+    Ok(response)
+}
+
+/// Forwards an admitted request, and records it in the audit log.
+async fn send_audited(
     state: Arc<GatewayState>,
     admitted: AdmittedRequest,
     request: Request<Body>,
@@ -256,7 +286,7 @@ async fn dispatch(
         let exchange = send(Arc::clone(&state), admitted, request).boxed();
         return audit::record(&state, event, &info, exchange).boxed().await;
     }
-    let has_token = admitted.grant.is_none() && !admitted.info.is_app_proxy();
+    let has_token = admitted.credential.is_token() && !admitted.info.is_app_proxy();
     let token_holder = has_token.then(|| (admitted.account.name.clone(), Arc::clone(&admitted.audit)));
     let response = send(Arc::clone(&state), admitted, request).await?;
     if let Some((account, audit)) = token_holder.filter(|_| response.status() == StatusCode::UNAUTHORIZED) {
@@ -307,7 +337,7 @@ async fn send(
         prefix: path_prefix(&admitted.upstream).filter(|_| may_redirect),
         upstream: admitted.upstream,
         info,
-        grant: admitted.grant,
+        credential: admitted.credential,
         permit: Some(admitted.seat),
         account: admitted.account,
         tracked: admitted.tracked,

@@ -4,7 +4,7 @@
 //! adds an identity or credentials. Every other request goes on to the usual authentication, so a token that the tenant
 //! has not signed gets the same 401 as on any other path.
 
-use super::{AdmittedRequest, Upstream, bad_request, dispatch, parse_request, upgrade, wake};
+use super::{AdmittedRequest, Credential, Upstream, bad_request, dispatch, parse_request, upgrade, wake};
 use crate::limits::Connection;
 use crate::middleware::{ApiError, Observed, admit_account, request_body, take};
 use crate::route::Route;
@@ -70,7 +70,11 @@ async fn serve(
     let mut seat = state
         .acquire_seat(&state.proxy_flow, &account.name, 1, in_flight)
         .await?;
-    state.context.authorizer.authorize_tenant_token(&project, &name).await?;
+    state
+        .context
+        .authorizer
+        .authorize_tenant_token(&project, &name, &caller.token)
+        .await?;
     let (info, headers) = (parse_request(&rest, &request)?, request.headers());
     let tenant = (project.as_str(), name.as_str(), caller.cluster.as_str());
     let (tracked, hold) = wake::check_token(&state, tenant, &caller.principal, (&info, headers)).await?;
@@ -88,7 +92,7 @@ async fn serve(
         cluster: caller.cluster,
         target: Target::TenantWithToken { id: caller.tenant },
         principal: caller.principal,
-        grant: None,
+        credential: Credential::Token(caller.token),
         seat,
         tracked: Some(tracked.clone()),
     };
@@ -109,6 +113,10 @@ async fn verify_again(
     state.context.authenticator.freshness().check().await?;
     let caller = state.service_accounts.verify(headers, project, name).await;
     let caller = caller.ok_or_else(|| Box::new(Status::new(Reason::Unauthorized, "Unauthorized")))?;
-    state.context.authorizer.authorize_tenant_token(project, name).await?;
+    state
+        .context
+        .authorizer
+        .authorize_tenant_token(project, name, &caller.token)
+        .await?;
     Ok(caller)
 }

@@ -127,7 +127,8 @@ async fn making_another_user_the_owner_requires_makeowner() {
     let to = |owner: &str| json!({ "spec": { "owner": { "user": owner } } });
     let mut created = to("ann");
     created["metadata"] = json!({ "name": "hers" });
-    bob.post(&tenants, &created).await.ok();
+    bob.post(&tenants, &created).await.fails(403);
+    admin.post(&tenants, &created).await.ok();
     let tenant = format!("{tenants}/hers");
     let rejected = bob.merge(&tenant, &to("eve")).await.fails(403);
     assert!(

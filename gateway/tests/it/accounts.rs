@@ -2,7 +2,7 @@
 
 use crate::fixture::{API, Client, Fixture, soon};
 use crate::oidc_fixture::{BoundGateway, OffsetClock};
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, TEAMS, USERS};
+use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, CLUSTERS, KEY_ACTIVITIES, PASSWORDS, PROJECTS, TEAMS, USERS};
 use hanse_gateway::{GatewayDeps, Oidc};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
@@ -530,7 +530,11 @@ async fn cluster_access_grants_access_to_the_named_users() {
     bob.wait_for_code("/kubernetes/cluster/eu/version", 200).await;
     bob.get(&format!("{API}/clusters/eu")).await.ok();
     bob.get(&format!("{API}/clusters/eu/accesskey")).await.fails(403);
-    // The owner of a cluster has full access and can grant access to others.
+    // The owner of a cluster has full access and can grant access to fellow members.
+    let members = ["bob", "eve"].map(|name| json!({ "kind": "User", "name": name }));
+    fixture
+        .put(&PROJECTS, "", "default", json!({ "members": members }))
+        .await;
     fixture
         .put(&CLUSTERS, "", "own", json!({ "owner": { "user": "bob" } }))
         .await;

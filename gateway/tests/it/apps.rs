@@ -4,9 +4,7 @@ use crate::fixture::{API, CLUSTER, Fixture};
 use crate::proxy_audit::event;
 use hanse_api::apps::protocol::AppCall;
 use hanse_api::intent::AppTask;
-use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_gateway::{Gateway, GatewayDeps};
-use hanse_runtime::metrics::Registry;
+use hanse_api::kinds::{APP_INSTANCES, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
 
 fn path(rest: &str) -> String {
@@ -17,7 +15,12 @@ fn path(rest: &str) -> String {
 async fn set_up(fixture: &Fixture, role: &str) {
     let member = json!({ "kind": "User", "name": "bob", "clusterRole": format!("loft-management-project-{role}") });
     fixture
-        .put(&PROJECTS, "", "default", json!({ "members": [member] }))
+        .put(
+            &PROJECTS,
+            "",
+            "default",
+            json!({ "members": [member], "allowedClusters": [{ "name": CLUSTER }] }),
+        )
         .await;
     let shared = json!({ "extraAccessRules": [{ "users": ["bob"], "clusterRole": "edit" }] });
     fixture
@@ -143,12 +146,7 @@ async fn project_administrator_cannot_borrow_the_permissions_of_another_owner() 
 
 #[tokio::test]
 async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_owner() {
-    let mut saved = None;
-    let fixture = Fixture::with(|deps| saved = Some(deps.clone())).await;
-    let gateway = Gateway::new(GatewayDeps {
-        metrics: Registry::new(),
-        ..saved.unwrap()
-    });
+    let (fixture, gateway) = Fixture::with_gateway().await;
     set_up(&fixture, "user").await;
     let secret = json!({ "metadata": { "name": "registry" }, "spec": { "data": { "k": "YQ==" } } });
     let (admin, secrets) = (fixture.admin(), format!("{API}/namespaces/p-default/projectsecrets"));
@@ -182,6 +180,54 @@ async fn only_the_chosen_agent_gets_the_job_with_the_current_permissions_of_the_
         .put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", json!({}))
         .await;
     assert!(call(CLUSTER, "1").await.is_none());
+    assert_eq!(
+        admin.get(&path("/a")).await.ok()["status"]["result"]["reason"],
+        "Forbidden"
+    );
+}
+
+#[tokio::test]
+async fn chart_gets_nothing_outside_its_project_even_if_an_administrator_owns_it() {
+    let (fixture, gateway) = Fixture::with_gateway().await;
+    set_up(&fixture, "admin").await;
+    fixture.put(&PROJECTS, "", "victim", json!({})).await;
+    let (admin, mut spec) = (fixture.admin(), instance("a", password_from("victim"))["spec"].take());
+    let secret = json!({ "metadata": { "name": "registry" }, "spec": { "data": { "k": "YQ==" } } });
+    admin
+        .post(&format!("{API}/namespaces/p-victim/projectsecrets"), &secret)
+        .await
+        .ok();
+    let template = json!({ "charts": [spec["template"]["config"]["chart"]] });
+    for client in [&admin, &fixture.bob()] {
+        for plural in ["virtualclusterinstances", "spaceinstances"] {
+            let object = json!({ "metadata": { "name": "a" }, "spec": { "template": template } });
+            client
+                .post(&format!("{API}/namespaces/p-default/{plural}"), &object)
+                .await
+                .fails(403);
+        }
+    }
+    let elsewhere = json!({ "destination": { "cluster": { "name": "other" } } });
+    admin.post(&path(""), &instance("a", elsewhere)).await.fails(403);
+
+    // An earlier version or a changed template can still store such a reference.
+    spec["owner"] = json!({ "user": "admin" });
+    fixture.put(&APP_INSTANCES, "p-default", "a", spec).await;
+    let operation = json!({ "id": "1", "cluster": CLUSTER });
+    let status = json!({ "status": { "fromTemplate": true, "destinationUID": "uid-demo", "operation": operation } });
+    admin.merge(&path("/a/status"), &status).await.ok();
+    let task = AppTask {
+        namespace: "p-default".into(),
+        name: "a".into(),
+        id: "1".into(),
+    };
+    assert!(
+        gateway
+            .app_call(CLUSTER, AppCall { task, result: None })
+            .await
+            .unwrap()
+            .is_none()
+    );
     assert_eq!(
         admin.get(&path("/a")).await.ok()["status"]["result"]["reason"],
         "Forbidden"

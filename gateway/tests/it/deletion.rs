@@ -249,7 +249,9 @@ async fn first_owner_is_recorded_and_cannot_be_forged() {
         Value::Null
     );
     let path = format!("{VCIS}/gift");
-    bob.merge(&path, &json!({ "spec": { "owner": { "user": "eve" } } }))
+    fixture
+        .admin()
+        .merge(&path, &json!({ "spec": { "owner": { "user": "eve" } } }))
         .await
         .ok();
     let updated = eve.merge(&path, &annotate(KEY, "user:eve")).await.ok();

@@ -1,6 +1,7 @@
 //! Tests the admission of external tenant clusters, and their registration tokens.
 
 use crate::fixture::{API, Fixture};
+use crate::grantors::{bob_and_ann, set_members, take_over};
 use hanse_api::external::TokenProof;
 use hanse_api::kinds::PROJECTS;
 use serde_json::{Value, json};
@@ -74,4 +75,25 @@ async fn external_tenant_cannot_be_managed_or_pointed_at_a_vcluster() {
     }
     let share = json!({ "spec": { "extraAccessRules": [{ "users": ["bob"], "clusterRole": "view" }] } });
     admin.merge(&format!("{}/legacy", tenants()), &share).await.ok();
+}
+
+#[tokio::test]
+async fn registration_ends_with_its_grantor_and_the_project_cannot_keep_it() {
+    let fixture = Fixture::start().await;
+    let (bob, ann) = bob_and_ann(&fixture).await;
+    let (path, api) = (
+        format!("{}/legacy", tenants()),
+        "/kubernetes/project/default/virtualcluster/legacy/api",
+    );
+    bob.post(&tenants(), &instance()).await.ok();
+    bob.get(&format!("{path}/accesskey")).await.ok();
+    set_members(&fixture, &[("ann", "admin")]).await;
+    ann.merge(&path, &json!({ "spec": { "owner": { "user": "ann" } } }))
+        .await
+        .ok();
+    ann.merge(&path, &take_over("bob")).await.fails(400);
+    ann.get(api).await.fails(403);
+    fixture.admin().merge(&path, &take_over("bob")).await.ok();
+    // The request is authorized, but no agent has found the vCluster.
+    ann.get(api).await.fails(503);
 }

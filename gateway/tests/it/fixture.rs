@@ -197,6 +197,20 @@ impl Fixture {
         Self::with(|_| {}).await
     }
 
+    /// Also returns a second gateway on the same store, for the calls that agents and controllers make.
+    pub async fn with_gateway() -> (Self, Gateway) {
+        let mut saved = None;
+        let fixture = Self::with(|deps| saved = Some(deps.clone())).await;
+        let metrics = Registry::new();
+        (
+            fixture,
+            Gateway::new(GatewayDeps {
+                metrics,
+                ..saved.unwrap()
+            }),
+        )
+    }
+
     pub async fn with(adapt: impl FnOnce(&mut GatewayDeps)) -> Self {
         Self::at(TcpListener::bind("127.0.0.1:0").await.unwrap(), adapt).await
     }

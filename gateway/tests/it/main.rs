@@ -41,6 +41,7 @@ mod filtered_lists;
 mod fixture;
 mod forced_deletion;
 mod garbage_collection;
+mod grantors;
 mod helm;
 mod kubectl;
 mod kubernetes_versions;

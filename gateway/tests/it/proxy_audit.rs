@@ -5,8 +5,7 @@ use futures::StreamExt as _;
 use hanse_api::kinds::{AUDIT_EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::InstanceKind;
 use hanse_api::secret_sync::SecretSyncRequest;
-use hanse_gateway::{AuditSettings, Gateway, GatewayDeps};
-use hanse_runtime::metrics::Registry;
+use hanse_gateway::AuditSettings;
 use hanse_state::objects::Page;
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
@@ -157,12 +156,7 @@ async fn rules_can_omit_writes_and_do_not_duplicate_them() {
 
 #[tokio::test]
 async fn secret_is_audited_before_each_delivery_to_an_agent() {
-    let mut saved = None;
-    let fixture = Fixture::with(|deps| saved = Some(deps.clone())).await;
-    let gateway = Gateway::new(GatewayDeps {
-        metrics: Registry::new(),
-        ..saved.unwrap()
-    });
+    let (fixture, gateway) = Fixture::with_gateway().await;
     let spec = json!({ "clusterRef": { "cluster": CLUSTER }, "owner": { "user": "admin" } });
     fixture.put(&VIRTUAL_CLUSTER_INSTANCES, "p-default", "demo", spec).await;
     let (admin, secrets) = (fixture.admin(), format!("{API}/namespaces/p-default/projectsecrets"));

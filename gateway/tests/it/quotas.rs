@@ -105,7 +105,9 @@ async fn member_cannot_escape_the_per_user_quota_through_the_owner() {
         let response = bob.merge(&format!("{path}{query}"), &to_team).await;
         assert_fails(&response, 403, "exceeded quota: team red");
     }
-    pat.merge(&path, &owner(json!({ "user": "eve" }))).await.ok();
+    let to_eve = owner(json!({ "user": "eve" }));
+    assert_fails(&pat.merge(&path, &to_eve).await, 403, "makeowner");
+    fixture.admin().merge(&path, &to_eve).await.ok();
     bob.post(VCIS, &named("c")).await.ok();
     let one = json!({ COUNT: "1" });
     let expected = json!({ "users": { "bob": one, "eve": one }, "teams": { "red": one } });

@@ -334,7 +334,11 @@ async fn privilege_escalation_is_rejected() {
 #[tokio::test]
 async fn project_admins_can_change_members_but_not_limits() {
     let fixture = Fixture::start().await;
-    set_members(&fixture, &[member("User", "bob", "admin")]).await;
+    set_members(
+        &fixture,
+        &[member("User", "bob", "admin"), member("User", "eve", "user")],
+    )
+    .await;
     let (bob, project) = (fixture.bob(), format!("{API}/projects/default"));
     let more = json!({ "spec": { "members": [member("User", "bob", "admin"), member("User", "eve", "viewer")] } });
     bob.merge(&project, &more).await.ok();

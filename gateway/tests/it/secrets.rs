@@ -1,7 +1,9 @@
 //! Tests of project secrets and shared secrets: they are sealed in the store and returned only to authorized users.
 
-use crate::fixture::{API, Client, Fixture};
-use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
+use crate::fixture::{API, CLUSTER, Client, Fixture, soon};
+use futures::StreamExt as _;
+use hanse_api::kinds::{KindName, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SPACE_INSTANCES};
+use hanse_api::resources::InstanceKind;
 use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -177,4 +179,49 @@ async fn secret_reads_are_audited() {
         !audit_log.to_string().contains(VALUE) && !audit_log.to_string().contains(PLAIN),
         "{audit_log}"
     );
+}
+
+#[tokio::test]
+async fn shared_secret_reaches_only_the_project_with_the_granted_uid() {
+    let (fixture, gateway) = Fixture::with_gateway().await;
+    let (admin, all) = (fixture.admin(), secrets("vcluster-platform", "sharedsecrets"));
+    fixture
+        .put(
+            &SPACE_INSTANCES,
+            "p-default",
+            "dev",
+            json!({ "owner": { "user": "admin" } }),
+        )
+        .await;
+    let is_delivered = async || {
+        let request = serde_json::from_value(json!({ "secrets": ["cloud"], "shared": true })).unwrap();
+        let space = ("p-default".to_owned(), "dev".to_owned());
+        let mut lines = gateway
+            .watch_secrets(CLUSTER, InstanceKind::Space, space, request, || true)
+            .unwrap();
+        String::from_utf8_lossy(&soon(lines.next()).await.unwrap()).contains(VALUE)
+    };
+    admin.post(&all, &secret("cloud")).await.ok();
+    assert!(!is_delivered().await);
+    let (path, grant) = (
+        format!("{all}/cloud"),
+        json!({ "spec": { "projects": [{ "name": "default" }] } }),
+    );
+    let editor = json!({ "spec": { "access": [{ "users": ["bob"], "verbs": ["patch"] }] } });
+    admin.merge(&path, &editor).await.ok();
+    fixture.add_viewer("bob").await;
+    fixture.bob().merge(&path, &grant).await.fails(403);
+    admin.merge(&path, &grant).await.ok();
+    assert!(is_delivered().await);
+
+    fixture.remove(&PROJECTS, "", "default").await;
+    admin
+        .post(
+            &format!("{API}/projects"),
+            &json!({ "metadata": { "name": "default" } }),
+        )
+        .await
+        .ok();
+    admin.merge(&path, &grant).await.ok();
+    assert!(!is_delivered().await);
 }

@@ -26,7 +26,7 @@ fn values(text: &str) -> Value {
 async fn allow(fixture: &Fixture, templates: Value) {
     let member = |name: &str, role: &str| json!({ "kind": "User", "name": name, "clusterRole": format!("loft-management-project-{role}") });
     let spec = json!({
-        "members": [member("bob", "user"), member("ann", "admin")],
+        "members": [member("bob", "user"), member("ann", "admin"), member("sam", "viewer")],
         "allowedClusters": [{ "name": CLUSTER }], "allowedTemplates": templates,
     });
     fixture.put(&PROJECTS, "", "default", spec).await;
@@ -261,7 +261,7 @@ async fn unrelated_updates_work_without_the_template() {
     let fixture = start().await;
     let bob = fixture.bob();
     bob.post(VCIS, &from_template("small")).await.ok();
-    for (user, code) in [("ann", 422), ("eve", 403)] {
+    for (user, code) in [("ann", 422), ("sam", 403)] {
         if code == 422 {
             fixture.admin().delete(&format!("{TEMPLATES}/small")).await.ok();
         } else {

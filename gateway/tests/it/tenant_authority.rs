@@ -1,6 +1,7 @@
 //! Tests of what the gateway leaves to a tenant cluster: its own tokens, its impersonation rules and its redirects.
 
 use crate::fixture::{API, CLUSTER, DEMO, Fixture, TENANT, plain};
+use crate::grantors::{self, set_members, take_over};
 use crate::proxy_audit::event;
 use crate::proxy_streams::streaming_response;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -105,6 +106,56 @@ async fn own_tokens_work_only_while_the_owner_belongs_to_the_project() {
     fixture.add_viewer("admin").await;
     assert_eq!(watch.next().await, None);
     client.get(&pods).await.fails(403);
+}
+
+#[tokio::test]
+async fn tokens_end_with_the_user_who_obtained_them() {
+    let (fixture, key) = with_keys().await;
+    let client = |account: &str, issued: Option<i64>| {
+        let claims = json!({ "sub": format!("system:serviceaccount:{account}"), "iat": issued });
+        fixture.client(Some(token(&key, &key, &claims)))
+    };
+    fixture.agent.respond(|_, _| {
+        let response = Response::builder().header("date", "Thu, 01 Jan 1970 01:00:00 GMT");
+        response.body(full_body("{}")).unwrap()
+    });
+    set_members(&fixture, &[("bob", "admin")]).await;
+    let (bob, api) = (fixture.bob(), format!("{DEMO}/api/v1/namespaces/a"));
+    let own = [
+        client("a:ci", Some(3600)),
+        client("a:next", Some(3600)),
+        client("a:any", None),
+    ];
+    bob.post(&format!("{api}/serviceaccounts/ci/token"), &json!({}))
+        .await
+        .ok();
+    own[0]
+        .post(&format!("{api}/serviceaccounts/next/token"), &json!({}))
+        .await
+        .ok();
+    bob.get(&format!("{api}/secrets")).await.ok();
+    set_members(&fixture, &[]).await;
+    for client in &own {
+        client.get(&api).await.fails(403);
+    }
+    for other in [
+        client("a:ci", Some(3601)),
+        client("a:web", Some(3600)),
+        client("b:any", None),
+    ] {
+        other.get(&api).await.ok();
+    }
+    fixture
+        .admin()
+        .merge(grantors::TENANT, &take_over("bob"))
+        .await
+        .fails(400);
+    fixture
+        .admin()
+        .merge(grantors::TENANT, &take_over("bob/tokens"))
+        .await
+        .ok();
+    own[2].get(&api).await.ok();
 }
 
 /// Makes Bob a viewer of a tenant cluster that allows everything, except for impersonating anything named `no`.

@@ -1,6 +1,7 @@
 //! Tests of the Webhook kind: who may write one, what is rejected, and that its secret stays hidden.
 
 use crate::fixture::Fixture;
+use crate::grantors::{set_members, take_over};
 use hanse_api::kinds::{PROJECTS, WEBHOOKS};
 use hanse_api::resources::webhook::{MAX_WEBHOOKS, SigningSecret};
 use hanse_state::objects::ObjectKey;
@@ -59,4 +60,28 @@ async fn invalid_and_surplus_webhooks_are_rejected() {
             .await
             .fails(422);
     }
+}
+
+#[tokio::test]
+async fn webhook_ends_with_its_grantor_until_it_is_taken_over() {
+    let (fixture, gateway) = Fixture::with_gateway().await;
+    let may_send = async || {
+        let stored = fixture.objects.get(&ObjectKey::new(&WEBHOOKS, "p-default", "a")).await;
+        gateway
+            .authorizer()
+            .authorize_webhook(&stored.unwrap().unwrap())
+            .await
+            .is_ok()
+    };
+    set_members(&fixture, &[("bob", "admin")]).await;
+    fixture.bob().post(OF_PROJECT, &webhook("a")).await.ok();
+    assert!(may_send().await);
+    set_members(&fixture, &[("bob", "viewer")]).await;
+    assert!(!may_send().await);
+    fixture
+        .admin()
+        .merge(&format!("{OF_PROJECT}/a"), &take_over("bob"))
+        .await
+        .ok();
+    assert!(may_send().await);
 }

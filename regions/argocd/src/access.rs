@@ -1,11 +1,11 @@
 //! Permission checks. They are repeated in every pass, so that a lost permission revokes the keys.
 
-use hanse_api::access::{Action, Owner, Principal, Subject, Target};
+use hanse_api::access::{Owner, Principal, Subject, Target};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::AccessKeySpec;
 use hanse_api::status::Reason;
-use hanse_auth::authn::binding::{scope_uid, stored_uid};
+use hanse_auth::authn::binding::scope_uid;
 use hanse_controller::{StepCtx, StepError};
 use hanse_state::objects::ObjectKey;
 
@@ -27,34 +27,23 @@ pub(crate) struct Access<'a> {
 }
 
 impl Access<'_> {
-    /// Returns the principal and the UID of a user or team, unless it is missing or disabled.
-    async fn resolve(&self, subject: &Owner) -> Result<Option<(Principal, String)>, StepError> {
-        let (kind, name) = subject.kind_and_name();
-        if hanse_api::name::check_subdomain(name).is_err() {
-            return Ok(None);
-        }
-        let stored = self.ctx.objects.get_local(&ObjectKey::new(kind, "", name)).await;
-        let Some(uid) = stored.map_err(StepError::Management)?.as_ref().and_then(stored_uid) else {
-            return Ok(None);
-        };
-        match self.deps.authenticator.owner_principal(subject).await {
-            Ok(principal) => Ok(Some((principal, uid))),
-            Err(status) if status.reason == Reason::Unauthorized => Ok(None),
+    async fn allows(&self, subject: &Owner, verb: &str, target: &Target<'_>) -> Result<bool, StepError> {
+        match Box::pin(
+            self.deps
+                .authorizer
+                .authorize_in_project((subject, self.project), verb, target),
+        )
+        .await
+        {
+            Ok(_) => Ok(true),
+            Err(status) if matches!(status.reason, Reason::Unauthorized | Reason::Forbidden) => Ok(false),
             Err(status) => Err(StepError::Rejected(status)),
         }
-    }
-
-    async fn allows(&self, principal: &Principal, verb: &str, target: &Target<'_>) -> bool {
-        let action = Action { verb };
-        self.deps.authorizer.decision(principal, &action, target).await.allowed
     }
 
     /// Returns true if the subject may use and share every tenant cluster of the project, so that their keys give it
     /// no further access.
     async fn is_administrator(&self, subject: &Owner) -> Result<bool, StepError> {
-        let Some((principal, _)) = self.resolve(subject).await? else {
-            return Ok(false);
-        };
         let namespace = project_namespace(self.project);
         let all = |subresource| Target::Resource {
             group: VIRTUAL_CLUSTER_INSTANCES.group,
@@ -64,7 +53,7 @@ impl Access<'_> {
             name: None,
         };
         let (tenants, sharing) = (all(None), all(Some("access")));
-        Ok(self.allows(&principal, "use", &tenants).await && self.allows(&principal, "update", &sharing).await)
+        Ok(self.allows(subject, "use", &tenants).await? && self.allows(subject, "update", &sharing).await?)
     }
 
     /// Returns the identity that the proxy would present to the destination for the one who enabled the integration.
@@ -77,9 +66,10 @@ impl Access<'_> {
                 format!("{name} enabled the integration, but {what}; {ENABLE_AGAIN}"),
             )
         };
-        let resolved = self.resolve(&subject).await?;
-        let resolved = resolved.filter(|(_, uid)| *uid == registration.enabled_by.uid);
-        let (principal, _) = resolved.ok_or_else(|| denied("was deleted or is disabled"))?;
+        let resolved = self.deps.authorizer.grantor_principal(&registration.enabled_by).await;
+        let principal = resolved
+            .map_err(StepError::Rejected)?
+            .ok_or_else(|| denied("was deleted or is disabled"))?;
         let target = registration.destination.spec.target(self.project);
         let identity = self.deps.authorizer.identity_in(&principal, &target).await;
         Ok(identity.map_err(|_| denied("may not use the cluster in which Argo CD runs"))?)
@@ -100,11 +90,7 @@ impl Access<'_> {
             return Err(problem("DestinationShared", message).into());
         }
         for reader in readers {
-            let mut subject = Owner::default();
-            match reader {
-                Subject::User(name) => subject.user.clone_from(name),
-                Subject::Team(name) => subject.team.clone_from(name),
-            }
+            let subject = Owner::from(reader.clone());
             if !self.is_administrator(&subject).await? {
                 let (kind, name) = subject.kind_and_name();
                 let message = format!(
@@ -120,8 +106,7 @@ impl Access<'_> {
 
     /// Returns the key that the tenant cluster `name` should have, without a secret.
     ///
-    /// The key acts as the one who enabled the integration. The tenant cluster's owner would not do, because a project
-    /// administrator can make any user the owner without that user's consent.
+    /// The key acts as the one who enabled the integration. The tenant cluster's owner has not consented to it.
     pub(crate) async fn key_for(
         &self,
         registration: &RegistrationSpec,

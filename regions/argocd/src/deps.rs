@@ -2,15 +2,12 @@
 
 use std::sync::Arc;
 
-use hanse_auth::authn::Authenticator;
 use hanse_auth::authz::Authorizer;
 use hanse_nodes::TunnelClusterApi;
 
 /// The reconciler that registers tenant clusters with Argo CD. It runs under the fleet lease.
 #[derive(Clone)]
 pub struct ArgoCd {
-    /// Resolves users and teams.
-    pub authenticator: Arc<Authenticator>,
     /// Makes the same access decisions as for requests.
     pub authorizer: Arc<Authorizer>,
     /// Reaches the cluster in which Argo CD runs.

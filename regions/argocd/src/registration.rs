@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 
 use hanse_api::Timestamp;
+use hanse_api::access::Grantor;
 use hanse_api::kinds::KindName;
 use hanse_api::meta::{Object, ObjectMeta};
+use hanse_api::resources::KeyReference;
 use hanse_api::resources::argocd::ArgoCdSpec;
-use hanse_api::resources::{KeyCreator, KeyReference};
 use hanse_controller::{StepCtx, StepError};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
@@ -40,7 +41,7 @@ impl Destination {
 pub(crate) struct RegistrationSpec {
     pub(crate) destination: Destination,
     /// The user or team that writes the Secrets.
-    pub(crate) enabled_by: KeyCreator,
+    pub(crate) enabled_by: Grantor,
     /// URL of the installation. Argo CD identifies a cluster by its URL, so it must not change with the lease holder.
     pub(crate) url: String,
     /// The access key of each tenant cluster, by the tenant cluster's name.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hanse_api::access::Subject;
+use hanse_api::access::{Grantor, Subject};
 use hanse_api::kinds::{ACCESS_KEYS, ARGOCD_REGISTRATIONS};
-use hanse_api::resources::{AccessKey, AccessKeySpec, KeyCreator, KeyReference};
+use hanse_api::resources::{AccessKey, AccessKeySpec, KeyReference};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_auth::authn::access_key;
 use hanse_controller::{StepError, StepOutcome};
@@ -30,7 +30,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 #[derive(Debug)]
 pub(crate) struct Desired {
     pub(crate) destination: Destination,
-    pub(crate) enabled_by: KeyCreator,
+    pub(crate) enabled_by: Grantor,
     /// False for a tenant cluster that is asleep or starting.
     pub(crate) is_ready: bool,
     /// Those who have access to the destination, if it is a tenant cluster.

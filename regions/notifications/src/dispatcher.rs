@@ -117,7 +117,9 @@ impl Dispatcher {
         let project = project_of_namespace(&webhook.namespace).unwrap_or_default();
         let data = json!({ "project": project, "webhook": webhook.name, "message": "this is a test" });
         let payload = Payload::new("webhook.test", data, ctx.clock.wall(), ctx.rng.as_ref());
-        self.sender.attempt(&self.sender.receiver(webhook), &payload).await
+        self.sender
+            .attempt(&self.sender.receiver(webhook).await, &payload)
+            .await
     }
 
     /// Sends `due` in order until one fails, and appends the operations that record the outcomes to `ops`.
@@ -128,7 +130,7 @@ impl Dispatcher {
         due: &[StoredObject],
         ops: &mut Vec<Op>,
     ) -> Result<Vec<WebhookAttempt>, StepError> {
-        let (receiver, metrics) = (self.sender.receiver(webhook), self.metrics.of(&webhook.namespace));
+        let (receiver, metrics) = (self.sender.receiver(webhook).await, self.metrics.of(&webhook.namespace));
         let (deadline, mut attempts) = (ctx.clock.mono() + BATCH_TIME, Vec::new());
         for stored in due {
             let Delivery { mut spec, .. } = decode(stored)?;

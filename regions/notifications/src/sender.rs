@@ -12,6 +12,7 @@ use hanse_state::objects::StoredObject;
 use http::header::{CONTENT_TYPE, USER_AGENT};
 use http::{Request, StatusCode};
 use serde_json::Value;
+use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,8 +23,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum number of characters of an attempt's message. A TLS error can quote the receiver's certificate.
 const MAX_MESSAGE_CHARS: usize = 512;
 
-/// Returns a stored webhook with its secret, or the reason why it cannot be unsealed.
-pub type Unseal = Box<dyn Fn(&StoredObject) -> Result<Value, String> + Send + Sync>;
+/// Returns a stored webhook with its secret, or the reason why nothing may be sent to it.
+pub type Unseal =
+    Box<dyn Fn(StoredObject) -> Pin<Box<dyn Future<Output = Result<Value, String>> + Send>> + Send + Sync>;
 
 /// Everything that is needed to send requests to one webhook.
 pub(crate) struct Receiver {
@@ -50,8 +52,8 @@ impl Sender {
         }
     }
 
-    pub(crate) fn receiver(&self, webhook: &StoredObject) -> Result<Receiver, BoxError> {
-        let Webhook { spec, .. } = serde_json::from_value((self.unseal)(webhook)?)?;
+    pub(crate) async fn receiver(&self, webhook: &StoredObject) -> Result<Receiver, BoxError> {
+        let Webhook { spec, .. } = serde_json::from_value((self.unseal)(webhook.clone()).await?)?;
         Ok(Receiver {
             client: self.client(&spec.ca_certificates)?,
             url: Url::parse(&spec.url)?,

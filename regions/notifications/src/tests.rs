@@ -81,7 +81,9 @@ impl Fixture {
             deny: Vec::new(),
         };
         let guard = Guard::new(config, SystemClock::shared());
-        let unseal = Box::new(|stored: &StoredObject| Ok(serde_json::from_slice(&stored.value).unwrap()));
+        let unseal: crate::Unseal = Box::new(|stored: StoredObject| {
+            Box::pin(async move { Ok(serde_json::from_slice(&stored.value).unwrap()) })
+        });
         let dispatcher = Dispatcher::new(guard, unseal, SystemClock::shared(), &Registry::new());
         let cache = dispatcher.new_cache();
         let controller = Controller::with_own_cache(dispatcher, cache, self.ctx.clone(), SharedStats::default());

@@ -1,6 +1,6 @@
 //! `hanse user`: manages users.
 
-mod password;
+pub(super) mod password;
 
 use crate::app::App;
 use crate::client::ManagementClient;

@@ -16,7 +16,7 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const SELF_KIND: KindName = KindName {
+pub(crate) const SELF_KIND: KindName = KindName {
     group: LOFT_GROUP,
     version: "v1",
     kind: "Self",

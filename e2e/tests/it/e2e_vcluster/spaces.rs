@@ -96,7 +96,8 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
     }
     member.wait_for("kubectl get secret a -o yaml | grep cHJvamVjdA==")?;
     member.wait_for("kubectl get secret b -o yaml | grep 'no such secret'")?;
-    let patch = json!({ "spec": { "access": [{ "users": ["space-life"], "verbs": ["use"] }] } });
+    let access = json!([{ "users": ["space-life"], "verbs": ["use"] }]);
+    let patch = json!({ "spec": { "access": access, "projects": [{ "name": "space-life" }] } });
     admin.run(&format!(
         "{manage} -n vcluster-platform patch sharedsecret space-life --type merge -p '{patch}'"
     ))?;

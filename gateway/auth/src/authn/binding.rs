@@ -5,11 +5,11 @@
 
 use super::{Authenticator, LOGIN_KEY_TYPE, decode, sessions};
 use hanse_api::Timestamp;
-use hanse_api::access::{Action, Owner, Principal, Roles, Scope, Target, decide};
+use hanse_api::access::{Action, Grantor, Owner, Principal, Roles, Scope, Target, decide};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, USERS};
 use hanse_api::meta::Object;
 use hanse_api::resources::deletion::DeletionStatus;
-use hanse_api::resources::{AccessKey, KeyCreator, KeyReference, RoleName, User};
+use hanse_api::resources::{AccessKey, KeyReference, RoleName, User};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::errors::registry_error;
@@ -218,7 +218,7 @@ impl Authenticator {
     /// Returns true if a key's creator is a member of the owning team, or may impersonate the owner.
     async fn may_still_create(
         &self,
-        creator: &KeyCreator,
+        creator: &Grantor,
         owner: &Owner,
         stored_owner: &StoredObject,
     ) -> Result<bool, Box<Status>> {

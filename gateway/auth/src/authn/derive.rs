@@ -9,7 +9,8 @@
 use super::binding::{MAX_CHAIN_LEN, ParentLifetime};
 use super::{Credential, Identity};
 use hanse_api::Timestamp;
-use hanse_api::resources::{KeyCreator, KeyReference};
+use hanse_api::access::Grantor;
+use hanse_api::resources::KeyReference;
 use hanse_api::status::{Reason, Status};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub(super) struct Lineage {
     /// The key, its parent, and so on.
     pub(super) chain: Vec<KeyReference>,
     /// Creator of the key, unless that is its owner.
-    pub(super) creator: Option<KeyCreator>,
+    pub(super) creator: Option<Grantor>,
     /// Time of the login, if the key or its `source` is its direct result.
     pub(super) logged_in: Option<Timestamp>,
     /// Creation time of the key, if it is a browser session or a sign-in link.
@@ -64,7 +65,7 @@ impl Identity {
     }
 
     /// Returns the creator of the caller's access key, unless that is its owner.
-    pub const fn creator(&self) -> Option<&KeyCreator> {
+    pub const fn creator(&self) -> Option<&Grantor> {
         self.lineage.creator.as_ref()
     }
 

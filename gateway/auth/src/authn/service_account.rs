@@ -11,6 +11,7 @@ use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use hanse_api::Timestamp;
+use hanse_api::access::grantors::Tokens;
 use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
 use hanse_api::kinds::{REVOKED_KEYS, TENANT_STORES};
 use hanse_api::meta::ObjectMeta;
@@ -37,6 +38,8 @@ const ANNOTATION_KEY_VERSION: &str = "hanse.dev/key-version";
 pub struct ServiceAccountCaller {
     /// The account that the token names. It is for the audit log, and is never asserted to the API server.
     pub principal: Principal,
+    /// What identifies the token among the grants of its tenant cluster.
+    pub token: Tokens,
     /// ID of the tenant's key space.
     pub tenant: String,
     /// Connected cluster that hosts the tenant.
@@ -64,6 +67,7 @@ struct Claims {
     sub: String,
     /// Absent from the tokens in Secrets, which do not expire.
     exp: Option<i64>,
+    iat: Option<i64>,
 }
 
 /// The public part of a [`hanse_api::intent::TenantPki`] that verifies tokens.
@@ -99,8 +103,10 @@ impl ServiceAccountVerifier {
     pub async fn verify(&self, headers: &HeaderMap, project: &str, name: &str) -> Option<ServiceAccountCaller> {
         let token = bearer::id_token(headers)?;
         let key = self.key(project, name).await?;
+        let (principal, token) = verify_token(token, &key, self.backend.clock.wall())?;
         Some(ServiceAccountCaller {
-            principal: verify_token(token, &key, self.backend.clock.wall())?,
+            principal,
+            token,
             tenant: key.tenant.clone(),
             cluster: key.cluster.clone(),
         })
@@ -153,7 +159,7 @@ fn is_outdated(meta: &ObjectMeta, required: usize) -> bool {
 }
 
 /// Returns the account that `token` names, if `key` has signed it and it has not expired.
-fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<Principal> {
+fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<(Principal, Tokens)> {
     let (signed, signature) = token.rsplit_once('.')?;
     let (header, claims) = signed.split_once('.')?;
     // Comparing the key ID first means that the time of a signature check does not reveal that the tenant exists.
@@ -161,21 +167,29 @@ fn verify_token(token: &str, key: &TenantKey, now: Timestamp) -> Option<Principa
     UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, &key.public_key)
         .verify(signed.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?)
         .ok()?;
-    let Claims { sub, exp } = decode(claims)?;
+    let Claims { sub, exp, iat } = decode(claims)?;
     if exp.is_some_and(|exp| exp.saturating_add(LEEWAY_SECONDS) < now.as_millis() / 1000) {
         return None;
     }
-    let (namespace, _) = split_user_name(&sub)?;
+    let (namespace, name) = split_user_name(&sub)?;
+    let token = match iat {
+        Some(time) => Tokens::Requested {
+            account: format!("{namespace}/{name}"),
+            issued: (time, time),
+        },
+        None => Tokens::InSecrets(namespace.to_owned()),
+    };
     let groups = vec![
         "system:serviceaccounts".to_owned(),
         format!("system:serviceaccounts:{namespace}"),
         GROUP_AUTHENTICATED.to_owned(),
     ];
-    Some(Principal {
+    let principal = Principal {
         user: sub,
         groups,
         ..Principal::default()
-    })
+    };
+    Some((principal, token))
 }
 
 fn decode<T: DeserializeOwned>(part: &str) -> Option<T> {

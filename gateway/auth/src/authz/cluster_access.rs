@@ -9,7 +9,7 @@ use hanse_api::access::{
     Action, CLUSTER_ADMIN, GROUP_AUTHENTICATED, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ADMINS,
     GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, Principal, Target, cluster_roles, tenant_roles,
 };
-use hanse_api::status::Status;
+use hanse_api::status::{Reason, Status};
 
 /// Prefix of groups that grant permissions inside tenant clusters. Only the gateway assigns them.
 const RESERVED_GROUP_PREFIX: &str = "hanse:";
@@ -72,6 +72,13 @@ pub(crate) async fn admit(
     let mut upstream_identity = effective_principal.clone();
     if let Target::Resource { .. } | Target::Path(_) = target {
         return Ok(upstream_identity);
+    }
+    if let Some(name) = &roles_for(authorizer, subject, target).await.ended_registration {
+        let message = format!(
+            "{name:?} registered this external tenant cluster and no longer belongs to the project; delete it, which \
+             keeps its vCluster running, and register it again"
+        );
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
     }
     upstream_identity.groups = tenant_groups(effective_principal);
     // An impersonation that lists groups gets only those. Otherwise the user gets the same groups as when connecting

@@ -1,6 +1,7 @@
 //! Authorization. The [`Authorizer`] gathers the inputs for [`hanse_api::access::decide`], which makes the decision.
 //!
 //! - `roles`: loads a principal's roles.
+//! - `delegation`: the rights of background work, and the grantors that grants depend on.
 //! - `impersonation`: who may act as whom.
 //! - `cluster_access`: access to tenant and connected clusters, and the identity that their API servers see.
 //! - `long_running`: authorizes proxied requests, and re-authorizes any request for as long as it runs.
@@ -8,6 +9,7 @@
 //! - `tenant_tokens`: whether a tenant cluster's own service account tokens may reach it.
 
 mod cluster_access;
+mod delegation;
 mod impersonation;
 pub mod long_running;
 mod object_filter;
@@ -36,8 +38,8 @@ pub struct Authorizer {
     /// Revalidates credentials and resolves impersonated users.
     authenticator: Authenticator,
     changes: PermissionChanges,
-    /// Whether each tenant cluster's own tokens may reach it.
-    tenant_tokens: LookupCache<bool>,
+    /// For each service account token, the reason if it may not reach its tenant cluster.
+    tenant_tokens: LookupCache<Result<(), String>>,
 }
 
 impl Authorizer {

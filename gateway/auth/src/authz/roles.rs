@@ -1,8 +1,10 @@
 //! Loads the roles and access rules that [`hanse_api::access::decide`] needs for a decision.
 
 use super::Authorizer;
+use hanse_api::access::grantors::{Grantors, REGISTRATION};
 use hanse_api::access::{
-    GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Role, Roles, Subject, Target,
+    Action, GROUP_ADMINS, GROUP_TEAM_PREFIX, Membership, ObjectAccess, Owner, Principal, Role, Roles, Subject, Target,
+    decide,
 };
 use hanse_api::kinds::{
     APP_INSTANCES, APPS, CLUSTERS, DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS,
@@ -51,27 +53,83 @@ impl<'a> RoleCache<'a> {
             management: self.management().await,
             project: membership,
             object: self.effective_grants(project, object).await,
-            cluster: None,
-            cluster_roles: BTreeSet::new(),
+            ..Roles::default()
         }
     }
 
     /// Returns the grants of an object in `project` that apply to the principal.
     ///
-    /// An object grants something to a non-member only while its owner belongs to the project. A removed member thus
-    /// keeps neither ownership nor anything that they shared with themselves or with other non-members.
-    pub async fn effective_grants(&mut self, project: Option<&str>, object: ObjectAccess) -> ObjectAccess {
-        let Some(project) = project.filter(|p| check_label(p).is_ok()) else {
+    /// A share applies while its grantor belongs to the project. For a non-member, the object's owner must also belong
+    /// to it, and the grantor must be able to see the subject outside the project.
+    pub async fn effective_grants(&mut self, project: Option<&str>, mut object: ObjectAccess) -> ObjectAccess {
+        let project = project.filter(|p| check_label(p).is_ok());
+        let (Some(project), Some(_)) = (project, Subject::first_match(&object, self.principal)) else {
             return object;
         };
-        if Subject::first_match(&object, self.principal).is_none() || self.membership(project).await.is_member() {
-            return object;
+        let is_member = self.membership(project).await.is_member();
+        if !is_member && !owner_belongs_to_project(self.authorizer, &object, project).await {
+            return ObjectAccess::default();
         }
-        if owner_belongs_to_project(self.authorizer, &object, project).await {
-            object
-        } else {
-            ObjectAccess::default()
+        for subject in Subject::for_principal(self.principal) {
+            let Some(grantor) = object.grantors.get(&subject.to_string()) else {
+                continue;
+            };
+            let applies = match Box::pin(self.authorizer.grantor_in(grantor, project)).await {
+                Some(grantor) => is_member || RoleCache::new(self.authorizer, &grantor).sees(&subject).await,
+                None => false,
+            };
+            if !applies {
+                object.end_share(&subject);
+            }
         }
+        object
+    }
+
+    /// Returns true if `subject` is the principal or one of its teams, or if a management role lets it read `subject`.
+    pub async fn sees(&mut self, subject: &Subject) -> bool {
+        let (kind, name) = match subject {
+            Subject::User(name) => (USERS, name),
+            Subject::Team(name) => (TEAMS, name),
+        };
+        let target = Target::Resource {
+            group: kind.group,
+            resource: kind.plural,
+            subresource: None,
+            namespace: None,
+            name: Some(name),
+        };
+        let roles = Roles {
+            management: self.management().await,
+            ..Roles::default()
+        };
+        decide(self.principal, &Action { verb: "get" }, &target, &roles).allowed
+    }
+
+    /// Returns true if the principal has a place in `project`, as a member or through a management role.
+    pub async fn belongs_to(&mut self, project: &str) -> bool {
+        if self.principal.is_in(GROUP_ADMINS) || self.membership(project).await.is_member() {
+            return true;
+        }
+        let (management, namespace) = (self.management().await, project_namespace(project));
+        [
+            VIRTUAL_CLUSTER_INSTANCES,
+            SPACE_INSTANCES,
+            PROJECT_SECRETS,
+            APP_INSTANCES,
+        ]
+        .iter()
+        .any(|kind| {
+            let all = |subresource| Target::Resource {
+                group: kind.group,
+                resource: kind.plural,
+                subresource,
+                namespace: Some(&namespace),
+                name: None,
+            };
+            management
+                .iter()
+                .any(|role| role.allows("create", &all(None)) || role.allows("update", &all(Some("access"))))
+        })
     }
 
     /// Returns the global roles of the user and of the user's teams.
@@ -154,28 +212,12 @@ async fn belongs_to_project(authorizer: &Authorizer, subject: &Owner, project: &
     let Ok(principal) = authorizer.rbac.principal_of(subject).await else {
         return false;
     };
-    let mut roles = RoleCache::new(authorizer, &principal);
-    if principal.is_in(GROUP_ADMINS) || roles.membership(project).await.is_member() {
-        return true;
-    }
-    let (management, namespace) = (roles.management().await, project_namespace(project));
-    [VIRTUAL_CLUSTER_INSTANCES, SPACE_INSTANCES, PROJECT_SECRETS]
-        .iter()
-        .any(|kind| {
-            let target = Target::Resource {
-                group: kind.group,
-                resource: kind.plural,
-                subresource: None,
-                namespace: Some(&namespace),
-                name: None,
-            };
-            management.iter().any(|role| role.allows("create", &target))
-        })
+    RoleCache::new(authorizer, &principal).belongs_to(project).await
 }
 
 /// Reads from the local replica, so that authorization keeps working without a quorum. An unreadable object grants no
 /// permissions.
-async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey) -> Option<T> {
+pub(super) async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key: &ObjectKey) -> Option<T> {
     let stored = match authorizer.objects.get_local(key).await {
         Ok(stored) => stored?,
         Err(error) => {
@@ -276,7 +318,11 @@ pub fn object_access(kind: &KindName, object: &Value) -> ObjectAccess {
     ]
     .contains(kind)
     {
-        true => ObjectAccess::from_non_cluster_spec(&object["spec"]),
+        true => {
+            let mut access = ObjectAccess::from_non_cluster_spec(&object["spec"]);
+            access.grantors = Grantors::of(object);
+            access
+        }
         false => ObjectAccess::from_object(object),
     }
 }
@@ -312,6 +358,11 @@ async fn load_roles(authorizer: &Authorizer, principal: &Principal, target: &Tar
     let mut cache = RoleCache::new(authorizer, principal);
     let mut roles = cache.for_object(project_of(target), None).await;
     if let Some(object) = load_object_access(authorizer, target).await {
+        if let (Target::Tenant { project, .. }, Some(grantor)) = (target, object.grantors.get(REGISTRATION))
+            && Box::pin(authorizer.grantor_in(grantor, project)).await.is_none()
+        {
+            roles.ended_registration = Some(grantor.name().to_owned());
+        }
         roles.object = cache.effective_grants(project_of(target), object).await;
     }
     if let Some((access, cluster_roles)) = cluster_access(authorizer, principal, target).await {

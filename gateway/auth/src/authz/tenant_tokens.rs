@@ -1,36 +1,40 @@
 //! Decides whether a tenant cluster's own service account tokens may reach it.
 //!
-//! The owner can create such tokens at will, and Hanse does not know who holds them. They therefore count as access
-//! that the owner has shared with non-members, and work only while the owner belongs to the project.
+//! A token works while everyone who may have obtained it through the gateway can still use the tenant cluster. Pods
+//! get tokens without the gateway, so all tokens also need the owner to belong to the project.
 
 use super::Authorizer;
 use super::roles::{load_object_access, owner_belongs_to_project};
-use hanse_api::access::Target;
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Tokens};
+use hanse_api::access::{ObjectAccess, Target};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 
 impl Authorizer {
-    /// Checks that the tokens of the tenant cluster `name` in `project` may reach it.
+    /// Checks that a token of the tenant cluster `name` in `project` may reach it.
     ///
     /// # Errors
     ///
-    /// Returns 403 if the tenant cluster's owner does not belong to the project.
-    pub async fn authorize_tenant_token(&self, project: &str, name: &str) -> Result<(), Box<Status>> {
-        if self.accepts_tenant_tokens(project, name).await {
-            return Ok(());
-        }
-        let message = format!(
-            "the service account tokens of tenant cluster {name:?} are suspended, because its owner does not belong \
-             to project {project:?}; a project administrator must give it a new owner"
-        );
-        Err(Box::new(Status::new(Reason::Forbidden, message)))
+    /// Returns 403 if the owner does not belong to the project, or a grantor of `token` has lost access.
+    pub async fn authorize_tenant_token(&self, project: &str, name: &str, token: &Tokens) -> Result<(), Box<Status>> {
+        let (cache_key, version) = (format!("{project}/{name} {token:?}").into_bytes(), self.rbac.version());
+        let result = if let Some(result) = self.tenant_tokens.get(&cache_key, version) {
+            result
+        } else {
+            let object = Box::pin(load_object_access(self, &Target::Tenant { project, name })).await;
+            let object = object.ok_or_else(|| Status::new(Reason::Forbidden, "the tenant cluster cannot be read"))?;
+            let result = Box::pin(self.check_token(project, name, &object, token)).await;
+            self.tenant_tokens.put(cache_key, version, result.clone());
+            result
+        };
+        result.map_err(|message| Box::new(Status::new(Reason::Forbidden, message)))
     }
 
-    /// Completes when the tokens of a tenant cluster may no longer reach it, or when the replica has become too old to
+    /// Completes when a token of a tenant cluster may no longer reach it, or when the replica has become too old to
     /// tell.
-    pub async fn tenant_token_revoked(&self, project: &str, name: &str) -> EndReason {
+    pub async fn tenant_token_revoked(&self, project: &str, name: &str, token: &Tokens) -> EndReason {
         let mut changes = self.permission_changes();
-        while self.accepts_tenant_tokens(project, name).await {
+        while self.authorize_tenant_token(project, name, token).await.is_ok() {
             tokio::select! {
                 () = changes.changed() => {}
                 () = self.authenticator.freshness().expired() => return EndReason::Terminated,
@@ -39,17 +43,32 @@ impl Authorizer {
         EndReason::PermissionsChanged
     }
 
-    async fn accepts_tenant_tokens(&self, project: &str, name: &str) -> bool {
-        let (cache_key, version) = (format!("{project}/{name}").into_bytes(), self.rbac.version());
-        if let Some(accepts) = self.tenant_tokens.get(&cache_key, version) {
-            return accepts;
+    async fn check_token(
+        &self,
+        project: &str,
+        name: &str,
+        object: &ObjectAccess,
+        token: &Tokens,
+    ) -> Result<(), String> {
+        if !owner_belongs_to_project(self, object, project).await {
+            return Err(format!(
+                "the service account tokens of tenant cluster {name:?} are suspended, because its owner does not \
+                 belong to project {project:?}; a project administrator can take it over with `hanse owner take`"
+            ));
         }
-        let target = Target::Tenant { project, name };
-        let Some(object) = Box::pin(load_object_access(self, &target)).await else {
-            return false;
-        };
-        let accepts = Box::pin(owner_belongs_to_project(self, &object, project)).await;
-        self.tenant_tokens.put(cache_key, version, accepts);
-        accepts
+        for grantor in object.grantors.of_tokens(token) {
+            if !self
+                .grantor_may(&grantor, "use", &Target::Tenant { project, name })
+                .await
+            {
+                let holder = grantor.name();
+                return Err(format!(
+                    "this token is suspended, because {holder:?} may have a copy and has lost access to tenant \
+                     cluster {name:?}; get a new one with `kubectl create token`, or recreate the service accounts \
+                     and annotate the tenant cluster with {ANNOTATION_TAKE_OVER}={holder}/tokens"
+                ));
+            }
+        }
+        Ok(())
     }
 }

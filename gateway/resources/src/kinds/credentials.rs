@@ -209,7 +209,7 @@ pub(crate) async fn instance_key(
 ) -> Result<Value, Box<Status>> {
     tenant.ensure_exists(&context.backend).await?;
     let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
-    let token = super::external_tenant::issue_token(&context.backend, &caller.principal, tenant.namespace, tenant.name);
+    let token = super::external_tenant::issue_token(context, &caller.principal, tenant.namespace, tenant.name);
     let key = match Box::pin(token).await? {
         Some(token) => token.into(),
         None => tenant.create_key(context, caller, params).await?,

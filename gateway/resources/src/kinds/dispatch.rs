@@ -1,11 +1,12 @@
 //! Connects the generic API server to the hooks of each kind.
 
-use super::hooks_of;
+use super::{grants, hooks_of, members};
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use crate::limits;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
+use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::Status;
 use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks, Statuses};
@@ -38,7 +39,8 @@ impl Hooks for Context {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<(), Box<Status>> {
-        hooks(kind)?.mutate(self, principal, old, new).await
+        hooks(kind)?.mutate(self, principal, old, new).await?;
+        grants::record_grantors(AuthzContext::new(self, principal), kind.stored_as(), old, new).await
     }
 
     async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> Result<(), Box<Status>> {
@@ -56,7 +58,14 @@ impl Hooks for Context {
         limits::admit_change(AuthzContext::new(self, principal), kind.stored_as(), old, new).await?;
         hooks(kind)?
             .admit_change(AuthzContext::new(self, principal), old, new)
-            .await
+            .await?;
+        // The server copies the owner of a snapshot, and the owner and shares of an undeleted tenant cluster.
+        let is_undelete = old.is_none() && new["status"]["deletion"]["restores"].is_number();
+        if *kind.stored_as() == SNAPSHOTS || (*kind.stored_as() == VIRTUAL_CLUSTER_INSTANCES && is_undelete) {
+            return Ok(());
+        }
+        grants::admit_owner(AuthzContext::new(self, principal), old, new).await?;
+        members::admit_subjects(AuthzContext::new(self, principal), kind.stored_as(), old, new).await
     }
 
     async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> Result<Vec<Op>, Box<Status>> {

@@ -2,7 +2,9 @@
 //! key it authenticates nothing, so the readers of the vCluster's namespace gain no access to Hanse.
 
 use super::grants::default_owner;
+use crate::context::Context;
 use hanse_api::access::Principal;
+use hanse_api::access::grantors::{Grantors, REGISTRATION};
 use hanse_api::external::{self, is_external};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::VirtualClusterInstance;
@@ -20,11 +22,12 @@ const MAX_ATTEMPTS: usize = 10;
 
 /// Returns a new registration token, or `None` if the tenant cluster is not external.
 pub(super) async fn issue_token(
-    backend: &Backend,
+    context: &Context,
     caller: &Principal,
     namespace: &str,
     name: &str,
 ) -> Result<Option<String>, Box<Status>> {
+    let backend = &context.backend;
     for _ in 0..MAX_ATTEMPTS {
         let key = ObjectKey::new(KIND, namespace, name);
         let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
@@ -41,6 +44,9 @@ pub(super) async fn issue_token(
             return Ok(Some(token));
         }
         check_creator(&tenant, caller)?;
+        let mut grantors = Grantors::of(&value);
+        grantors.set(REGISTRATION, &context.authorizer.grantor(caller).await?);
+        grantors.write_to(&mut value)?;
         object::meta_mut(&mut value).remove("resourceVersion");
         object::member_mut(&mut value, "status").insert("registrationHash".into(), hash.into());
         let update = Op::Update {

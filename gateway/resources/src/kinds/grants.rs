@@ -1,12 +1,25 @@
-//! Defaulting and admission of an object's owner and access list.
+//! Defaulting and admission of an object's owner and access list, and the record of its grantors.
 
 use crate::admission::AuthzContext;
-use hanse_api::access::{GROUP_TEAM_PREFIX, ObjectAccess, Principal, Subject, changes_grants};
-use hanse_api::kinds::{KindName, TEAMS, USERS};
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, WEBHOOK};
+use hanse_api::access::{GROUP_TEAM_PREFIX, Member, OWNERSHIP_OFFER, ObjectAccess, Principal, Subject, changes_grants};
+use hanse_api::kinds::{
+    APP_INSTANCES, KindName, PROJECT_SECRETS, PROJECTS, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
+    WEBHOOKS,
+};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::object::{self, member_mut, meta_str};
+use hanse_auth::authz::roles::RoleCache;
 use serde_json::{Map, Value, json};
+
+/// Kinds in a project whose objects can be shared.
+pub(super) const SHAREABLE_KINDS: [KindName; 4] = [
+    VIRTUAL_CLUSTER_INSTANCES,
+    SPACE_INSTANCES,
+    PROJECT_SECRETS,
+    APP_INSTANCES,
+];
 
 /// Makes the caller the owner of a new object that has none. vCluster Platform clients omit the owner and rely on this
 /// default.
@@ -24,15 +37,20 @@ pub(super) fn default_owner(object: &mut Value, caller: &Principal) {
     }
 }
 
-/// Keeps the old owner if an update omits it.
+/// Keeps the old owner if an update omits it. A change of owner ends the offers of ownership.
 pub(super) fn keep_owner(old: &Value, new: &mut Value) {
     if let (None, Some(owner)) = (new["spec"].get("owner"), old["spec"].get("owner")) {
         member_mut(new, "spec").insert("owner".into(), owner.clone());
     }
+    if new["spec"]["owner"] != old["spec"]["owner"]
+        && let Some(entries) = new.pointer_mut("/spec/access").and_then(Value::as_array_mut)
+    {
+        entries.retain(|entry| entry["name"] != OWNERSHIP_OFFER);
+    }
 }
 
 /// Requires permission on the `access` subresource to create an object for another owner, or to change its owner or
-/// access list. Then checks the new owner with `admit_owner`.
+/// access list.
 pub(super) async fn admit_grants(
     authz_context: AuthzContext<'_>,
     kind: &KindName,
@@ -43,30 +61,22 @@ pub(super) async fn admit_grants(
     if project_of_namespace(namespace).is_some() {
         admit_lasting_access(authz_context, kind, old, new).await?;
     }
-    match old {
-        None if ObjectAccess::from_spec(&new["spec"])
+    let (verb, name) = match old {
+        None if !ObjectAccess::from_spec(&new["spec"])
             .owner
             .is_only(authz_context.principal) =>
         {
-            return Ok(());
+            ("create", None)
         }
-        None => {
-            authz_context
-                .require("create", kind, subresource, (namespace, None))
-                .await?
-        }
-        Some(old) if changes_grants(&old["spec"], &new["spec"]) => {
-            let object_name = (namespace, Some(meta_str(new, "name")));
-            authz_context.require("update", kind, subresource, object_name).await?;
-        }
-        Some(_) => return Ok(()),
-    }
-    admit_owner(authz_context, project_of_namespace(namespace), old, new).await
+        Some(old) if changes_grants(&old["spec"], &new["spec"]) => ("update", Some(meta_str(new, "name"))),
+        None | Some(_) => return Ok(()),
+    };
+    authz_context.require(verb, kind, subresource, (namespace, name)).await
 }
 
 /// Prevents members from arranging access that would outlast their membership.
 ///
-/// What a user shares ends when that user leaves the project, but only for objects that the user owns. A member may
+/// Shares from earlier versions have no grantor, and end only when the object's owner leaves the project. A member may
 /// therefore neither hand over a shared object, nor share an object of another owner with themselves.
 async fn admit_lasting_access(
     authz_context: AuthzContext<'_>,
@@ -95,25 +105,104 @@ async fn admit_lasting_access(
     allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
 }
 
-/// Requires the `makeowner` verb on a user or team to make it an owner. The caller, the caller's teams and the members
-/// of `project` are exempt.
+/// Requires the `makeowner` verb to make a user or team an owner, other than the caller and the caller's teams. An
+/// owner pays for the object, and lends it their rights.
 pub(super) async fn admit_owner(
     authz_context: AuthzContext<'_>,
-    project: Option<&str>,
     old: Option<&Value>,
     new: &Value,
 ) -> Result<(), Box<Status>> {
     let owner = ObjectAccess::from_spec(&new["spec"]).owner;
     let unchanged = old.is_some_and(|old| ObjectAccess::from_spec(&old["spec"]).owner == owner);
-    if unchanged || owner.is_only(authz_context.principal) || authz_context.has_member(project, &owner).await {
+    if unchanged || owner.is_only(authz_context.principal) {
         return Ok(());
     }
     for (kind, name) in [(&USERS, &owner.user), (&TEAMS, &owner.team)] {
-        if !name.is_empty() {
-            authz_context.require("makeowner", kind, None, ("", Some(name))).await?;
+        if !name.is_empty()
+            && authz_context
+                .require("makeowner", kind, None, ("", Some(name)))
+                .await
+                .is_err()
+        {
+            let message = format!(
+                "spec.owner: making {name:?} an owner needs the verb makeowner; the new owner must make this change, \
+                 for example after `hanse owner offer`"
+            );
+            return Err(Box::new(Status::new(Reason::Forbidden, message)));
         }
     }
     Ok(())
+}
+
+/// Returns the grants in the `spec` of an object that end with their grantor, or `None` if its kind has none.
+fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
+    let spec = &object["spec"];
+    let invitation = |entry: &Value| {
+        let member: Member = hanse_api::json::decode(entry).ok()?;
+        Some((
+            Subject::from(&member).to_string(),
+            vec![Value::from(member.cluster_role)],
+        ))
+    };
+    match *kind {
+        PROJECTS => Some(
+            spec["invitations"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(invitation)
+                .collect(),
+        ),
+        WEBHOOKS => Some(Grants::from([(WEBHOOK.to_owned(), vec![spec["url"].clone()])])),
+        _ => SHAREABLE_KINDS
+            .contains(kind)
+            .then(|| ObjectAccess::from_spec(spec).shares()),
+    }
+}
+
+/// Records the caller as the grantor of what a write adds, changes or takes over, whatever record the client sends.
+pub(super) async fn record_grantors(
+    authz_context: AuthzContext<'_>,
+    kind: &KindName,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<(), Box<Status>> {
+    let old = old.unwrap_or(&Value::Null);
+    let (Some(before), Some(after)) = (grants_in(kind, old), grants_in(kind, new)) else {
+        return Ok(());
+    };
+    let annotations = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    let take_over = annotations.and_then(|annotations| annotations.remove(ANNOTATION_TAKE_OVER));
+    let (mut grantors, namespace) = (Grantors::of(old), meta_str(new, "namespace"));
+    if take_over.is_none() && after.iter().all(|(grant, content)| before.get(grant) == Some(content)) {
+        grantors.update(&before, &after, None);
+        return grantors.write_to(new);
+    }
+    let AuthzContext {
+        authorizer, principal, ..
+    } = authz_context;
+    let project = project_of_namespace(namespace).filter(|_| SHAREABLE_KINDS.contains(kind));
+    if let Some(project) = project
+        && !RoleCache::new(authorizer, principal).belongs_to(project).await
+    {
+        let message = format!("only the members of project {project:?} can share its objects");
+        return Err(Box::new(Status::new(Reason::Forbidden, message)));
+    }
+    let caller = authorizer.grantor(principal).await?;
+    grantors.update(&before, &after, Some(&caller));
+    if let Some(request) = take_over.as_ref().and_then(Value::as_str) {
+        if project.is_some() {
+            authz_context
+                .require("update", kind, Some("access"), (namespace, Some(object::name(new))))
+                .await?;
+        }
+        // An external vCluster is its grantor's, so the project cannot decide to keep it.
+        if !grantors.take_over(request, &caller, authz_context.is_admin()) {
+            let message = format!("{ANNOTATION_TAKE_OVER}: {request:?} matches no grant that you can take over");
+            return Err(Box::new(Status::new(Reason::BadRequest, message)));
+        }
+    }
+    grantors.write_to(new)
 }
 
 /// Requires `impersonate` on a user or team to change its owner or access list, because full access to one is

@@ -1,12 +1,17 @@
-//! The `members` subresource of projects and connected clusters.
+//! The `members` subresource of projects and connected clusters, and the users and teams that a write may name.
 
+use super::grants::SHAREABLE_KINDS;
+use crate::admission::{AuthzContext, TypedChange, added};
 use crate::context::Context;
-use hanse_api::access::ObjectAccess;
-use hanse_api::kinds::{CLUSTERS, PROJECTS, USERS};
-use hanse_api::resources::{Cluster, EntityInfo, Project, User};
-use hanse_api::status::Status;
+use hanse_api::access::{ObjectAccess, Subject};
+use hanse_api::kinds::{CLUSTERS, KindName, PROJECTS, TEAMS, USERS};
+use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::resources::{Cluster, EntityInfo, Project, Team, User};
+use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::get_typed;
 use hanse_apiserver::errors::registry_error;
+use hanse_apiserver::object::meta_str;
+use hanse_auth::authz::roles::RoleCache;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -85,4 +90,127 @@ pub(crate) async fn of_cluster(context: &Context, name: &str) -> Result<Value, B
         }
     }
     members.to_json(context, "ClusterMembers", name).await
+}
+
+/// Rejects a write that names a further user or team, unless the project or the caller can already see it. The error is
+/// the same whether or not it exists.
+pub(super) async fn admit_subjects(
+    authz_context: AuthzContext<'_>,
+    kind: &KindName,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(), Box<Status>> {
+    if authz_context.is_admin() {
+        return Ok(());
+    }
+    let (existing, mut named) = named_subjects(kind, old, new)?;
+    named.retain(|subject| !existing.contains(subject));
+    if named.is_empty() {
+        return Ok(());
+    }
+    let visible = match project_of_namespace(meta_str(new, "namespace")) {
+        Some(project) => {
+            let project: Project = get_typed(authz_context.backend, &PROJECTS, project).await?;
+            let visible = BTreeSet::from_iter(Subject::in_project(&project.spec));
+            // Every user is a member, and a share does not reveal whether its subject exists.
+            if visible.contains(&everyone()) {
+                return Ok(());
+            }
+            visible
+        }
+        None if *kind == PROJECTS => existing,
+        None => fellow_members(authz_context).await?,
+    };
+    let mut roles = RoleCache::new(authz_context.authorizer, authz_context.principal);
+    for subject in named {
+        if !roles.sees(&subject).await && !is_among(authz_context, &subject, &visible).await? {
+            let message = match subject == everyone() {
+                true => {
+                    "only a global administrator can name all users or a group; name users or teams instead".to_owned()
+                }
+                false => format!(
+                    "{subject} does not exist or does not belong to the project; a project administrator can invite \
+                     them with `hanse members invite`"
+                ),
+            };
+            return Err(Box::new(Status::new(Reason::Forbidden, message)));
+        }
+    }
+    Ok(())
+}
+
+fn everyone() -> Subject {
+    Subject::User("*".to_owned())
+}
+
+/// Returns the subjects that an object names before and after a write.
+fn named_subjects(
+    kind: &KindName,
+    old: Option<&Value>,
+    new: &Value,
+) -> Result<(BTreeSet<Subject>, Vec<Subject>), Box<Status>> {
+    let shared = |object: &Value| match SHAREABLE_KINDS.contains(kind) {
+        true => Subject::shared_with(&ObjectAccess::from_spec(&object["spec"])),
+        false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(&object["spec"])),
+    };
+    let (mut before, mut after) = (old.map(shared).unwrap_or_default(), shared(new));
+    if *kind == PROJECTS {
+        let change = TypedChange::<Project>::decode(old, new)?;
+        before = Subject::in_project(&change.old.spec);
+        after.extend(change.new.spec.members.iter().map(Subject::from));
+    } else if *kind == TEAMS {
+        let TypedChange { old, new } = TypedChange::<Team>::decode(old, new)?;
+        // A group can contain any user.
+        if !added(&old.spec.groups, &new.spec.groups).is_empty() {
+            return Ok((BTreeSet::new(), vec![everyone()]));
+        }
+        before.extend(old.spec.users.into_iter().map(Subject::User));
+        after.extend(new.spec.users.into_iter().map(Subject::User));
+    }
+    Ok((BTreeSet::from_iter(before), after))
+}
+
+/// Returns true if `subject` is in `visible` by name or through a team. A wildcard does not count.
+async fn is_among(
+    authz_context: AuthzContext<'_>,
+    subject: &Subject,
+    visible: &BTreeSet<Subject>,
+) -> Result<bool, Box<Status>> {
+    let Subject::User(name) = subject else {
+        return Ok(visible.contains(subject));
+    };
+    if name == "*" || visible.contains(subject) || check_subdomain(name).is_err() {
+        return Ok(name != "*" && visible.contains(subject));
+    }
+    // One linearizable read, which takes equally long for a user who does not exist.
+    let user: User = match get_typed(authz_context.backend, &USERS, name).await {
+        Err(status) if status.reason == Reason::NotFound => return Ok(false),
+        result => result?,
+    };
+    let rbac = authz_context.authorizer.rbac().snapshot().await?;
+    let teams = rbac.teams_of(name, &user.spec.own_groups());
+    Ok(teams
+        .into_iter()
+        .any(|team| visible.contains(&Subject::Team(team.to_owned()))))
+}
+
+/// Returns the subjects of all projects that name the caller or one of the caller's teams.
+async fn fellow_members(authz_context: AuthzContext<'_>) -> Result<BTreeSet<Subject>, Box<Status>> {
+    let (mut own, mut all) = (Subject::for_principal(authz_context.principal), BTreeSet::new());
+    own.retain(|subject| *subject != everyone());
+    let mut pages = authz_context.backend.objects.pager(&PROJECTS, None);
+    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        // An undecodable project has no members.
+        let projects = list
+            .items
+            .iter()
+            .filter_map(|stored| hanse_api::json::from_slice::<Project>(&stored.value).ok());
+        let subjects = projects.map(|project| Subject::in_project(&project.spec));
+        all.extend(
+            subjects
+                .filter(|named| own.iter().any(|subject| named.contains(subject)))
+                .flatten(),
+        );
+    }
+    Ok(all)
 }

@@ -4,11 +4,11 @@
 
 pub(super) mod argocd;
 pub(crate) mod contents;
+pub(crate) mod invitations;
 pub(super) mod quotas;
 pub(crate) mod subresources;
 
 use super::deletion_protection::check_deletion_protection;
-use super::grants::admit_owner;
 use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
@@ -27,7 +27,7 @@ use hanse_state::objects::{ObjectKey, Op};
 use serde_json::{Value, json};
 
 /// Fields that need only the permission to update the project.
-const UNRESTRICTED_FIELDS: &[&str] = &["displayName", "description", "members"];
+const UNRESTRICTED_FIELDS: &[&str] = &["displayName", "description", "members", "invitations"];
 /// Cause by which Kubernetes clients recognize a terminating namespace.
 const TERMINATING_CAUSE: &str = "NamespaceTerminating";
 
@@ -147,8 +147,8 @@ impl KindHooks for Projects {
         argocd::admit_project(AuthzContext::new(context, principal), old, new).await
     }
 
-    /// Project administrators may change the members, display name and description. Any other field, such as the
-    /// allowed clusters, requires `update` on `projects/<field>`.
+    /// Project administrators may change the members, invitations, display name and description. Any other field, such
+    /// as the allowed clusters, requires `update` on `projects/<field>`.
     async fn admit_change(
         &self,
         authz_context: AuthzContext<'_>,
@@ -165,7 +165,7 @@ impl KindHooks for Projects {
                     .require("create", &PROJECTS, Some("access"), ("", None))
                     .await?;
             }
-            return admit_owner(authz_context, None, None, new).await;
+            return Ok(());
         };
         let fields = |object: &Value| object["spec"].as_object().cloned().unwrap_or_default();
         let (old_fields, new_fields) = (fields(old), fields(new));
@@ -178,8 +178,7 @@ impl KindHooks for Projects {
                 .require("update", &PROJECTS, Some(field), ("", Some(object::name(new))))
                 .await?;
         }
-        super::tenant_helm::admit_quotas(authz_context.backend, old, new).await?;
-        admit_owner(authz_context, Some(object::name(new)), Some(old), new).await
+        super::tenant_helm::admit_quotas(authz_context.backend, old, new).await
     }
 
     async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {

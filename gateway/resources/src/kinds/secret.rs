@@ -4,13 +4,14 @@
 use super::grants::{admit_grants, default_owner, keep_owner};
 use super::project::require_active_project;
 use crate::admission::{AuthzContext, KindHooks};
+use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
-use hanse_api::name::project_of_namespace;
+use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
+use hanse_api::name::{check_label, project_of_namespace};
 use hanse_api::resources::{ProjectSecret, SecretSpec, secret};
 use hanse_api::status::{Cause, Status};
-use hanse_apiserver::backend::Backend;
+use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
@@ -20,6 +21,9 @@ use serde_json::{Value, json};
 
 /// Field that holds the values.
 const DATA_FIELD: &str = "data";
+
+/// Maximum number of projects that a shared secret is granted to.
+const MAX_PROJECTS: usize = 1000;
 
 /// A kind of secret, for a project or for the whole installation.
 pub(super) struct Secrets {
@@ -105,15 +109,69 @@ impl Kind for Secrets {
 
     fn prepare_update(&self, old: &Value, new: &mut Value) {
         keep_owner(old, new);
+        // Applying a manifest again must not grant the secret to a later project of the same name.
+        for entry in unbound_projects(new) {
+            let mut existing = old["spec"]["projects"].as_array().into_iter().flatten();
+            if let Some(bound) = existing.find(|bound| bound["name"] == entry["name"]) {
+                entry.clone_from(bound);
+            }
+        }
     }
 
     fn validate(&self, object: &Value) -> Vec<Cause> {
-        check(object, |object: &ProjectSecret| secret::validate(&object.spec))
+        check(object, |object: &ProjectSecret| {
+            let (mut errors, projects) = (secret::validate(&object.spec), &object.spec.projects);
+            let max = if self.names == &SHARED_SECRETS { MAX_PROJECTS } else { 0 };
+            if projects.len() > max || projects.iter().any(|project| check_label(&project.name).is_err()) {
+                errors.push(Cause {
+                    reason: "FieldValueInvalid".into(),
+                    message: format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
+                    field: "spec.projects".into(),
+                });
+            }
+            errors
+        })
     }
+}
+
+/// Returns the entries of `spec.projects` that have no UID yet.
+fn unbound_projects(secret: &mut Value) -> Vec<&mut Value> {
+    let entries = secret
+        .pointer_mut("/spec/projects")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+    entries
+        .take(MAX_PROJECTS)
+        .filter(|entry| entry["uid"].as_str().is_none_or(str::is_empty))
+        .collect()
 }
 
 #[async_trait]
 impl KindHooks for Secrets {
+    /// Binds new grants to the UIDs of their projects.
+    async fn mutate(
+        &self,
+        context: &Context,
+        principal: &Principal,
+        _old: Option<&Value>,
+        new: &mut Value,
+    ) -> Result<(), Box<Status>> {
+        // The handler validates a create only later.
+        if unbound_projects(new).is_empty() || !self.validate(new).is_empty() {
+            return Ok(());
+        }
+        for entry in unbound_projects(new) {
+            let name = entry["name"].as_str().unwrap_or_default();
+            AuthzContext::new(context, principal)
+                .require("get", &PROJECTS, None, ("", Some(name)))
+                .await?;
+            let project: Value = get_typed(&context.backend, &PROJECTS, name).await?;
+            entry["uid"] = meta_str(&project, "uid").into();
+        }
+        Ok(())
+    }
+
     async fn admit_change(
         &self,
         authz_context: AuthzContext<'_>,

@@ -299,10 +299,14 @@ fn copy_definition(original: &Value, namespace: &str, name: &str) -> Value {
         fields
     };
     let annotations = subset(&original["metadata"]["annotations"], &CLONED_ANNOTATIONS);
+    let mut spec = Value::from(subset(&original["spec"], &["parameters", "template", "templateRef"]));
+    if let Some(access) = spec.pointer_mut("/template/access").and_then(Value::as_object_mut) {
+        access.remove("rules");
+    }
     json!({
         "apiVersion": TENANTS.api_version(), "kind": TENANTS.kind,
         "metadata": { "name": name, "namespace": namespace, "annotations": annotations },
-        "spec": subset(&original["spec"], &["parameters", "template", "templateRef"]),
+        "spec": spec,
     })
 }
 

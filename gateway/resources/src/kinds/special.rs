@@ -123,6 +123,15 @@ pub(crate) static ALL: &[SpecialResource] = &[
     ),
     SpecialResource {
         group: HANSE_GROUP,
+        verbs: &["delete", "list", "update"],
+        ..read_only(
+            ("projectinvitations", "projectinvitation", "ProjectInvitation"),
+            "An entry in a project's `spec.invitations` for the caller, named `PROJECT`, or for one of the caller's \
+             teams, named `PROJECT.TEAM`. `PUT` accepts it, and `DELETE` declines it.",
+        )
+    },
+    SpecialResource {
+        group: HANSE_GROUP,
         verbs: &["get"],
         ..read_only(
             ("costreports", "costreport", "CostReport"),

@@ -4,6 +4,7 @@
 //! Only what a request changes is checked, so a tenant cluster can still be updated after its template was deleted or
 //! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.
 
+use super::apps::catalog::admit_charts;
 use super::kubernetes_version::admit_version;
 use super::tenant_deletion::admit_auto_deletion;
 use crate::admission::{AuthzContext, TypedChange};
@@ -70,6 +71,7 @@ pub(super) async fn admit(
     admission.check_cluster().await?;
     let is_redefined = admission.resolve().await?;
     admission.check_roles(is_redefined).await?;
+    admission.check_charts().await?;
     let changes_metadata = admission.apply_metadata(is_redefined).await?;
     admission.check_protection().await?;
     if !is_redefined && !changes_metadata {
@@ -304,6 +306,16 @@ impl Admission<'_> {
         let template: Option<VirtualClusterTemplate> = self.read(self.kind().templates(), name).await?;
         let missing = format!("{name:?}: the template does not exist; {remedy}");
         template.ok_or_else(|| self.invalid("spec.templateRef.name", &missing))
+    }
+
+    /// Checks the secrets in the rendered definition against the caller, whose parameters may have chosen them.
+    async fn check_charts(&self) -> Result<(), Box<Status>> {
+        let (authz_context, project) = (
+            AuthzContext::new(self.context, self.principal),
+            project_of_namespace(&self.namespace),
+        );
+        let (old, new) = (definition(&self.before), definition(&self.tenant));
+        Box::pin(admit_charts(authz_context, project.unwrap_or_default(), old, new)).await
     }
 
     /// Admits what the request does to the roles inside the tenant cluster.

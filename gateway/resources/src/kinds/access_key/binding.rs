@@ -4,8 +4,7 @@
 use super::create::invalid;
 use crate::admission::AuthzContext;
 use crate::context::Context;
-use hanse_api::access::{GROUP_TEAM_PREFIX, Owner, Principal, Scope};
-use hanse_api::resources::KeyCreator;
+use hanse_api::access::{GROUP_TEAM_PREFIX, Grantor, Owner, Principal, Scope};
 use hanse_api::status::Status;
 use hanse_apiserver::errors::registry_error;
 use hanse_auth::authn::Identity;
@@ -17,14 +16,14 @@ use std::collections::BTreeMap;
 ///
 /// If the caller authenticates as that owner, it is the creator of the caller's own key, if any. A member's second team
 /// key thus ends with their membership even after another member has taken over the first.
-pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<KeyCreator> {
+pub(super) fn creator(caller: &Identity, owner: &Owner) -> Option<Grantor> {
     let name = &caller.principal.user;
     let (user, team) = match name.strip_prefix(GROUP_TEAM_PREFIX) {
         Some(team) => (String::new(), team.to_owned()),
         None => (name.clone(), String::new()),
     };
     let uid = caller.owner_uid().to_owned();
-    let creator = KeyCreator { user, team, uid };
+    let creator = Grantor { user, team, uid };
     if creator.subject() == *owner {
         caller.creator().cloned()
     } else {

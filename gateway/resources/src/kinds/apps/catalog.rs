@@ -1,11 +1,12 @@
 //! App: an entry of the catalog, which every user may read and install.
 
+use super::secret_target;
 use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use crate::kinds::grants::admit_grants;
 use async_trait::async_trait;
 use hanse_api::access::changes_grants;
 use hanse_api::apps::validation::validate_app;
-use hanse_api::kinds::{APPS, KindName, PROJECT_SECRETS};
+use hanse_api::kinds::{APPS, KindName};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::app::{App, AppChart, AppSpec, AppStatus};
 use hanse_api::status::{Cause, Status};
@@ -89,20 +90,48 @@ impl KindHooks for Apps {
         let spec = TypedChange::<App>::decode(None, new)?.new.spec;
         let charts: Vec<&AppChart> = spec.definitions().map(|definition| &definition.config.chart).collect();
         for chart in charts {
-            require_secrets(authz_context, chart).await?;
+            require_secrets(authz_context, None, chart).await?;
         }
         let errors = hanse_template::app::validate(&spec, "spec");
         reject(&APPS, new, errors)
     }
 }
 
-/// Requires `use` on the secrets of `chart`, because its author chooses the server that receives them.
-pub(super) async fn require_secrets(authz_context: AuthzContext<'_>, chart: &AppChart) -> Result<(), Box<Status>> {
+/// Requires `use` on the secrets of `chart`, because its author chooses the server that receives them. A chart in a
+/// `project` is limited to the secrets of that project.
+pub(super) async fn require_secrets(
+    authz_context: AuthzContext<'_>,
+    project: Option<&str>,
+    chart: &AppChart,
+) -> Result<(), Box<Status>> {
     for secret in Vec::from_iter(chart.secrets()) {
-        let namespace = project_namespace(&secret.project);
+        let (namespace, project) = (project_namespace(&secret.project), project.unwrap_or(&secret.project));
         authz_context
-            .require("use", &PROJECT_SECRETS, None, (&namespace, Some(&secret.name)))
+            .require_reference(project, &secret_target(&namespace, &secret.name))
             .await?;
+    }
+    Ok(())
+}
+
+/// Checks the secrets of the charts that a write adds to, or changes in, the definition of a tenant cluster or space.
+pub(crate) async fn admit_charts(
+    authz_context: AuthzContext<'_>,
+    project: &str,
+    old: &Value,
+    new: &Value,
+) -> Result<(), Box<Status>> {
+    let charts = |definition: &Value| -> Vec<AppChart> {
+        // Nothing is installed from an entry that cannot be decoded.
+        let entries = definition["charts"].as_array().into_iter().flatten();
+        entries
+            .filter_map(|entry| hanse_api::json::decode(entry).ok())
+            .collect()
+    };
+    let existing = charts(old);
+    for chart in charts(new) {
+        if !existing.contains(&chart) {
+            require_secrets(authz_context, Some(project), &chart).await?;
+        }
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! AppInstance: one release of an app.
 
 use super::catalog::{reject, require_secrets};
-use super::{job, read, target};
+use super::{job, project, read, target};
 use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use crate::kinds::grants::{admit_grants, default_owner, keep_owner};
 use crate::kinds::project::require_active_project;
@@ -123,9 +123,11 @@ impl KindHooks for AppInstances {
         require_editable(&change.old)?;
         admit_grants(authz_context, &APP_INSTANCES, old, new).await?;
         require_owner(authz_context, &change.new).await?;
-        require_destination(authz_context, &change.new).await?;
+        if let Some(target) = target(&change.new) {
+            authz_context.require_reference(project(&change.new), &target).await?;
+        }
         if let Some(definition) = &change.new.spec.template {
-            require_secrets(authz_context, &definition.config.chart).await?;
+            require_secrets(authz_context, Some(project(&change.new)), &definition.config.chart).await?;
         }
         let app: Option<App> = match &change.new.spec.template_ref {
             Some(reference) => read(authz_context.backend, &APPS, "", &reference.name).await?,

@@ -1,8 +1,6 @@
 //! Builds the job for one attempt to deploy or uninstall an instance.
 
-use super::catalog::require_secrets;
-use super::{project, read, target};
-use crate::admission::AuthzContext;
+use super::{project, read, secret_target, target};
 use crate::context::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +12,7 @@ use hanse_api::name::project_namespace;
 use hanse_api::resources::app::{App, ProjectSecretRef};
 use hanse_api::resources::app_instance::{AppInstance, AppResult, release_name};
 use hanse_api::space;
-use hanse_api::status::Status;
+use hanse_api::status::{Reason, Status};
 use hanse_template::{BuiltIns, TemplateError};
 use serde_json::Value;
 
@@ -60,10 +58,22 @@ async fn destination<'a>(context: &Context, instance: &'a AppInstance) -> Result
     target(instance).filter(|_| is_same).ok_or_else(gone)
 }
 
-async fn owner(context: &Context, instance: &AppInstance) -> Result<Principal, AppResult> {
-    let principal = context.authenticator.owner_principal(&instance.spec.owner()).await;
-    let message = "the owner does not exist or is disabled; set spec.owner to another user or team";
-    principal.map_err(|_| AppResult::failure("MissingOwner", message))
+/// Returns the owner, if both the owner and the project may use `target`.
+async fn authorize(context: &Context, instance: &AppInstance, target: &Target<'_>) -> Result<Principal, AppResult> {
+    let owner = instance.spec.owner();
+    let allowed = context
+        .authorizer
+        .authorize_in_project((&owner, project(instance)), "use", target);
+    Box::pin(allowed).await.map_err(|status| {
+        if status.reason == Reason::Unauthorized {
+            let message = "the owner does not exist or is disabled; set spec.owner to another user or team";
+            return AppResult::failure("MissingOwner", message);
+        }
+        AppResult::failure(
+            "Forbidden",
+            format!("both spec.owner and the project need access: {}", status.message),
+        )
+    })
 }
 
 /// Returns the identity that the proxy would present for the owner. What a definition lists is installed as an
@@ -82,13 +92,12 @@ async fn identity(context: &Context, instance: &AppInstance, target: &Target<'_>
         }
         _ => {}
     }
-    let owner = owner(context, instance).await?;
-    let identity = context.authorizer.identity_in(&owner, target).await.map_err(|status| {
-        AppResult::failure(
-            "Forbidden",
-            format!("{}; grant that access, or change spec.owner", status.message),
-        )
-    })?;
+    let owner = authorize(context, instance, target).await?;
+    let identity = context
+        .authorizer
+        .identity_in(&owner, target)
+        .await
+        .map_err(failure("Forbidden"))?;
     if !matches!(target, Target::Space { .. }) {
         return Ok(identity);
     }
@@ -118,11 +127,11 @@ async fn content(context: &Context, instance: &AppInstance) -> Result<AppContent
     let mut content = content.ok_or_else(|| AppResult::failure("AppNotFound", "the app no longer exists"))?;
     let chart = &mut content.chart;
     // The author of an app in the catalog was checked when the app was written.
-    if !content.trusted_source && chart.secrets().next().is_some() {
-        let owner = owner(context, instance).await?;
-        require_secrets(AuthzContext::new(context, &owner), chart)
-            .await
-            .map_err(failure("Forbidden"))?;
+    if !content.trusted_source {
+        for secret in Vec::from_iter(chart.secrets()) {
+            let namespace = project_namespace(&secret.project);
+            authorize(context, instance, &secret_target(&namespace, &secret.name)).await?;
+        }
     }
     if let Some(reference) = &chart.username_ref {
         chart.username = secret_value(context, &reference.project_secret_ref).await?;

@@ -10,7 +10,7 @@ mod job;
 pub use job::build_job;
 
 use hanse_api::access::Target;
-use hanse_api::kinds::KindName;
+use hanse_api::kinds::{KindName, PROJECT_SECRETS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::AppInstance;
 use hanse_api::resources::app_instance::DestinationKind;
@@ -38,6 +38,17 @@ fn target(instance: &AppInstance) -> Option<Target<'_>> {
         DestinationKind::Space => Target::Space { project, name },
         DestinationKind::Cluster => Target::Cluster { name },
     })
+}
+
+/// Returns a ProjectSecret as the target of an access decision.
+const fn secret_target<'a>(namespace: &'a str, name: &'a str) -> Target<'a> {
+    Target::Resource {
+        group: PROJECT_SECRETS.group,
+        resource: PROJECT_SECRETS.plural,
+        subresource: None,
+        namespace: Some(namespace),
+        name: Some(name),
+    }
 }
 
 /// Reads an object with its sealed fields. It checks no permissions.

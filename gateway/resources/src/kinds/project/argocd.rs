@@ -1,10 +1,9 @@
 //! Admission for the Argo CD integration (docs/design/0064-gitops.md).
 
 use crate::admission::AuthzContext;
-use hanse_api::access::{GROUP_TEAM_PREFIX, Target, changes_grants};
+use hanse_api::access::{Target, changes_grants};
 use hanse_api::kinds::{KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::KeyCreator;
 use hanse_api::resources::argocd::{ArgoCdSpec, ArgoCdStatus, FIELD};
 use hanse_api::status::{Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
@@ -42,24 +41,9 @@ pub(super) async fn admit_project(
     if let target @ Target::Cluster { .. } = spec.target(project) {
         authz_context.require_use(&target).await?;
     }
-    let enabled_by = caller(authz_context).await?;
+    let enabled_by = authz_context.authorizer.grantor(authz_context.principal).await?;
     object::member_mut(new, "status").insert(FIELD.into(), json!(ArgoCdStatus { enabled_by }));
     Ok(())
-}
-
-async fn caller(authz_context: AuthzContext<'_>) -> Result<KeyCreator, Box<Status>> {
-    let (user, mut caller) = (&authz_context.principal.user, KeyCreator::default());
-    match user.strip_prefix(GROUP_TEAM_PREFIX) {
-        Some(team) => caller.team = team.to_owned(),
-        None => caller.user = user.clone(),
-    }
-    let subject = caller.subject();
-    let (kind, name) = subject.kind_and_name();
-    let message = "spec.argoCD uses the permissions of the caller, who must be a stored user or team";
-    let stored = read(authz_context.backend, kind, name).await?;
-    let stored = stored.ok_or_else(|| Box::new(Status::new(Reason::Forbidden, message)))?;
-    caller.uid = object::meta_str(&stored, "uid").to_owned();
-    Ok(caller)
 }
 
 /// Rejects a write of `status.argoCD`, by which the caller could use another user's permissions.

@@ -1,0 +1,249 @@
+//! The record of who made each grant of an object (docs/design/0010-access-control.md#grantors).
+//!
+//! The server keeps it in an annotation. A grant without a record comes from an earlier version, and has no grantor.
+
+use super::object::Owner;
+use crate::status::{Reason, Status};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Annotation with the [`Grantors`] of an object in JSON. Only the server writes it.
+pub const ANNOTATION_GRANTORS: &str = "hanse.dev/grantors";
+/// Annotation by which the caller takes over the grants of `NAME`, or the tokens with `NAME/tokens`. It is not stored.
+pub const ANNOTATION_TAKE_OVER: &str = "hanse.dev/take-over-grants";
+/// The grant of a Webhook.
+pub const WEBHOOK: &str = "webhook";
+/// The grant by which an external vCluster is part of a project.
+pub const REGISTRATION: &str = "registration";
+
+/// Prefix of the grants for requested service account tokens, followed by `NAMESPACE/NAME` or `*`.
+const TOKEN: &str = "token:";
+/// Prefix of the grants for the service account tokens in Secrets, followed by a namespace or `*`.
+const SECRETS: &str = "secrets:";
+/// Maximum number of one grantor's records with either prefix. Further ones are combined under `*`.
+const MAX_TOKEN_RECORDS: usize = 16;
+/// Maximum size of the annotation. A further grant is rejected.
+const MAX_BYTES: usize = 128 << 10;
+
+/// The user or team that made a grant or created an access key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Grantor {
+    /// Name of the user.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub user: String,
+    /// Name of the team, if the request used a team's key.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub team: String,
+    /// UID of the user or team.
+    pub uid: String,
+}
+
+impl Grantor {
+    /// Returns the user or team, without its UID.
+    pub fn subject(&self) -> Owner {
+        Owner {
+            user: self.user.clone(),
+            team: self.team.clone(),
+        }
+    }
+
+    /// Returns the name of the user or team.
+    pub fn name(&self) -> &str {
+        if self.team.is_empty() { &self.user } else { &self.team }
+    }
+}
+
+/// Service account tokens of one tenant cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Tokens {
+    /// Tokens from the TokenRequest API.
+    Requested {
+        /// `NAMESPACE/NAME` of the service account.
+        account: String,
+        /// Earliest and latest `iat` claim.
+        issued: (i64, i64),
+    },
+    /// The tokens in the Secrets of this namespace, or of all for `*`. They do not say when they were issued.
+    InSecrets(String),
+}
+
+impl Tokens {
+    fn parts(&self) -> (&'static str, &str, Option<(i64, i64)>) {
+        match self {
+            Self::Requested { account, issued } => (TOKEN, account, Some(*issued)),
+            Self::InSecrets(namespace) => (SECRETS, namespace, None),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    grant: String,
+    by: Grantor,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    issued: Option<(i64, i64)>,
+}
+
+impl Record {
+    fn tokens(&self) -> Option<Tokens> {
+        let requested = self.grant.strip_prefix(TOKEN).map(str::to_owned).zip(self.issued);
+        let in_secrets = self
+            .grant
+            .strip_prefix(SECRETS)
+            .map(str::to_owned)
+            .map(Tokens::InSecrets);
+        requested
+            .map(|(account, issued)| Tokens::Requested { account, issued })
+            .or(in_secrets)
+    }
+}
+
+/// The grants in an object's `spec`: for the name of each, a value that changes whenever it does.
+pub type Grants = BTreeMap<String, Vec<Value>>;
+
+/// The grantors of one object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Grantors(Vec<Record>);
+
+impl Grantors {
+    /// Reads the grantors of a stored object.
+    pub fn of(object: &Value) -> Self {
+        let text = object["metadata"]["annotations"][ANNOTATION_GRANTORS].as_str();
+        Self(
+            text.and_then(|text| serde_json::from_str(text).ok())
+                .unwrap_or_default(),
+        )
+    }
+
+    /// Replaces the annotation of `object`, whose metadata must match its schema.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if there are too many records.
+    pub fn write_to(&self, object: &mut Value) -> Result<(), Box<Status>> {
+        let text = serde_json::json!(self.0).to_string();
+        if text.len() > MAX_BYTES {
+            let message = format!(
+                "the object has too many grants; share it with teams instead of users, or take over the tokens of \
+                 former members with the annotation {ANNOTATION_TAKE_OVER}=NAME/tokens"
+            );
+            return Err(Box::new(Status::new(Reason::Forbidden, message)));
+        }
+        if !self.0.is_empty() {
+            object["metadata"]["annotations"][ANNOTATION_GRANTORS] = text.into();
+        } else if let Some(annotations) = object
+            .pointer_mut("/metadata/annotations")
+            .and_then(Value::as_object_mut)
+        {
+            annotations.remove(ANNOTATION_GRANTORS);
+        }
+        Ok(())
+    }
+
+    /// Returns the grantor of `grant`.
+    pub fn get(&self, grant: &str) -> Option<&Grantor> {
+        self.0
+            .iter()
+            .find(|record| record.grant == grant)
+            .map(|record| &record.by)
+    }
+
+    /// Makes `by` the grantor of `grant`.
+    pub fn set(&mut self, grant: &str, by: &Grantor) {
+        self.0.retain(|record| record.grant != grant);
+        self.push(grant.to_owned(), by, None);
+    }
+
+    fn push(&mut self, grant: String, by: &Grantor, issued: Option<(i64, i64)>) {
+        self.0.push(Record {
+            grant,
+            by: by.clone(),
+            issued,
+        });
+    }
+
+    /// Forgets the grants that a write removes or changes, and records `by` for those that it adds or changes.
+    pub fn update(&mut self, before: &Grants, after: &Grants, by: Option<&Grantor>) {
+        let is_kept = |grant: &str| after.contains_key(grant) && before.get(grant) == after.get(grant);
+        self.0
+            .retain(|record| is_kept(&record.grant) || record.grant == REGISTRATION || record.tokens().is_some());
+        let Some(by) = by else { return };
+        for grant in after.keys().filter(|grant| !is_kept(grant)) {
+            self.push(grant.clone(), by, None);
+        }
+    }
+
+    /// Carries out a value of [`ANNOTATION_TAKE_OVER`]. Returns false if it matches no grant.
+    pub fn take_over(&mut self, request: &str, by: &Grantor, includes_registration: bool) -> bool {
+        let of_tokens = request.strip_suffix("/tokens");
+        let is_taken = |record: &Record| {
+            record.by.name() == of_tokens.unwrap_or(request)
+                && record.tokens().is_some() == of_tokens.is_some()
+                && (includes_registration || record.grant != REGISTRATION)
+        };
+        let (taken, kept): (Vec<_>, Vec<_>) = std::mem::take(&mut self.0).into_iter().partition(is_taken);
+        self.0 = kept;
+        for record in &taken {
+            match record.tokens() {
+                Some(tokens) => self.add_tokens(&tokens, by),
+                None => self.push(record.grant.clone(), by, None),
+            }
+        }
+        !taken.is_empty()
+    }
+
+    /// Records that `by` has obtained `tokens`.
+    pub fn add_tokens(&mut self, tokens: &Tokens, by: &Grantor) {
+        let (prefix, name, issued) = tokens.parts();
+        let own = self.0.iter().filter(|record| record.by == *by);
+        let names = Vec::from_iter(own.filter_map(|record| record.grant.strip_prefix(prefix)));
+        let fits = names.len() < MAX_TOKEN_RECORDS || names.contains(&name);
+        let grant = format!("{prefix}{}", if fits { name } else { "*" });
+        match self
+            .0
+            .iter_mut()
+            .find(|record| record.by == *by && record.grant == grant)
+        {
+            Some(record) => record.issued = record.issued.zip(issued).map(|(a, b)| (a.0.min(b.0), a.1.max(b.1))),
+            None => self.push(grant, by, issued),
+        }
+    }
+
+    /// Returns the grantors who may have obtained any of `tokens`.
+    pub fn of_tokens(&self, tokens: &Tokens) -> Vec<Grantor> {
+        let (prefix, name, issued) = tokens.parts();
+        let covers = |record: &&Record| {
+            record
+                .grant
+                .strip_prefix(prefix)
+                .is_some_and(|rest| rest == name || rest == "*")
+                && record.issued.zip(issued).is_none_or(|(a, b)| a.0 <= b.1 && b.0 <= a.1)
+        };
+        self.0.iter().filter(covers).map(|record| record.by.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_records_are_bounded_and_lose_no_token() {
+        let token = |account: i64, time| Tokens::Requested {
+            account: format!("ci/{account}"),
+            issued: (time, time),
+        };
+        let (mut grantors, ann) = (Grantors::default(), Grantor::default());
+        for n in 0..100 {
+            grantors.add_tokens(&token(n, n), &ann);
+        }
+        assert_eq!(grantors.0.len(), MAX_TOKEN_RECORDS + 1);
+        assert!((0..100).all(|n| !grantors.of_tokens(&token(n, n)).is_empty()));
+        for other in [token(1, 2), token(99, 100), Tokens::InSecrets("ci".into())] {
+            assert!(grantors.of_tokens(&other).is_empty(), "{other:?}");
+        }
+    }
+}

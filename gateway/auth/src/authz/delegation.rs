@@ -1,0 +1,194 @@
+//! Rights that are used while their holder is absent: by background work, and through grants.
+
+use super::Authorizer;
+use super::roles::{RoleCache, get_local};
+use crate::authn::binding::stored_uid;
+use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, WEBHOOK};
+use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Target};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECTS, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::name::{check_subdomain, project_of_namespace};
+use hanse_api::resources::{Project, SharedSecret};
+use hanse_api::status::{Reason, Status};
+use hanse_apiserver::backend::Backend;
+use hanse_apiserver::errors::registry_error;
+use hanse_state::objects::{ObjectKey, StoredObject};
+
+fn denied(message: String) -> Box<Status> {
+    Box::new(Status::new(Reason::Forbidden, message))
+}
+
+impl Authorizer {
+    /// Authorizes background work that `project` does for `owner`: both must have the right. Returns the owner.
+    ///
+    /// # Errors
+    ///
+    /// Returns 401 if the owner is missing or disabled, 403 if either lacks the right, or an error from the store.
+    pub async fn authorize_in_project(
+        &self,
+        (owner, project): (&Owner, &str),
+        verb: &str,
+        target: &Target<'_>,
+    ) -> Result<Principal, Box<Status>> {
+        let principal = self.authenticator.owner_principal(owner).await?;
+        if !RoleCache::new(self, &principal).belongs_to(project).await {
+            return Err(denied(format!(
+                "{:?} does not belong to project {project:?}",
+                principal.user
+            )));
+        }
+        self.authorize_project(project, target).await?;
+        self.authorize(&principal, &[verb], target).await?;
+        Ok(principal)
+    }
+
+    /// Checks the rights of a project itself. They cover its own objects, its allowed clusters, and the shared secrets
+    /// that are granted to it.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 for any other target.
+    pub async fn authorize_project(&self, project: &str, target: &Target<'_>) -> Result<(), Box<Status>> {
+        let key = ObjectKey::new(&PROJECTS, "", project);
+        let outside = "objects outside it; use one of its own";
+        let (is_allowed, what) = match *target {
+            Target::Tenant { project: other, .. } | Target::Space { project: other, .. } => (other == project, outside),
+            Target::Cluster { name } => (
+                get_local::<Project>(self, &key)
+                    .await
+                    .is_some_and(|own| own.spec.allows_cluster(name)),
+                "this connected cluster; ask an administrator to add it to the project's spec.allowedClusters",
+            ),
+            Target::Resource {
+                resource,
+                namespace: Some(PLATFORM_NAMESPACE),
+                name: Some(name),
+                ..
+            } if resource == SHARED_SECRETS.plural => {
+                let uid = get_local::<Project>(self, &key).await.map(|own| own.metadata.uid);
+                let key = ObjectKey::new(&SHARED_SECRETS, PLATFORM_NAMESPACE, name);
+                let secret: SharedSecret = get_local(self, &key).await.unwrap_or_default();
+                (
+                    secret
+                        .spec
+                        .projects
+                        .iter()
+                        .any(|to| to.name == project && Some(&to.uid) == uid.as_ref()),
+                    "this shared secret; ask an administrator to add the project to the secret's spec.projects",
+                )
+            }
+            Target::Resource { namespace, .. } => (namespace.and_then(project_of_namespace) == Some(project), outside),
+            Target::Path(_) => (false, outside),
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        Err(denied(format!("project {project:?} cannot use {what}")))
+    }
+
+    /// Returns the caller as the grantor to record.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 unless the caller is a stored user or team, or an error from the store.
+    pub async fn grantor(&self, caller: &Principal) -> Result<Grantor, Box<Status>> {
+        let subject = Owner::of(caller);
+        let uid = self.uid_of(&subject).await?;
+        let uid = uid.ok_or_else(|| {
+            denied(format!(
+                "{:?} must be a stored user or team to grant access",
+                caller.user
+            ))
+        })?;
+        Ok(Grantor {
+            user: subject.user,
+            team: subject.team,
+            uid,
+        })
+    }
+
+    /// Returns the principal of a grantor, unless that user or team was deleted or is disabled.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error from the store.
+    pub async fn grantor_principal(&self, grantor: &Grantor) -> Result<Option<Principal>, Box<Status>> {
+        let subject = grantor.subject();
+        if self.uid_of(&subject).await?.as_ref() != Some(&grantor.uid) {
+            return Ok(None);
+        }
+        match self.authenticator.owner_principal(&subject).await {
+            Err(status) if status.reason == Reason::Unauthorized => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Returns true if the grantor is still allowed `verb` on `target`.
+    pub async fn grantor_may(&self, grantor: &Grantor, verb: &str, target: &Target<'_>) -> bool {
+        match self.readable_grantor(grantor).await {
+            Some(principal) => self.authorize(&principal, &[verb], target).await.is_ok(),
+            None => false,
+        }
+    }
+
+    /// Returns the principal of a grantor who still belongs to `project`.
+    pub async fn grantor_in(&self, grantor: &Grantor, project: &str) -> Option<Principal> {
+        let principal = self.readable_grantor(grantor).await?;
+        let belongs = RoleCache::new(self, &principal).belongs_to(project).await;
+        belongs.then_some(principal)
+    }
+
+    async fn readable_grantor(&self, grantor: &Grantor) -> Option<Principal> {
+        Box::pin(self.grantor_principal(grantor))
+            .await
+            .unwrap_or_else(|status| {
+                tracing::warn!(error = status.message, "cannot read a grantor; its grants do not apply");
+                None
+            })
+    }
+
+    /// Checks that the grantor of a webhook may still see all tenant clusters that it reports on.
+    ///
+    /// # Errors
+    ///
+    /// Returns 403 if not, or an error if the webhook cannot be decoded.
+    pub async fn authorize_webhook(&self, webhook: &StoredObject) -> Result<(), Box<Status>> {
+        let grantors = Grantors::of(&Backend::parse(webhook)?);
+        let Some(grantor) = grantors.get(WEBHOOK) else {
+            return Ok(());
+        };
+        let tenants = Target::Resource {
+            group: VIRTUAL_CLUSTER_INSTANCES.group,
+            resource: VIRTUAL_CLUSTER_INSTANCES.plural,
+            subresource: None,
+            namespace: Some(&webhook.namespace),
+            name: None,
+        };
+        let is_allowed = match webhook.namespace.as_str() {
+            PLATFORM_NAMESPACE => self
+                .grantor_principal(grantor)
+                .await?
+                .is_some_and(|by| by.is_in(GROUP_ADMINS)),
+            _ => self.grantor_may(grantor, "get", &tenants).await,
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let name = grantor.name();
+        Err(denied(format!(
+            "not sent, because {name:?} set up this webhook and may no longer see its events; delete it, or check its \
+             URL and annotate it with {ANNOTATION_TAKE_OVER}={name}"
+        )))
+    }
+
+    async fn uid_of(&self, subject: &Owner) -> Result<Option<String>, Box<Status>> {
+        let (kind, name) = subject.kind_and_name();
+        if check_subdomain(name).is_err() {
+            return Ok(None);
+        }
+        let stored = self.objects.get_local(&ObjectKey::new(kind, "", name)).await;
+        Ok(stored
+            .map_err(|error| registry_error(&error))?
+            .as_ref()
+            .and_then(stored_uid))
+    }
+}
