@@ -121,7 +121,7 @@ pub enum MeteredResource {
     ControlPlane,
     /// Nodes, in seconds.
     Node,
-    /// The GPUs of nodes, in seconds.
+    /// The GPUs of private nodes, and those that pods request on shared nodes, in seconds.
     Gpu,
     /// Requested CPU, in millicore-seconds.
     Cpu,

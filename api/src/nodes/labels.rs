@@ -24,6 +24,8 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 pub const NVLINK_DOMAIN: &str = "nvidia.com/gpu.clique";
 /// Node label: the GPU model that quotas and reservations count, such as `h100`.
 pub const GPU_MODEL: &str = "hanse.dev/gpu-model";
+/// Node label: the number of physical GPUs that quotas, reservations and bills count.
+pub const GPU_COUNT: &str = "hanse.dev/gpu-count";
 /// Pod or node annotation: `true` prevents voluntary removal of the node.
 pub const DO_NOT_DISRUPT: &str = "karpenter.sh/do-not-disrupt";
 /// Key of the `NoSchedule` taint of a node that is being drained.

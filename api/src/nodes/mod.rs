@@ -5,12 +5,13 @@
 //! - [`properties`], `findings`: the keys that only a provider may set, and shared validation.
 //! - [`scheduling`]: requirements, taints and tolerations.
 //! - [`pool`]: the pools in a tenant cluster's `vcluster.yaml`.
-//! - [`capacity`]: the GPU capacity report.
+//! - [`gpus`], [`capacity`]: what counts as a GPU, and the capacity report.
 //! - [`intent`], [`report`]: messages between servers and agents.
 //! - [`join`]: what a machine is told when it joins.
 
 pub mod capacity;
 pub(crate) mod findings;
+pub mod gpus;
 pub mod intent;
 pub mod join;
 pub mod labels;

@@ -3,7 +3,7 @@
 use crate::kinds::NODE_TYPES;
 use crate::meta::ObjectMeta;
 use crate::nodes::properties::is_node_label;
-use crate::nodes::{Labels, ResourceList, amount, labels};
+use crate::nodes::{Labels, ResourceList, amount, gpus, labels};
 use crate::quantity::Quantity;
 use crate::resources::node_provider::ProviderNodeType;
 use crate::resources::node_type::{NodeTypeSpec, NodeTypeStatus};
@@ -49,9 +49,10 @@ pub fn node_type(provider: &NodeProvider, declared: &ProviderNodeType) -> NodeTy
     properties.extend(declared.properties.clone());
     properties.insert(labels::NODE_TYPE.into(), name.clone());
     properties.retain(|key, value| is_node_label(key, value));
-    if gpus(&resources) == 0 {
-        properties.remove(labels::GPU_MODEL);
-    }
+    match gpus::physical(&properties, &resources) {
+        0 => properties.remove(labels::GPU_MODEL),
+        count => properties.insert(labels::GPU_COUNT.into(), count.to_string()),
+    };
     NodeType {
         api_version: format!("{}/{}", NODE_TYPES.group, NODE_TYPES.version),
         kind: NODE_TYPES.kind.to_owned(),
@@ -70,13 +71,6 @@ pub fn node_type(provider: &NodeProvider, declared: &ProviderNodeType) -> NodeTy
         },
         status: NodeTypeStatus::default(),
     }
-}
-
-/// Returns the number of whole GPUs in `resources`.
-pub fn gpus(resources: &ResourceList) -> u32 {
-    let amounts = labels::GPU_RESOURCES.iter().map(|name| amount(resources, name));
-    let total = amounts.fold(Quantity::ZERO, Quantity::plus);
-    u32::try_from(total.in_units_of(Quantity::ONE)).unwrap_or(u32::MAX)
 }
 
 /// Returns 10 per CPU, 2 per GiB of memory, and 10,000 per unit of each extended resource.
@@ -122,7 +116,7 @@ mod tests {
         let expected = json!({
             "rack": "b", labels::GPU_MODEL: "h100", labels::ZONE: "z1", labels::NODE_TYPE: "dc.gpu",
             labels::INSTANCE_TYPE: "gpu", labels::CAPACITY_TYPE: "on-demand", "kubernetes.io/os": "linux",
-            "kubernetes.io/arch": "amd64",
+            "kubernetes.io/arch": "amd64", labels::GPU_COUNT: "2",
         });
         assert_eq!(json!(types[0].spec.properties), expected);
         assert_eq!(types[0].spec.resources["pods"], "110");

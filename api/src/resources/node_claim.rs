@@ -114,7 +114,7 @@ pub struct NodeClaimStatus {
     /// Why a controller deleted the claim.
     #[serde(skip_serializing_if = "is_default")]
     pub release: Option<Release>,
-    /// GPUs that the pods on its node request.
+    /// Physical GPUs that the pods on its node request, rounded up.
     #[serde(skip_serializing_if = "is_default")]
     pub requested: ResourceList,
     /// Time at which `requested` last changed.
@@ -151,7 +151,7 @@ pub struct Allocation {
     /// Model of its GPUs. Empty if it has none.
     #[serde(skip_serializing_if = "is_default")]
     pub gpu_model: String,
-    /// Number of its GPUs.
+    /// Number of its physical GPUs.
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: u32,
 }

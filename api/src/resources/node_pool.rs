@@ -43,7 +43,7 @@ pub struct PoolStatus {
     /// Number of its nodes that are initialized and healthy.
     #[serde(skip_serializing_if = "is_default")]
     pub ready: u32,
-    /// Total capacity of its claims.
+    /// Total capacity of its claims. `nvidia.com/gpu` and `amd.com/gpu` count physical GPUs.
     #[serde(skip_serializing_if = "is_default")]
     pub capacity: ResourceList,
     /// Its limits.

@@ -29,6 +29,7 @@ pub struct PriceListSpec {
     #[serde(rename = "memoryGiBHour")]
     pub memory_gib_hour: String,
     /// Price of one GPU per hour by model, in addition to the cost of its node type. The default is 0.
+    /// The model `shared` stands for the GPUs that pods request on shared nodes.
     pub gpu_hour: BTreeMap<String, String>,
 }
 

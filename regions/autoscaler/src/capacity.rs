@@ -1,9 +1,10 @@
 //! The GPU capacity report.
 
 use crate::ledger::Ledger;
-use crate::machine::{allocation, count_gpus, project_of, whole_units};
+use crate::machine::{allocation, project_of, whole_units};
 use hanse_api::Timestamp;
 use hanse_api::nodes::capacity::{GpuCapacity, ProjectGpus, RegionGpus};
+use hanse_api::nodes::gpus;
 use hanse_api::nodes::labels::GPU_QUOTA_PREFIX;
 use hanse_api::resources::{GpuReservation, NodeClaim, NodeType, Project};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,7 +47,7 @@ pub fn capacity_report(
             continue;
         };
         // The tenant controls what its pods request.
-        let used = u64::from(count_gpus(&claim.status.requested).min(machine.gpus));
+        let used = u64::from(gpus::in_status(&claim.status.requested).min(machine.gpus));
         let rows = models.entry(machine.gpu_model.clone()).or_default();
         let project = rows.projects.entry(project_of(claim)).or_default();
         for regions in [&mut rows.regions, &mut project.regions] {

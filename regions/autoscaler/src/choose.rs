@@ -2,8 +2,9 @@
 
 use crate::blocker::{Blocker, clip};
 use crate::ledger::Ledger;
-use crate::machine::{allocation, includes_gpu};
+use crate::machine::allocation;
 use hanse_api::nodes::amount;
+use hanse_api::nodes::gpus::includes_gpu;
 use hanse_api::nodes::labels::GPU_MODEL;
 use hanse_api::nodes::scheduling::{Operator, Requirement};
 use hanse_api::resources::node_claim::{Allocation, NodeClaimSpec};

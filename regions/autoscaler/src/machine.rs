@@ -2,13 +2,14 @@
 
 use hanse_api::Timestamp;
 use hanse_api::name::project_of_namespace;
-use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, GPU_RESOURCES, NODE_POOL, NODE_PROFILE, REGION, SPOT};
+use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, NODE_POOL, NODE_PROFILE, REGION, SPOT};
 use hanse_api::nodes::scheduling::Taint;
-use hanse_api::nodes::{Labels, ResourceList, amount};
+use hanse_api::nodes::{Labels, amount, gpus};
 use hanse_api::quantity::Quantity;
 use hanse_api::resources::node_claim::{Allocation, NodeClaimSpec, NodeClaimStatus};
 use hanse_api::resources::node_profile::NodeProfileSpec;
 use hanse_api::resources::{NodeClaim, NodeType};
+use std::collections::BTreeMap;
 
 /// Model of the GPUs of a type that names none. They are counted, so that a quota can limit them.
 const UNKNOWN_MODEL: &str = "unknown";
@@ -23,7 +24,7 @@ pub fn allocation(node_type: &NodeType, region: &str) -> Allocation {
         };
         (name.clone(), text)
     };
-    let gpus = count_gpus(&spec.resources);
+    let gpus = gpus::physical(&spec.properties, &spec.resources);
     let model = spec.properties.get(GPU_MODEL).map_or(UNKNOWN_MODEL, String::as_str);
     Allocation {
         node_type: node_type.metadata.name.clone(),
@@ -62,18 +63,14 @@ pub fn node_taints(spec: &NodeClaimSpec, profile: Option<&NodeProfileSpec>) -> V
     spec.taints.iter().filter(is_kept).chain(overrides).cloned().collect()
 }
 
-/// Returns the number of whole GPUs in `resources`.
-pub(crate) fn count_gpus(resources: &ResourceList) -> u32 {
-    let counts = GPU_RESOURCES.map(|name| whole_units(amount(resources, name)));
-    u32::try_from(counts.iter().sum::<u64>()).unwrap_or(u32::MAX)
-}
-
-/// Returns true if `resources` include a GPU or a part of one, such as `nvidia.com/mig-1g.10gb`.
-pub(crate) fn includes_gpu(resources: &ResourceList) -> bool {
-    let vendor = |name: &'_ str| name.find('/').map(|end| name[..end].to_owned());
-    let vendors = GPU_RESOURCES.map(vendor);
-    let mut names = resources.keys();
-    names.any(|name| vendors.contains(&vendor(name)) && amount(resources, name) > Quantity::ZERO)
+/// Returns what a machine counts for in its pool. Its GPUs are the physical ones, however they are divided.
+pub(crate) fn pool_amounts(machine: &Allocation) -> BTreeMap<&str, Quantity> {
+    let resources = &machine.resources;
+    let mut amounts = BTreeMap::from_iter(resources.keys().map(|name| (name.as_str(), amount(resources, name))));
+    if let Some(name) = gpus::status_resource(resources) {
+        amounts.insert(name, Quantity::whole(machine.gpus.into()));
+    }
+    amounts
 }
 
 /// Returns a quantity without its fraction.

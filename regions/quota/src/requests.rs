@@ -3,6 +3,7 @@
 use crate::count::VALUE_PAGE;
 use crate::usage::{is_scheduled, usage};
 use bytes::Bytes;
+use hanse_api::nodes::labels::GPU_RESOURCES;
 use hanse_api::quantity::Quantity;
 use hanse_api::quota::CountedResource;
 use hanse_state::{Access, Store, StoreError, keys, pb};
@@ -14,6 +15,8 @@ pub struct PodRequests {
     pub cpu: Quantity,
     /// Bytes of memory.
     pub memory: Quantity,
+    /// GPUs, including parts of one.
+    pub gpus: Quantity,
     /// Number of all pods that were read.
     pods: i64,
     /// Revision before they were read.
@@ -72,6 +75,9 @@ impl PodRequests {
             let amount = |name: &str| amounts.get(name).copied().unwrap_or_default();
             self.cpu = self.cpu.plus(amount("requests.cpu"));
             self.memory = self.memory.plus(amount("requests.memory"));
+            for name in GPU_RESOURCES {
+                self.gpus = self.gpus.plus(amount(&format!("requests.{name}")));
+            }
         }
     }
 }

@@ -4,6 +4,7 @@
 //! can store text that is not UTF-8, and must not be able to make its usage uncountable.
 
 use bytes::Bytes;
+use hanse_api::nodes::gpus;
 use hanse_api::quantity::{Quantity, QuantityError};
 use hanse_api::quota::{Amounts, COUNTED_RESOURCES, CountedResource, add};
 use prost::Message;
@@ -326,7 +327,20 @@ fn pod_total(spec: &PodSpec, status: &PodStatus, side: Side) -> Result<Amounts, 
     raise(&mut overhead, &spec.overhead)?;
     overhead.retain(|name, _| side == Side::Requests || total.contains_key(name));
     add(&mut total, &overhead);
+    add_divided_gpus(&mut total);
     Ok(total)
+}
+
+/// Adds MIG and shared GPUs to the whole ones of their vendor, so that they cannot evade a limit on those.
+fn add_divided_gpus(amounts: &mut Amounts) {
+    let mut parts = Amounts::new();
+    for (name, amount) in amounts.iter() {
+        if let Some(whole) = gpus::whole_resource(name).filter(|whole| *whole != name.as_str()) {
+            let sum = parts.entry(whole.to_owned()).or_default();
+            *sum = sum.plus(gpus::in_gpus(name, *amount));
+        }
+    }
+    add(amounts, &parts);
 }
 
 /// Returns the limits on CPU and memory among `names` for which a new pod states no amount. Without one, it could use

@@ -3,6 +3,7 @@
 use crate::calendar::{HOUR, Resolution};
 use crate::record::{Amount, Labels, Records};
 use hanse_api::cost::{CostAccount, MeteredResource};
+use hanse_api::nodes::gpus::SHARED_MODEL;
 use hanse_api::resources::price_list::{PriceListSpec, parse_price};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,8 @@ pub(crate) enum Activity {
 pub(crate) struct Requests {
     pub(crate) millicores: u64,
     pub(crate) mebibytes: u64,
+    #[serde(default)]
+    pub(crate) gpus: u32,
 }
 
 /// What the cost of a tenant cluster depends on.
@@ -76,6 +79,17 @@ impl State {
     pub(crate) fn new(uid: &str, account: CostAccount, subject: Subject, prices: &PriceListSpec) -> Self {
         let parse = |price: &String| parse_price(price).unwrap_or(0);
         let rate = |resource, units, price| Rate { resource, units, price };
+        let gpu_price = |name: &str| {
+            let similar = prices
+                .gpu_hour
+                .iter()
+                .find(|(model, _)| model.eq_ignore_ascii_case(name));
+            prices
+                .gpu_hour
+                .get(name)
+                .or(similar.map(|(_, price)| price))
+                .map_or(0, parse)
+        };
         let mut labels = Labels {
             account,
             currency: prices.currency.clone(),
@@ -84,6 +98,15 @@ impl State {
         let mut rates = match &subject {
             Subject::Tenant(tenant) => {
                 let shared = |price| if tenant.has_private_nodes { 0 } else { parse(price) };
+                // The GPUs of private nodes are metered with their machines.
+                let gpus = if tenant.has_private_nodes {
+                    0
+                } else {
+                    tenant.requests.gpus
+                };
+                if gpus > 0 {
+                    SHARED_MODEL.clone_into(&mut labels.gpu_model);
+                }
                 vec![
                     rate(MeteredResource::ControlPlane, 1, parse(&prices.control_plane_hour)),
                     rate(
@@ -96,17 +119,14 @@ impl State {
                         tenant.requests.mebibytes,
                         shared(&prices.memory_gib_hour),
                     ),
+                    rate(MeteredResource::Gpu, gpus.into(), gpu_price(SHARED_MODEL)),
                 ]
             }
             Subject::Machine(machine) => {
                 (labels.node_type, labels.gpu_model) = (machine.node_type.clone(), machine.gpu_model.clone());
-                let mut models = prices.gpu_hour.iter();
-                let similar = models.find(|(model, _)| model.eq_ignore_ascii_case(&machine.gpu_model));
-                let exact = prices.gpu_hour.get(&machine.gpu_model);
-                let gpu_price = exact.or(similar.map(|(_, price)| price)).map_or(0, parse);
                 vec![
                     rate(MeteredResource::Node, 1, machine.price),
-                    rate(MeteredResource::Gpu, machine.gpus.into(), gpu_price),
+                    rate(MeteredResource::Gpu, machine.gpus.into(), gpu_price(&machine.gpu_model)),
                 ]
             }
         };

@@ -1,7 +1,8 @@
-//! Samples the CPU and memory that the pods of each awake tenant cluster request.
+//! Samples the CPU, memory and GPUs that the pods of each awake tenant cluster request.
 
 use crate::ledger::{Change, Ledger};
 use crate::meter::{Activity, Requests};
+use hanse_api::nodes::gpus;
 use hanse_api::quantity::Quantity;
 use hanse_controller::{ObjectRef, StepCtx};
 use hanse_quota::PodRequests;
@@ -19,10 +20,11 @@ const MAX_SAMPLES: usize = 2000;
 const PASS_BUDGET: Duration = Duration::from_secs(2);
 /// Timeout for reading the pods of one tenant cluster.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most that one tenant cluster is metered for: a million CPUs and 4 PiB. Absurd requests must not overflow totals.
+/// The most that one tenant cluster is metered for. Absurd requests must not overflow totals.
 const MAX_REQUESTS: Requests = Requests {
     millicores: 1_000_000_000,
     mebibytes: 1 << 32,
+    gpus: 1_000_000,
 };
 
 #[derive(Debug, Default)]
@@ -56,6 +58,7 @@ impl Sampler {
             let requests = Requests {
                 millicores: sample.pods.cpu.as_millis().min(MAX_REQUESTS.millicores),
                 mebibytes: mebibytes.min(MAX_REQUESTS.mebibytes),
+                gpus: gpus::round_up(sample.pods.gpus).min(MAX_REQUESTS.gpus),
             };
             changes.extend(ledger.observe_requests(key, requests));
             tokio::task::coop::consume_budget().await;

@@ -3,7 +3,7 @@
 use super::wire::{Container, LabelSelector, Metadata, PodAffinityTerm, PodSpec, Resources};
 use hanse_api::nodes::report::{Gang, PodShape};
 use hanse_api::nodes::scheduling::{Operator, Requirement, Toleration};
-use hanse_api::nodes::{Labels, ResourceList, labels};
+use hanse_api::nodes::{Labels, ResourceList, gpus, labels};
 use hanse_api::quantity::Quantity;
 use hanse_runtime::pki::sha256_hex;
 use serde::Serialize;
@@ -100,8 +100,9 @@ pub(super) fn is_extended(resource: &str) -> bool {
 
 /// Keeps at most `limit` resources, and prefers those that every plan depends on.
 pub(super) fn limit_resources<T>(resources: BTreeMap<String, T>, limit: usize) -> BTreeMap<String, T> {
-    let is_essential = |name: &str| ["cpu", "memory", "pods"].contains(&name) || labels::GPU_RESOURCES.contains(&name);
-    let (essential, others): (Vec<_>, Vec<_>) = resources.into_iter().partition(|(name, _)| is_essential(name));
+    let is_essential = |name: &str| ["cpu", "memory", "pods"].contains(&name) || gpus::whole_resource(name).is_some();
+    let (mut essential, others): (Vec<_>, Vec<_>) = resources.into_iter().partition(|(name, _)| is_essential(name));
+    essential.sort_by_key(|(name, _)| is_extended(name));
     essential.into_iter().chain(others).take(limit).collect()
 }
 

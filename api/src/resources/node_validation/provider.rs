@@ -98,6 +98,15 @@ fn check_properties(findings: &mut Findings, field: &str, properties: &Labels) {
             labels::NODE_TYPE | labels::NODE_POOL | labels::NODE_PROFILE => {
                 findings.forbidden(&entry(field, key), "Hanse sets this label; remove it");
             }
+            labels::GPU_COUNT if field == "spec.properties" => {
+                findings.forbidden(
+                    &entry(field, key),
+                    "it describes one node type; set it in that type's properties",
+                );
+            }
+            labels::GPU_COUNT if value.starts_with('+') || value.parse::<std::num::NonZeroU16>().is_err() => {
+                findings.invalid(&entry(field, key), value, "must be a number from 1 to 65535");
+            }
             labels::CAPACITY_TYPE if ![labels::ON_DEMAND, labels::SPOT].contains(&value.as_str()) => {
                 findings.invalid(&entry(field, key), value, "must be on-demand or spot");
             }

@@ -13,8 +13,8 @@ use clap::Args;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS};
 use hanse_api::name::project_namespace;
+use hanse_api::nodes::gpus;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, NVLINK_DOMAIN, REGION, ZONE};
-use hanse_api::resources::node_catalog::gpus;
 use hanse_api::resources::{NodeClaim, NodeProvider, NodeType};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -154,7 +154,7 @@ fn type_table(types: &[NodeType], now: Timestamp, wide: bool) -> Table {
             node_type.metadata.name.clone(),
             tables::property(&spec.resources, "cpu"),
             tables::property(&spec.resources, "memory"),
-            match gpus(&spec.resources) {
+            match gpus::physical(&spec.properties, &spec.resources) {
                 0 => String::new(),
                 count => tables::join(&[&count.to_string(), &property(GPU_MODEL)], " "),
             },

@@ -5,10 +5,10 @@ use crate::output::table::Table;
 use hanse_api::Timestamp;
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::gpus;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, ZONE};
 use hanse_api::nodes::{Labels, ResourceList};
 use hanse_api::resources::NodeClaim;
-use hanse_api::resources::node_catalog::gpus;
 use hanse_api::resources::node_credential::TOKEN_REUSED;
 use hanse_api::resources::node_pool::{NodePoolSetStatus, PoolStatus};
 use serde_json::Value;
@@ -26,7 +26,7 @@ pub(super) fn pool_cells(pool: &PoolStatus) -> Vec<String> {
         pool.provider.clone(),
         pool.quantity.map_or_else(|| "dynamic".to_owned(), |n| n.to_string()),
         format!("{}/{}", pool.ready, pool.nodes),
-        gpus(&pool.capacity).to_string(),
+        gpus::in_status(&pool.capacity).to_string(),
         pairs(&pool.limits),
         join(&[&pool.reason, &pool.message], ": "),
     ]
@@ -94,7 +94,7 @@ pub(super) fn node_type(claim: &NodeClaim) -> &str {
 /// Returns the requested and the total GPUs of a claim, as in `1/8 h100`. It is empty if the claim has none.
 pub(super) fn gpu_use(claim: &NodeClaim) -> String {
     let machine = claim.status.allocation.as_ref().filter(|machine| machine.gpus > 0);
-    let used = gpus(&claim.status.requested);
+    let used = gpus::in_status(&claim.status.requested);
     machine.map_or_else(String::new, |m| format!("{used}/{} {}", m.gpus, m.gpu_model))
 }
 

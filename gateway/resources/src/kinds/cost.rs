@@ -8,6 +8,7 @@ use crate::request::SpecialRequest;
 use hanse_api::access::Principal;
 use hanse_api::cost::CostGrouping;
 use hanse_api::kinds::{COST_REPORTS, KindName, PRICE_LISTS, PROJECTS, USAGE_RECORDS};
+use hanse_api::nodes::gpus::SHARED_MODEL;
 use hanse_api::resources::Project;
 use hanse_api::resources::price_list::{self, PRICE_LIST_NAME, PriceListSpec};
 use hanse_api::status::{Cause, Reason, Status};
@@ -111,7 +112,8 @@ pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> R
 /// to be set before its provider exists.
 async fn unknown_models(context: &Context, prices: &PriceListSpec) -> Result<Vec<String>, Box<Status>> {
     let types = declared_types(&context.backend).await?;
-    let known = Vec::from_iter(types.iter().map(|node_type| allocation(node_type, "").gpu_model));
+    let mut known = Vec::from_iter(types.iter().map(|node_type| allocation(node_type, "").gpu_model));
+    known.push(SHARED_MODEL.to_owned());
     let is_unknown = |model: &&String| !known.iter().any(|known| known.eq_ignore_ascii_case(model));
     let warning = |model| format!("no node type has the GPU model {model:?} of the price list; see `hanse gpus`");
     Ok(prices.gpu_hour.keys().filter(is_unknown).map(warning).collect())

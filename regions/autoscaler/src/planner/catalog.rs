@@ -5,8 +5,9 @@ use super::bins::HOSTNAME;
 use super::shapes::{Shapes, Space};
 use crate::blocker::{Blocker, clip};
 use crate::ledger::Limit;
-use crate::machine::{allocation, includes_gpu, node_labels, node_taints, whole_units};
+use crate::machine::{allocation, node_labels, node_taints, pool_amounts, whole_units};
 use crate::model::{Input, NewClaim};
+use hanse_api::nodes::gpus::includes_gpu;
 use hanse_api::nodes::pool::{MAX_NODES, Pool};
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{Labels, amount};
@@ -171,9 +172,9 @@ pub(super) fn find_profile<'a>(input: &Input<'a>, name: &str) -> Option<&'a Node
 pub(super) fn total_capacity<'c>(claims: impl Iterator<Item = &'c NodeClaimStatus>) -> BTreeMap<&'c str, Quantity> {
     let mut total = BTreeMap::<&str, Quantity>::new();
     for machine in claims.filter_map(|status| status.allocation.as_ref()) {
-        for name in machine.resources.keys() {
+        for (name, amount) in pool_amounts(machine) {
             let sum = total.entry(name).or_default();
-            *sum = sum.plus(amount(&machine.resources, name));
+            *sum = sum.plus(amount);
         }
     }
     total
@@ -264,13 +265,16 @@ fn no_types(input: &Input<'_>, pool: &Pool) -> Blocker {
 }
 
 fn pool_limits(pool: &Pool, used: &BTreeMap<&str, Quantity>, machine: &Allocation) -> Vec<Limit> {
-    let mut limits = Vec::new();
+    let (mut limits, amounts) = (Vec::new(), pool_amounts(machine));
     for resource in pool.limits.keys() {
         let limit = amount(&pool.limits, resource);
         let left = limit.minus(used.get(resource.as_str()).copied().unwrap_or_default());
         let (remaining, need) = match resource.as_str() {
             NODES => (whole_units(left), 1),
-            _ => (left.as_millis(), amount(&machine.resources, resource).as_millis()),
+            _ => (
+                left.as_millis(),
+                amounts.get(resource.as_str()).map_or(0, |need| need.as_millis()),
+            ),
         };
         if need > 0 {
             let message = format!(

@@ -1,8 +1,8 @@
 //! The shapes of a report in a form that is quick to compare with nodes.
 
 use super::Effort;
-use crate::machine::{count_gpus, includes_gpu};
 use crate::model::Input;
+use hanse_api::nodes::gpus::{self, includes_gpu};
 use hanse_api::nodes::report::{MAX_SHAPES, NodeReport, NodesReport, PodShape};
 use hanse_api::nodes::scheduling::{Taint, TaintEffect};
 use hanse_api::nodes::{Labels, ResourceList, amount};
@@ -117,7 +117,7 @@ impl<'a> Shapes<'a> {
         let mut specs = Vec::from_iter(specs.take(MAX_SHAPES));
         specs.sort_by_cached_key(|(_, spec)| {
             let size = ["cpu", "memory"].map(|name| amount(&spec.requests, name));
-            Reverse((count_gpus(&spec.requests), size))
+            Reverse((gpus::total(&spec.requests), size))
         });
         let resources = packed_resources(input, report, &specs);
         let with_gpus = specs.iter().filter(|(_, spec)| includes_gpu(&spec.requests));

@@ -1,6 +1,6 @@
 use crate::support::*;
 use hanse_api::Timestamp;
-use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, SPOT};
+use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_COUNT, GPU_MODEL, SPOT};
 use hanse_api::resources::node_claim::NodeClaimSpec;
 use hanse_api::resources::{GpuReservation, NodeClaim};
 use hanse_autoscaler::scenario::{PROJECT, PROVIDER, Scenario, map, named, shape};
@@ -230,4 +230,31 @@ fn capacity_report_totals_everything_and_lists_only_the_given_projects() {
     assert_eq!(regions, [("", Some(4), 0), ("eu", None, 1), ("us", None, 1)]);
     let projects = Vec::from_iter(h100.projects.iter().map(|p| (p.project.as_str(), p.quota, p.allocated)));
     assert_eq!(projects, [(PROJECT, Some(3), 1)]);
+}
+
+#[test]
+fn divided_gpus_count_against_quotas_pool_limits_and_reservations() {
+    for (resource, stated) in [
+        ("nvidia.com/mig-1g.10gb", None),
+        ("nvidia.com/gpu.shared", Some("2")),
+        ("nvidia.com/gpu", Some("2")),
+    ] {
+        for reason in ["GpuQuotaExceeded", "PoolLimitReached", "GpusReserved"] {
+            let (mut s, mut pod) = (four_gpus(0), shape(1, 1, 0));
+            let spec = &mut s.types[0].spec;
+            spec.resources.remove("nvidia.com/gpu");
+            spec.resources.insert(resource.into(), "14".into());
+            spec.properties
+                .extend(stated.map(|count| (GPU_COUNT.to_owned(), count.to_owned())));
+            pod.requests.insert(resource.into(), "14".into());
+            s.set_pending("job", pod, 2);
+            match reason {
+                "GpuQuotaExceeded" => s.project.spec.quotas.project = map(&[("gpu.hanse.dev/h100", "3")]),
+                "PoolLimitReached" => s.pools[0].limits = map(&[("nvidia.com/gpu", "3")]),
+                _ => reserve(&mut s, "other", 6, (0, 60)),
+            }
+            let plan = s.plan();
+            assert_eq!((plan.create.len(), waiting(&plan)), (1, vec![reason]), "{resource}");
+        }
+    }
 }

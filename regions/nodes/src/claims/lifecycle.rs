@@ -6,10 +6,9 @@
 use std::time::Duration;
 
 use hanse_api::Timestamp;
-use hanse_api::nodes::labels::GPU_RESOURCES;
 use hanse_api::nodes::report::NodeReport;
 use hanse_api::nodes::scheduling::Taint;
-use hanse_api::nodes::{ResourceList, amount};
+use hanse_api::nodes::{ResourceList, amount, gpus};
 use hanse_api::quantity::Quantity;
 use hanse_api::resources::node_claim::{
     Allocation, DRAINED, FINALIZER, HEALTHY, INITIALIZED, LAUNCHED, NodeClaimStatus, REGISTERED, Release, SCHEDULED,
@@ -358,11 +357,14 @@ impl<'a> Transition<'a> {
     fn record_requests(&mut self, node: &NodeReport) {
         let status = &self.next.claim.status;
         let Some(held) = &status.allocation else { return };
-        let requested = |name: &str| {
-            let gpus = amount(&node.requested, name).min(amount(&held.resources, name));
-            (gpus > Quantity::ZERO).then(|| (name.to_owned(), gpus.to_string()))
-        };
-        let requested: ResourceList = GPU_RESOURCES.into_iter().filter_map(requested).collect();
+        let [asked, offered] = [&node.requested, &held.resources].map(|list| gpus::total(list).as_millis());
+        let physical = gpus::physical(&held.properties, &held.resources);
+        let used = asked
+            .min(offered)
+            .saturating_mul(physical.into())
+            .div_ceil(offered.max(1));
+        let name = gpus::status_resource(&held.resources).filter(|_| used > 0);
+        let requested = ResourceList::from_iter(name.map(|name| (name.to_owned(), used.to_string())));
         let (is_changed, since) = (requested != status.requested, status.requested_at);
         if is_changed && since.is_none_or(|since| self.is_due(since.plus(MIN_UPDATE_INTERVAL))) {
             let status = &mut self.next.claim.status;

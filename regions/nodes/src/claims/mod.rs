@@ -10,10 +10,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use hanse_api::kinds::{NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_TYPES};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::gpus;
+use hanse_api::nodes::labels::GPU_COUNT;
 use hanse_api::resources::node_claim::{Allocation, FINALIZER};
 use hanse_api::resources::{NodeClaim, NodeEnvironment, NodeType};
 use hanse_api::{ObjectMeta, Timestamp};
-use hanse_autoscaler::{Blocker, choose_type};
+use hanse_autoscaler::{Blocker, allocation, choose_type};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 
 use crate::cache::{Change, NodesCache, tenant_of};
@@ -124,6 +126,7 @@ impl Claims {
             ..inputs(cache, key, claim, now, &allocate)
         };
         let mut decision = lifecycle::decide(claim, &inputs);
+        count_divided_gpus(cache, &mut decision.claim);
         // The handover waits for the provider call, so that two coordinators never work on one machine.
         if let Some(region) = inputs
             .owner
@@ -159,6 +162,19 @@ impl Claims {
             Some(action) => Plan::one("the provider call changes", Step(Effect::Operate(key.clone(), action))),
             None => Plan::converged(),
         }
+    }
+}
+
+/// Completes an allocation of an earlier version, which counted only whole GPUs.
+fn count_divided_gpus(cache: &NodesCache, claim: &mut NodeClaim) {
+    if let Some(held) = &mut claim.status.allocation
+        && held.gpus == 0
+        && gpus::includes_gpu(&held.resources)
+        && let Some(cached) = cache.types.get_by_name(&held.node_type)
+        && cached.object.spec.properties.contains_key(GPU_COUNT)
+    {
+        let current = allocation(&cached.object, "");
+        (held.gpus, held.gpu_model) = (current.gpus, current.gpu_model);
     }
 }
 

@@ -94,3 +94,19 @@ fn every_container_must_state_what_is_limited() {
     let bare = changed(|spec, _| spec.init_containers.push(Container::default()));
     assert_eq!(unspecified(&bare, &names).unwrap(), ["cpu", "limits.memory"]);
 }
+
+#[test]
+fn divided_gpus_count_towards_whole_ones() {
+    for (name, expected) in [
+        ("nvidia.com/gpu", "14"),
+        ("nvidia.com/mig-1g.10gb", "2"),
+        ("nvidia.com/gpu.shared", "14"),
+    ] {
+        let mut main = container("14");
+        main.resources.as_mut().unwrap().requests[0].name = Bytes::from(name);
+        let pod = changed(|spec, _| spec.containers.push(main));
+        let amounts = usage(CountedResource::PODS, &pod_key("a"), &pod).unwrap();
+        assert_eq!(amounts["requests.nvidia.com/gpu"].to_string(), expected, "{name}");
+        assert_eq!(amounts[&format!("requests.{name}")].to_string(), "14");
+    }
+}

@@ -7,7 +7,7 @@ use crate::ledger::Ledger;
 use crate::meter::{Meter, Requests, State, Subject, Tenant};
 use crate::record::Records;
 use crate::summary::Summary;
-use hanse_api::cost::MeteredResource::{ControlPlane, Cpu};
+use hanse_api::cost::MeteredResource::{ControlPlane, Cpu, Gpu};
 use hanse_api::cost::{CostAccount, CostGrouping, CostReport};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::resources::price_list::{PriceListSpec, parse_price};
@@ -18,6 +18,7 @@ fn meter(since: i64, has_private_nodes: bool) -> Meter {
     let requests = Requests {
         millicores: 1500,
         mebibytes: 2048,
+        gpus: 2,
     };
     let subject = Subject::Tenant(Tenant {
         has_private_nodes,
@@ -54,6 +55,25 @@ fn requests_on_private_nodes_have_no_price() {
 }
 
 #[test]
+fn gpus_of_pods_are_metered_only_on_shared_nodes() {
+    let prices = PriceListSpec {
+        gpu_hour: [("shared".into(), "3.6".into())].into(),
+        ..PriceListSpec::default()
+    };
+    for (is_private, expected) in [(false, vec![("shared", 120, 120_000)]), (true, vec![])] {
+        let (mut meter, mut records) = (meter(START, is_private), Records::default());
+        meter.state = meter.state.with(meter.state.subject.clone(), &prices);
+        meter.accrue(START + 60, START + 60, &mut records);
+        let total = summarize(&records, START, START + 60).total;
+        let gpus = total.items.iter().filter(|item| item.resource == Gpu);
+        assert_eq!(
+            Vec::from_iter(gpus.map(|item| (item.name.as_str(), item.quantity, item.cost_micros))),
+            expected
+        );
+    }
+}
+
+#[test]
 fn malformed_prices_and_queries_are_rejected() {
     for price in ["", ".5", "1.", "-1", "+1", "1e3", "0.0000001", "1000000000", "1,5"] {
         assert_eq!(parse_price(price), None, "{price}");
@@ -86,7 +106,7 @@ proptest! {
         let mut at_once = Records::default();
         meter(START, false).accrue(now, now, &mut at_once);
         let bytes: usize = at_once.0.values().map(|record| serde_json::to_vec(record).unwrap().len()).sum();
-        prop_assert!(at_once.0.len() <= 14 && bytes < 32_000, "{} bytes", bytes);
+        prop_assert!(at_once.0.len() <= 14 && bytes < 42_000, "{} bytes", bytes);
         prop_assert_eq!(stepwise, at_once);
     }
 

@@ -5,11 +5,11 @@ import { parseQuantity } from '../projects/quotas';
 import type { NodeProfile, NodeType } from './kinds';
 import {
   CAPACITY_TYPE,
-  countGpus,
   formatCost,
   formatGpus,
   formatPairs,
   formatTaints,
+  GPU_COUNT,
   GPU_MODEL,
   typeState,
   ZONE,
@@ -46,7 +46,7 @@ export const TYPE_COLUMNS: Column<NodeType>[] = [
     id: 'gpus',
     header: 'GPUs',
     width: 104,
-    value: ({ spec }) => formatGpus(countGpus(spec?.resources), spec?.properties?.[GPU_MODEL]),
+    value: ({ spec }) => formatGpus(Number(spec?.properties?.[GPU_COUNT] ?? 0), spec?.properties?.[GPU_MODEL]),
   },
   { id: 'zone', header: 'Zone', width: 90, wideOnly: true, value: ({ spec }) => spec?.properties?.[ZONE] },
   {

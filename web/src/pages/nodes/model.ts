@@ -3,6 +3,7 @@ import type { Action } from '@/api/session';
 import { NODE_CLAIMS, type NodeClaim, type NodeType } from './kinds';
 
 export const GPU_MODEL = 'hanse.dev/gpu-model';
+export const GPU_COUNT = 'hanse.dev/gpu-count';
 export const CAPACITY_TYPE = 'karpenter.sh/capacity-type';
 export const ZONE = 'topology.kubernetes.io/zone';
 export const GPU_RESOURCES = ['nvidia.com/gpu', 'amd.com/gpu'];
@@ -10,6 +11,7 @@ export const GPU_RESOURCES = ['nvidia.com/gpu', 'amd.com/gpu'];
 /** Quantities by the name of the resource. */
 type Resources = Record<string, string | number>;
 
+/** Returns the physical GPUs in a list from the status of a claim or a pool. */
 export function countGpus(resources: Resources = {}): number {
   return GPU_RESOURCES.reduce((sum, name) => sum + (Number(resources[name]) || 0), 0);
 }

@@ -5,9 +5,9 @@ use crate::admission::{AuthzContext, KindHooks};
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_POOL_SETS, NODE_TYPES};
 use hanse_api::name::project_of_namespace;
+use hanse_api::nodes::gpus;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, ZONE};
 use hanse_api::resources::NodeType;
-use hanse_api::resources::node_catalog::gpus;
 use hanse_api::resources::node_environment::{NodeEnvironmentSpec, NodeEnvironmentStatus};
 use hanse_api::resources::node_pool::NodePoolSetStatus;
 use hanse_api::resources::node_type::{NodeTypeSpec, NodeTypeStatus};
@@ -87,7 +87,7 @@ pub(in crate::kinds) static POOL_SETS: Derived = Derived {
 fn type_cells(object: &Value) -> Vec<Value> {
     let NodeType { spec, status, .. } = typed(object).unwrap_or_default();
     let property = |key: &str| spec.properties.get(key).map_or("", String::as_str);
-    let gpus = match gpus(&spec.resources) {
+    let gpus = match gpus::physical(&spec.properties, &spec.resources) {
         0 => String::new(),
         count => format!("{count} {}", property(GPU_MODEL)),
     };

@@ -4,7 +4,7 @@ import { useState } from 'react';
 import type { Editor } from '@/components/editor/useEditor';
 import { CountField, MapField, type Path } from '../fields';
 import type { NodeProvider } from '../kinds';
-import { CAPACITY_TYPE, GPU_MODEL, GPU_RESOURCES, ZONE } from '../model';
+import { CAPACITY_TYPE, GPU_COUNT, GPU_MODEL, GPU_RESOURCES, ZONE } from '../model';
 import { declaredTypes, newType, type ProviderKind } from './provider';
 
 const RESOURCES = ['cpu', 'memory', ...GPU_RESOURCES, 'ephemeral-storage', 'pods'];
@@ -80,7 +80,7 @@ function OneType({ editor, kind, path }: Props & { path: Path }) {
         label="Properties"
         description={`Nodes get them as labels. Quotas count GPUs by ${GPU_MODEL}.`}
         noun="property"
-        suggestions={PROPERTIES}
+        suggestions={[...PROPERTIES, GPU_COUNT]}
       />
       <MapField
         {...field('overhead', 'kubeReserved')}
