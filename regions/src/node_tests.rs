@@ -385,6 +385,36 @@ async fn tenant_with_an_invalid_definition_cannot_keep_reserved_gpus() {
 }
 
 #[tokio::test]
+async fn large_claims_cannot_keep_reserved_gpus() {
+    let mut provider = in_cloud();
+    provider["terraform"]["nodeTypes"][0]["maxCapacity"] = json!(8);
+    let mut world = World::new(provider, &["eu"]).await;
+    let keys = Vec::from_iter((0..8).map(|n| tenant_ref(&format!("m{n}"))));
+    for key in &keys {
+        let spec = json!({ "providerRef": "dc", "typeRef": "dc.cheap" });
+        world.edit(NODE_CLAIMS, key, |claim| claim["spec"] = spec).await;
+    }
+    let are_available = |_: &World, claims: &[NodeClaim]| claims.iter().all(|c| c.status.phase == "Available");
+    world.until("the machines run", are_available).await;
+    for key in &keys {
+        let padding = json!({ "padding": "x".repeat(220_000) });
+        world
+            .edit(NODE_CLAIMS, key, |claim| claim["metadata"]["annotations"] = padding)
+            .await;
+    }
+    let start = world.sim.clock.wall();
+    let end = start.plus(Duration::from_secs(3600));
+    let spec = json!({ "project": "other", "model": "l4", "gpus": 8, "start": start, "end": end });
+    let launch = ObjectRef::cluster_scoped("launch");
+    world
+        .edit(GPU_RESERVATIONS, &launch, |object| object["spec"] = spec)
+        .await;
+    world.advance(5).await;
+    assert_eq!(world.sim.cloud.0.lock().machines.len(), 0);
+    assert_eq!(world.list(GPU_RESERVATIONS).await[0]["status"]["phase"], "Active");
+}
+
+#[tokio::test]
 async fn sweep_releases_orphans_and_replaces_lost_machines() {
     let mut world = World::new(in_cloud(), &["eu"]).await;
     world.tenant("eu").pods = 1;

@@ -68,7 +68,7 @@ pub struct NodeClaimSpec {
     pub startup_taints: Vec<Taint>,
 }
 
-/// Observed state of a node claim. Only controllers write it.
+/// Observed state of a node claim. Only servers write it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeClaimStatus {
@@ -120,6 +120,9 @@ pub struct NodeClaimStatus {
     /// Time at which `requested` last changed.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_at: Option<Timestamp>,
+    /// Time at which a member last changed the claim. The next change is accepted five seconds later.
+    #[serde(skip_serializing_if = "is_default")]
+    pub edited_at: Option<Timestamp>,
     /// Conditions that describe the current state.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]

@@ -223,7 +223,9 @@ async fn project_administrator_cannot_forge_or_drop_an_allocation() {
     assert!(status["allocation"].is_null() && status["pool"].is_null(), "{status}");
 
     let change = json!({ "status": forged["status"], "spec": { "displayName": "A" } });
-    assert_eq!(pat.merge(&path, &change).await.ok()["status"], status);
+    let mut edited = pat.merge(&path, &change).await.ok()["status"].take();
+    assert!(edited.as_object_mut().unwrap().remove("editedAt").is_some());
+    assert_eq!(edited, status);
     fixture
         .admin()
         .merge(&format!("{path}/status"), &change)
@@ -252,6 +254,23 @@ async fn project_administrator_cannot_forge_or_drop_an_allocation() {
     let environments = CLAIMS.replace("nodeclaims", "nodeenvironments");
     pat.post(&environments, &named("train", &json!({}))).await.fails(405);
     pat.get(&pools.replace("nodepoolsets", "nodelogs")).await.fails(404);
+}
+
+#[tokio::test]
+async fn member_cannot_keep_a_claim_changing() {
+    let fixture = start().await;
+    let (pat, path) = (user(&fixture, "pat").await, format!("{CLAIMS}/a"));
+    pat.post(CLAIMS, &claim("a", &json!({}))).await.ok();
+    let label = |n: u32| json!({ "metadata": { "labels": { "n": n.to_string() } }, "status": { "editedAt": null } });
+    let mut codes = Vec::new();
+    for n in 0..10 {
+        codes.push(pat.merge(&path, &label(n)).await.code.as_u16());
+    }
+    assert!(codes[0] == 200 && codes.contains(&429), "{codes:?}");
+    pat.delete(&path).await.ok();
+    pat.delete(&path).await.ok();
+    pat.delete(&format!("{path}?propagationPolicy=Orphan")).await.fails(403);
+    pat.merge(&path, &label(10)).await.fails(403);
 }
 
 #[tokio::test]

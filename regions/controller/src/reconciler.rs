@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::StreamExt;
 use hanse_api::Timestamp;
 use hanse_api::meta::Object;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -25,6 +26,8 @@ use crate::scope::Scope;
 
 /// Timeout for one commit.
 pub const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of independent commits of one step that are in flight at a time.
+const CONCURRENT_COMMITS: usize = 8;
 
 /// Reconciliation logic of one controller.
 #[async_trait]
@@ -182,6 +185,29 @@ impl StepCtx {
     {
         let value = encode(object)?;
         self.commit(vec![Op::Update { key, value, expected }]).await
+    }
+
+    /// Commits each of `ops` on its own, so that an object that is large or keeps changing does not hold up the others.
+    /// Returns the latest commit.
+    ///
+    /// # Errors
+    ///
+    /// Returns one of the errors of [`Self::commit`], after all operations have been tried or the lease is lost.
+    pub async fn commit_each(&self, ops: Vec<Op>) -> Result<StepOutcome, StepError> {
+        let commits = futures::stream::iter(ops).map(|op| self.commit(vec![op]));
+        let mut results = commits.buffer_unordered(CONCURRENT_COMMITS);
+        let (mut done, mut failure) = (Vec::new(), None::<StepError>);
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(StepOutcome::Committed(commit)) => done.push(commit),
+                Ok(StepOutcome::Done | StepOutcome::Converged) => {}
+                Err(fenced @ StepError::Fenced(_)) => return Err(fenced),
+                // A conflict must not hide a failure that is worth reporting.
+                Err(error) => failure = failure.filter(|first| !first.is_conflict()).or(Some(error)),
+            }
+        }
+        let latest = done.into_iter().max_by_key(|commit| commit.revision);
+        failure.map_or(Ok(latest.map_or(StepOutcome::Converged, StepOutcome::Committed)), Err)
     }
 
     /// Commits `ops` atomically, provided that this coordinator still holds its lease and all expected revisions match.

@@ -57,6 +57,7 @@ pub struct Step(Effect);
 
 #[derive(Debug)]
 enum Effect {
+    /// Writes that do not depend on each other.
     Commit(Vec<Write>),
     Allocate(Box<Allocate>),
 }
@@ -109,7 +110,7 @@ impl Reconciler for Pools {
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match &step.0 {
-            Effect::Commit(writes) => writes::commit(ctx, writes).await,
+            Effect::Commit(writes) => writes::commit_each(ctx, writes).await,
             Effect::Allocate(allocate) => create_claims(ctx, allocate).await,
         }
     }
@@ -168,22 +169,22 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         profiles: &all(&cache.profiles),
         ledger: &cache.ledger(now),
     });
-    let mut writes = Vec::new();
+    let mut plan = Plan::converged().with_requeue(planned.replan_at);
     // Compare as stored, where times have no fractions of seconds.
     if cached.is_none() || json!(pool_set.status) != json!(planned.status) {
         pool_set.status = planned.status;
-        writes.push(Write::put(NODE_POOL_SETS, &pool_set, cached.map(|c| c.revision)));
+        let write = Write::put(NODE_POOL_SETS, &pool_set, cached.map(|c| c.revision));
+        plan = plan.then("the pools have changed", Step(Effect::Commit(vec![write])));
     }
-    // The planner may list a claim again with an earlier deadline, and a commit may write it only once.
+    // The planner may list a claim again with an earlier deadline, and it can be written only once.
     let releases = BTreeMap::from_iter(planned.release.iter().map(|released| (&released.name, released)));
-    writes.extend(
+    let writes = Vec::from_iter(
         releases
             .values()
             .filter_map(|released| release(cache, key, released, now)),
     );
-    let mut plan = Plan::converged().with_requeue(planned.replan_at);
-    for batch in writes.chunks(MAX_WRITES) {
-        plan = plan.then("the pools have changed", Step(Effect::Commit(batch.to_vec())));
+    if !writes.is_empty() {
+        plan = plan.then("nodes are released", Step(Effect::Commit(writes)));
     }
     if !planned.create.is_empty() {
         let allocate = allocation(cache, key, region, planned.create, now);

@@ -11,7 +11,7 @@ use hanse_controller::{ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutc
 use crate::cache::{Change, NodesCache};
 use crate::conditions;
 use crate::release::{is_releasing, mark_deleted, release_machine};
-use crate::writes::{self, MAX_WRITES, Write};
+use crate::writes::{self, Write};
 
 /// Condition of a reservation: enough GPUs are free or held by its project.
 const SATISFIED: &str = "Satisfied";
@@ -52,15 +52,15 @@ impl Reconciler for Reservations {
                 }
             }
             let mut plan = Plan::converged().with_requeue(ledger.next_change());
-            for batch in writes.chunks(MAX_WRITES) {
-                plan = plan.then("a window or an allocation has changed", batch.to_vec());
+            if !writes.is_empty() {
+                plan = plan.then("a window or an allocation has changed", writes);
             }
             plan
         })
     }
 
     async fn step(&self, ctx: &StepCtx, writes: &Vec<Write>) -> Result<StepOutcome, StepError> {
-        writes::commit(ctx, writes).await
+        writes::commit_each(ctx, writes).await
     }
 }
 

@@ -28,7 +28,7 @@ use crate::conditions;
 use crate::operations::{Job, Operations, Task};
 use crate::release::{is_releasing, release_machine};
 use crate::tenure::Tenure;
-use crate::writes::{self, MAX_WRITES, Write};
+use crate::writes::{self, Write};
 
 /// Interval at which each inventory is read. It bounds the time until the loss of a spot machine is noticed.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
@@ -134,13 +134,9 @@ impl Sweep {
                 lost.push(interrupt(cached, ctx.clock.wall()));
             }
         }
+        let interrupted = writes::commit_each(ctx, &lost).await;
         self.release_orphans(ctx, name, unclaimed).await?;
-        // One commit each, so that a claim that keeps changing does not hold up the others.
-        let mut result = Ok(());
-        for write in lost {
-            result = result.and(writes::commit(ctx, &[write]).await.map(drop));
-        }
-        result
+        interrupted.map(drop)
     }
 
     /// Releases those of the machines with these UIDs that have no claim in the store either.
@@ -250,10 +246,7 @@ async fn delete_leftovers(ctx: &StepCtx) -> Result<(), StepError> {
     }
     let unowned = leftovers.into_iter().filter(|(key, _)| !owners.contains(&key.name));
     let deletions = Vec::from_iter(unowned.map(|(key, revision)| Write::delete(key, revision)));
-    for batch in deletions.chunks(MAX_WRITES) {
-        writes::commit(ctx, batch).await?;
-    }
-    Ok(())
+    writes::commit_each(ctx, &deletions).await.map(drop)
 }
 
 /// Calls `visit` for each object of a kind, from a linearizable list.

@@ -148,6 +148,11 @@ pub(crate) async fn commit(ctx: &StepCtx, writes: &[Write]) -> Result<StepOutcom
     ctx.commit(to_ops(ctx, writes)).await
 }
 
+/// Commits each of `writes` on its own. A failure does not stop the others.
+pub(crate) async fn commit_each(ctx: &StepCtx, writes: &[Write]) -> Result<StepOutcome, StepError> {
+    ctx.commit_each(to_ops(ctx, writes)).await
+}
+
 /// Returns the operation that deletes the provisioning log of a claim or an environment, if it has one.
 pub(crate) async fn delete_log(ctx: &StepCtx, owner: &ObjectMeta) -> Result<Option<Op>, StepError> {
     let key = ObjectKey::new(&NODE_LOGS, owner.namespace.clone().unwrap_or_default(), &owner.uid);

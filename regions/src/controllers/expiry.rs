@@ -239,9 +239,13 @@ async fn delete_expired(ctx: &StepCtx, step: &DeleteExpired) -> Result<usize, St
         }
         let count = ops.len();
         if count > 0 {
-            match ctx.commit(ops).await {
+            let result = match ctx.commit(ops.clone()).await {
+                Err(StepError::Conflict(_)) => ctx.commit_each(ops).await,
+                result => result,
+            };
+            match result {
                 Ok(_) => deleted += count,
-                // One object was changed or consumed concurrently. The next resync deletes the others.
+                // One object was changed or consumed concurrently. The others are deleted.
                 Err(StepError::Conflict(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::kinds::project::require_active_project;
 use crate::kinds::template_admission::RESTRICTED;
 use async_trait::async_trait;
+use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_PROFILES, NODE_PROVIDERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
@@ -24,10 +25,14 @@ use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide
 use hanse_apiserver::object;
 use hanse_state::objects::Op;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 const KIND: &KindName = &NODE_CLAIMS;
 /// Pseudo-subresource on which the creation and deletion of a machine without a tenant cluster is authorized.
 const STANDALONE: &str = "standalone";
+/// Minimum time between two changes of one claim by members.
+const EDIT_INTERVAL_SECONDS: u32 = 5;
+const BEING_RELEASED: &str = "it cannot be changed while its machine is being released; wait until it is gone";
 
 pub(in crate::kinds) struct NodeClaims;
 
@@ -142,8 +147,11 @@ impl KindHooks for NodeClaims {
         old: Option<&Value>,
         new: &mut Value,
     ) -> Result<(), Box<Status>> {
-        if old.is_some() {
-            return Ok(());
+        if let Some(old) = old {
+            return match AuthzContext::new(context, principal).is_admin() {
+                true => Ok(()),
+                false => pace_edit(old, new, context.backend.clock.wall()),
+            };
         }
         if spec_str(new, "providerRef").is_empty() {
             if !spec_str(new, "typeRef").is_empty() {
@@ -189,9 +197,30 @@ impl KindHooks for NodeClaims {
     ) -> Result<DeletePlan, Box<Status>> {
         if let Some(authz_context) = authz_context {
             authorize(authz_context, "delete", object).await?;
+            // Each change of the propagation policy would be another write. See `pace_edit`.
+            if object::is_terminating(object) && !authz_context.is_admin() {
+                return Err(forbidden(object, BEING_RELEASED));
+            }
         }
         Ok(DeletePlan::default())
     }
+}
+
+/// Admits and records a member's change. Each one makes a controller's concurrent write fail, so continuous changes
+/// could keep the machine from being released.
+fn pace_edit(old: &Value, new: &mut Value, now: Timestamp) -> Result<(), Box<Status>> {
+    if object::is_terminating(old) {
+        return Err(forbidden(old, BEING_RELEASED));
+    }
+    let edited_at = TypedChange::<NodeClaim>::decode(None, old)?.new.status.edited_at;
+    if edited_at.is_some_and(|time| now < time.plus(Duration::from_secs(EDIT_INTERVAL_SECONDS.into()))) {
+        let message = format!("a node claim can be changed once in {EDIT_INTERVAL_SECONDS} seconds; try again");
+        return Err(Box::new(
+            Status::new(Reason::TooManyRequests, message).retry_after(EDIT_INTERVAL_SECONDS),
+        ));
+    }
+    object::member_mut(new, "status").insert("editedAt".into(), json!(now));
+    Ok(())
 }
 
 fn forbidden(claim: &Value, reason: &str) -> Box<Status> {
