@@ -4,11 +4,14 @@ use super::scheduling::{Requirement, Taint};
 use super::{Labels, ResourceList};
 use crate::meta::is_default;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// Maximum number of pools of one tenant cluster.
 pub const MAX_POOLS: usize = 32;
 /// Maximum number of node claims of one tenant cluster.
 pub const MAX_NODES: usize = 1000;
+/// Time for which a node drains if it has no pool with a `terminationGracePeriod`.
+pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Settings of a tenant cluster that has private nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +102,8 @@ pub struct Disruption {
     /// Limits on concurrent removals. The most restrictive active one applies. The default is 10 %.
     #[serde(skip_serializing_if = "is_default")]
     pub budgets: Vec<Budget>,
-    /// Time after which a drain deletes the pods that it could not evict. `None` waits.
+    /// Time after which a drain deletes the pods that it could not evict. With `None`, a voluntary drain is given
+    /// up after [`DEFAULT_DRAIN_TIMEOUT`], and that of a deleted claim is forced then.
     #[serde(skip_serializing_if = "is_default")]
     pub termination_grace_period_seconds: Option<u64>,
 }

@@ -99,6 +99,9 @@ pub struct NodeClaimStatus {
     /// What it holds. Quotas and reservations count it until the claim is gone.
     #[serde(skip_serializing_if = "is_default")]
     pub allocation: Option<Allocation>,
+    /// Time at which the machine was requested from its provider. It is billed from then until it is released.
+    #[serde(skip_serializing_if = "is_default")]
+    pub billed_since: Option<Timestamp>,
     /// The provider's ID of the machine.
     #[serde(rename = "providerID", skip_serializing_if = "is_default")]
     pub provider_id: String,

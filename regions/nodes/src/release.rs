@@ -3,13 +3,9 @@
 use std::time::Duration;
 
 use hanse_api::Timestamp;
-use hanse_api::nodes::pool::PrivateNodes;
+use hanse_api::nodes::pool::{DEFAULT_DRAIN_TIMEOUT, PrivateNodes};
 use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_claim::Release;
-
-/// Time for which the node of a deleted claim without a pool may drain. A node can keep its own drain from ending, and
-/// such a claim has no `terminationGracePeriod` with which its owner could expel it.
-const GRACE_WITHOUT_POOL_SECONDS: u64 = 600;
 
 /// Returns true if the claim's machine is to be released, or already is.
 pub(crate) const fn is_releasing(claim: &NodeClaim) -> bool {
@@ -42,7 +38,9 @@ pub(crate) fn release_machine(claim: &mut NodeClaim, release: Release, now: Time
 pub(crate) fn drain_deadline(claim: &NodeClaim, settings: Option<&PrivateNodes>) -> Option<Timestamp> {
     let pool = settings.and_then(|settings| settings.pools.iter().find(|pool| pool.name == claim.status.pool));
     let grace = pool.and_then(|pool| pool.disruption.termination_grace_period_seconds);
-    let grace = grace.or(claim.status.pool.is_empty().then_some(GRACE_WITHOUT_POOL_SECONDS));
+    // A controller that releases a pool's claim sets the deadline itself.
+    let has_default = claim.status.pool.is_empty() || claim.status.release.is_none();
+    let grace = grace.or(has_default.then_some(DEFAULT_DRAIN_TIMEOUT.as_secs()));
     let of_pool = claim.metadata.deletion_timestamp.zip(grace);
     let of_pool = of_pool.map(|(deleted, seconds)| deleted.plus(Duration::from_secs(seconds)));
     let of_release = claim.status.release.as_ref().and_then(|release| release.deadline);
@@ -54,12 +52,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_without_a_pool_cannot_outlast_its_deleted_claim() {
+    fn node_cannot_outlast_its_deleted_claim() {
         let mut claim = NodeClaim::default();
         assert_eq!(drain_deadline(&claim, None), None);
         claim.metadata.deletion_timestamp = Some(Timestamp::from_millis(0));
         assert_eq!(drain_deadline(&claim, None), Some(Timestamp::from_millis(600_000)));
         claim.status.pool = "gpu".to_owned();
+        assert_eq!(drain_deadline(&claim, None), Some(Timestamp::from_millis(600_000)));
+        // An earlier version deleted claims voluntarily before their drain. An upgrade must not force those.
+        claim.status.release = Some(Release::default());
         assert_eq!(drain_deadline(&claim, None), None);
     }
 }

@@ -91,6 +91,7 @@ impl Ledger {
             }
             (PRICE_LISTS, None) => self.set_prices(PriceListSpec::default()),
             (NODE_CLAIMS, Some(value)) => self.observe_claim(&key, &decode(value)?),
+            (NODE_CLAIMS, None) => self.end_machine(&key, None),
             (_, Some(value)) => self.observe_tenant(&key, &decode(value)?),
             (_, None) => vec![self.change(&key, None, None)],
         };
@@ -188,9 +189,18 @@ impl Ledger {
             let state = State::new(uid, account, Subject::Machine(machine), &self.prices);
             return vec![self.change(key, at.filter(|_| old.is_none()), Some(state))];
         }
+        self.end_machine(key, at)
+    }
+
+    fn end_machine(&self, key: &ObjectRef, at: Option<i64>) -> Vec<Change> {
         let mut changes = vec![self.change(key, at, None)];
-        if let (Some(old), Some(parent), Some(release)) = (old, parent, &claim.status.release)
-            && release.reason == "TenantAsleep"
+        let Some(Meter { state: old, .. }) = self.meters.get(key) else {
+            return changes;
+        };
+        let account = &old.labels.account;
+        let tenant_key = meter_key(VIRTUAL_CLUSTER_INSTANCES, &key.namespace, &account.tenant);
+        if matches!(&old.subject, Subject::Machine(machine) if machine.is_released_by_sleep)
+            && let Some(parent) = self.state(&tenant_key, &account.tenant_uid)
             && let Some(mut tenant) = parent.tenant().filter(|tenant| tenant.activity == Activity::Asleep)
         {
             tenant.released = tenant.released.saturating_add(old.hourly_cost());

@@ -46,6 +46,8 @@ pub(crate) struct Machine {
     pub(crate) price: u64,
     pub(crate) gpu_model: String,
     pub(crate) gpus: u32,
+    /// True if its cost counts as saved once it is gone.
+    pub(crate) is_released_by_sleep: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use hanse_api::Condition;
 use hanse_api::access::ObjectAccess;
 use hanse_api::external::is_external;
 use hanse_api::intent::Runtime;
-use hanse_api::resources::node_claim::{LAUNCHED, REGISTERED, TERMINATING};
+use hanse_api::resources::node_claim::{LAUNCHED, REGISTERED};
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{NodeClaim, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
@@ -63,13 +63,20 @@ pub(crate) fn machine(claim: &NodeClaim) -> (Option<Machine>, Option<i64>) {
     let since = |kind| true_since(&claim.status.conditions, kind);
     let (machine, start, end) = match &claim.status.allocation {
         Some(held) => {
+            let release = claim.status.release.as_ref();
             let machine = Machine {
                 node_type: held.node_type.clone(),
                 price: held.cost.saturating_mul(1000),
                 gpu_model: held.gpu_model.clone(),
                 gpus: held.gpus,
+                is_released_by_sleep: release.is_some_and(|release| release.reason == "TenantAsleep"),
             };
-            (machine, since(LAUNCHED), since(TERMINATING))
+            // A claim of an earlier version has only the condition. The allocation stays until the machine is gone.
+            (
+                machine,
+                claim.status.billed_since.map(seconds).or(since(LAUNCHED)),
+                None,
+            )
         }
         None if claim.spec.provider_ref.is_empty() => {
             let machine = Machine {

@@ -185,6 +185,7 @@ impl<'a> Transition<'a> {
             return false;
         }
         let provider = self.next.claim.spec.provider_ref.clone();
+        self.next.claim.status.billed_since.get_or_insert(self.inputs.now);
         let error = match self.attempt(Verb::Create) {
             Attempt::Running if self.status().attempts == 0 => {
                 let message = format!("provider {provider} is creating the machine");
@@ -385,7 +386,7 @@ impl<'a> Transition<'a> {
             Node::Present(node) if !node.drained => Some(match node.blocked.is_empty() {
                 true => ("Evicting", "the pods of the node are being evicted".to_owned()),
                 false => {
-                    let remedy = "remove that obstacle, or wait for the pods to finish";
+                    let remedy = "remove that obstacle, or wait for the deadline of the drain";
                     (
                         "Blocked",
                         format!("the node cannot be drained: {}; {remedy}", quote(&node.blocked)),
@@ -453,8 +454,8 @@ impl<'a> Transition<'a> {
             Attempt::Ended(Err(error)) => {
                 self.count_failure();
                 let message = format!(
-                    "provider {provider} cannot release the machine: {}; it is retried, and counts towards quotas \
-                     until then; ask an administrator to check the NodeProvider",
+                    "provider {provider} cannot release the machine: {}; it is retried, and is billed and \
+                     counts towards quotas until then; ask an administrator to check the NodeProvider",
                     quote(&error.to_string())
                 );
                 if self.set(TERMINATING, Some(true), "ReleaseFailed", &message) {

@@ -371,3 +371,16 @@ fn deletion_of_the_tenant_replaces_a_launch_with_a_release() {
     assert_eq!(case.settle().call.unwrap().verb, Verb::Delete);
     assert_eq!(case.claim.status.release.unwrap().reason, "TenantDeleted");
 }
+
+#[test]
+fn claim_that_is_deleted_during_its_launch_is_billed_until_its_release() {
+    let mut case = Case::new();
+    case.settle();
+    case.node = node(json!({ "blocked": "do-not-disrupt" }));
+    case.claim.metadata.deletion_timestamp = Some(case.now);
+    case.deadline = Some(case.now);
+    case.wait(DRAIN_GRACE);
+    assert_eq!(case.claim.status.billed_since, case.deadline);
+    case.complete(Verb::Delete, Ok(Machine::default()));
+    assert_eq!(case.claim.status.billed_since, None);
+}

@@ -26,6 +26,7 @@ async fn everything_that_happens_without_a_coordinator_is_billed_at_its_time() {
             &json!({ "metadata": { "name": "default" }, "spec": prices }),
         )
         .await;
+    world.go_to(2 * HOUR).await;
     dev["status"]["sleep"] = json!({ "sleepingSince": timestamp(START + 2 * HOUR) });
     world.set(TENANTS, "dev", &dev).await;
     node["status"]["release"] = json!({ "reason": "TenantAsleep" });
@@ -57,6 +58,32 @@ async fn everything_that_happens_without_a_coordinator_is_billed_at_its_time() {
         (7200, 82_000_000)
     );
     assert!(bill.warnings.is_empty());
+}
+
+#[tokio::test]
+async fn machine_is_billed_from_the_providers_call_until_it_is_gone() {
+    let (world, mut node) = (World::new().await, claim(START));
+    world.set(TENANTS, "dev", &tenant("dev", START)).await;
+    node["status"]["conditions"] = json!([]);
+    node["status"]["billedSince"] = json!(timestamp(START));
+    world.set(NODE_CLAIMS, "node", &node).await;
+    world.go_to(60).await;
+    world.set(TENANTS, "dev", &Value::Null).await;
+    world.set(PROJECTS, "lab", &Value::Null).await;
+    node["metadata"]["deletionTimestamp"] = json!(timestamp(START + 60));
+    node["status"]["conditions"] = json!([condition("InstanceTerminating", START + 60)]);
+    world.set(NODE_CLAIMS, "node", &node).await;
+    world.go_to(HOUR).await;
+    world.set(NODE_CLAIMS, "node", &Value::Null).await;
+    let bill = world.bill(2 * HOUR).await;
+    assert_eq!(
+        (bill.rows.len(), bill.rows[0].account.project_uid.as_str()),
+        (1, "first")
+    );
+    assert_eq!(
+        [Node, Gpu].map(|resource| quantity(&bill.total, resource)),
+        [3600, 28_800]
+    );
 }
 
 #[tokio::test]
