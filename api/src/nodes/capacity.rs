@@ -9,10 +9,13 @@ use serde::{Deserialize, Serialize};
 pub struct GpuCapacity {
     /// The model, as in the property `hanse.dev/gpu-model` of node types.
     pub model: String,
+    /// True if the caller may not list the claims of all projects. All numbers then count only the caller's projects,
+    /// and `capacity` and `available` are unset.
+    pub own_projects_only: bool,
     /// GPUs of all of its node types. Unset if one of them has no `maxCapacity`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<u64>,
-    /// GPUs that the claims of all projects hold.
+    /// GPUs that claims hold.
     pub allocated: u64,
     /// Allocated GPUs that pods request.
     pub used: u64,

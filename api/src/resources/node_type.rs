@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 /// A node type, named `<provider>.<type>`.
 pub type NodeType = Object<NodeTypeSpec, NodeTypeStatus>;
 
+/// Reason of the condition `HasCapacity` if `maxCapacity` is reached.
+pub const ALL_CLAIMED: &str = "AllClaimed";
+
 /// Description of a node type, with all defaults applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

@@ -65,9 +65,12 @@ pub(crate) async fn gpus(app: &App, args: &GpusArgs) -> Result<()> {
     if rows.is_empty() {
         app.output.note(match models.is_empty() {
             true => "no node type that you may use has GPUs; see `hanse node types`",
-            false => "no GPUs are allocated, reserved or limited; `hanse gpus` shows the capacity",
+            false => "no GPUs are allocated, reserved or limited; `hanse gpus` lists the models",
         });
         return Ok(());
+    }
+    if models.iter().any(|model| model.own_projects_only) {
+        app.output.note("these numbers count only your projects");
     }
     let mut table = Table::new(headers(args.by));
     rows.into_iter().for_each(|row| table.row(row));
@@ -92,15 +95,16 @@ fn headers(by: Grouping) -> &'static [&'static str] {
 
 fn rows(gpus: &GpuCapacity, by: Grouping) -> Vec<Vec<String>> {
     let count = |number: Option<u64>, unset: &str| number.map_or_else(|| unset.to_owned(), |n| n.to_string());
+    let unset = if gpus.own_projects_only { "-" } else { "unlimited" };
     let mut rows = Vec::new();
     match by {
         Grouping::Model => rows.push(vec![
             gpus.model.clone(),
-            count(gpus.capacity, "unlimited"),
+            count(gpus.capacity, unset),
             gpus.allocated.to_string(),
             gpus.used.to_string(),
             gpus.reserved.to_string(),
-            count(gpus.available, "unlimited"),
+            count(gpus.available, unset),
         ]),
         Grouping::Project => rows.extend(gpus.projects.iter().map(|project| {
             let regions = project.regions.iter();

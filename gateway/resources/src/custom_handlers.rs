@@ -19,6 +19,7 @@ use crate::kinds::template_preview;
 use crate::kinds::{access_review, force_deletion, installation, members, scoped_token, self_review, server, user};
 use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas;
+use hanse_api::access::Principal;
 use hanse_api::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::status::Status;
 use hanse_apiserver::authorization::target;
@@ -193,7 +194,9 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
             )
             .await
         }
-        ("projects" | "clusters", _, "get") => get_subresource(context, info, (request.headers, request.uri)).await,
+        ("projects" | "clusters", _, "get") => {
+            get_subresource(context, principal, info, (request.headers, request.uri)).await
+        }
         ("clusters", "agentrevocation", "create") => agent_revocation::revoke(&context.backend, &info.name).await,
         ("clusters", "enrolmenttoken", "create") => {
             create::create_enrolment_token(context, &info.name, &request.json()?).await
@@ -219,6 +222,7 @@ async fn admin_action(context: &Context, request: &SpecialRequest<'_>) -> Result
 /// Handles `GET` on a subresource of a project or connected cluster.
 async fn get_subresource(
     context: &Context,
+    principal: &Principal,
     info: &RequestInfo,
     origin: (&HeaderMap, &Uri),
 ) -> Result<Value, Box<Status>> {
@@ -227,7 +231,7 @@ async fn get_subresource(
     match (info.resource.as_str(), info.subresource.as_str()) {
         ("projects", "clusters") => project_clusters(&context.backend, name).await,
         ("projects", "members") => members::of_project(context, name).await,
-        ("projects", "nodetypes") => views::project_node_types(&context.backend, name).await,
+        ("projects", "nodetypes") => views::project_node_types(context, principal, name).await,
         ("projects", "templates") => project_templates(&context.backend, name).await,
         ("clusters", "members") => members::of_cluster(context, name).await,
         ("clusters", "accesskey") => credentials::cluster_key(context, name, &address()?).await,

@@ -415,8 +415,20 @@ async fn gpu_report_and_quota_status_show_only_the_callers_projects() {
     let h100 = bob.get(&format!("{path}/h100")).await.ok();
     assert_eq!(
         json!([h100["capacity"], h100["allocated"], h100["projects"][0]["quota"]]),
-        json!([16, 16, 24])
+        json!([null, 8, 24])
     );
+    assert_eq!(h100["available"], Value::Null);
+    assert_eq!(h100["regions"], json!([{ "region": "", "allocated": 8, "used": 0 }]));
+    assert_eq!(admin.get(&format!("{path}/h100")).await.ok()["allocated"], 16);
+    let all = json!({ "total": 2, "claimed": 2 });
+    set_status(&fixture, &NODE_TYPES, "", "simulated.h100", json!({ "capacity": all })).await;
+    let pat = user(&fixture, "pat").await;
+    for (client, expected) in [(&admin, all), (&pat, json!({ "claimed": 1 }))] {
+        let types = client.get(&format!("{PROJECT}/nodetypes")).await.ok();
+        assert_eq!(types["nodeTypes"][0]["status"]["capacity"], expected);
+    }
+    pat.get(&format!("{API}/nodetypes/simulated.h100")).await.fails(403);
+    pat.get(&format!("{HANSE}/gpureservations")).await.fails(403);
     assert_eq!(each(&h100["projects"], "/project"), ["lab"]);
     assert_eq!(user(&fixture, "out").await.get(&path).await.ok()["items"], json!([]));
 }

@@ -108,6 +108,7 @@ fn summarize(model: String, mut rows: Rows<'_>, visible: &BTreeSet<&str>, ledger
         ..row
     });
     GpuCapacity {
+        own_projects_only: false,
         capacity,
         allocated,
         used: rows.regions.iter().map(|row| row.used).sum(),

@@ -319,7 +319,7 @@ impl Ledger {
         limits.extend(self.quotas(project, &node_type.spec.provider_ref, machine));
         if let Some(total) = node_type.spec.max_capacity {
             let message = format!(
-                "all {total} machines of node type {name} are claimed; wait for one to be released, or allow other \
+                "all machines of node type {name} are claimed; wait for one to be released, or allow other \
                  node types"
             );
             limits.push(Limit {

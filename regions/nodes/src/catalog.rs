@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{NODE_PROVIDERS, NODE_TYPES};
 use hanse_api::resources::node_catalog::node_types;
-use hanse_api::resources::node_type::NodeTypeCapacity;
+use hanse_api::resources::node_type::{ALL_CLAIMED, NodeTypeCapacity};
 use hanse_api::resources::{NodeProvider, NodeType};
 use hanse_autoscaler::Ledger;
 use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
@@ -117,7 +117,7 @@ fn update_status(node_type: &mut NodeType, ledger: &Ledger, now: Timestamp) {
             "its provider had no capacity; it is tried again at status.unavailableUntil",
         ),
         None if total.is_some_and(|total| claimed >= total) => (
-            "AllClaimed",
+            ALL_CLAIMED,
             "all of its machines are claimed; raise maxCapacity in the NodeProvider if there are more",
         ),
         None => (HAS_CAPACITY, ""),

@@ -15,6 +15,7 @@ use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_POOL_SETS, NODE_PROVIDERS, NO
 use hanse_api::name::project_namespace;
 use hanse_api::nodes::gpus;
 use hanse_api::nodes::labels::{CAPACITY_TYPE, GPU_MODEL, NVLINK_DOMAIN, REGION, ZONE};
+use hanse_api::resources::node_type::ALL_CLAIMED;
 use hanse_api::resources::{NodeClaim, NodeProvider, NodeType};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -171,7 +172,7 @@ fn type_table(types: &[NodeType], now: Timestamp, wide: bool) -> Table {
         }
         row.push(match status.unavailable_until.filter(|until| *until > now) {
             Some(until) => format!("no capacity until {until}"),
-            None if spec.max_capacity.is_some_and(|total| claimed >= total) => "all claimed".to_owned(),
+            None if status.conditions.iter().any(|c| c.reason == ALL_CLAIMED) => "all claimed".to_owned(),
             None => "Available".to_owned(),
         });
         table.row(row);

@@ -97,11 +97,16 @@ export default function GpusPage() {
 function Report({ grouping }: { grouping: Grouping }) {
   const { data, error, isPending, dataUpdatedAt } = useReport();
   const items = useMemo(() => rowsBy(grouping, data ?? []), [grouping, data]);
+  const isPartial = data?.some(({ ownProjectsOnly }) => ownProjectsOnly);
+  const columns = useMemo(
+    () => COLUMNS[grouping].filter(({ id }) => !isPartial || !['capacity', 'available'].includes(id)),
+    [grouping, isPartial],
+  );
   const isByProject = grouping === 'project';
   return (
     <>
       <Text c="dimmed">
-        {NOTES[grouping]}{' '}
+        {isPartial && !isByProject ? 'These numbers count only the GPUs of your projects.' : NOTES[grouping]}{' '}
         {data && (
           <>
             Counted <Age time={new Date(dataUpdatedAt).toISOString()} relative />.
@@ -111,7 +116,7 @@ function Report({ grouping }: { grouping: Grouping }) {
       <DataTable
         label={`GPUs by ${grouping}`}
         list={{ items, loading: isPending, error }}
-        columns={COLUMNS[grouping]}
+        columns={columns}
         defaultSort={grouping}
         rowKey={({ model, project, region }) => JSON.stringify([model, project, region])}
         rowLink={isByProject ? ({ project = '' }) => paths.project(project, 'quotas') : undefined}

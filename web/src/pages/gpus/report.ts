@@ -14,6 +14,8 @@ type ProjectGpus = Gpus & { project?: string; regions?: RegionGpus[] };
 /** The GPUs of one model: an item of `gpucapacities`. */
 export interface GpuCapacity extends Gpus {
   model?: string;
+  /** True if the numbers count only the caller's projects, and the capacity is hidden. */
+  ownProjectsOnly?: boolean;
   regions?: RegionGpus[];
   projects?: ProjectGpus[];
 }

@@ -8,8 +8,9 @@ use hanse_api::kinds::{
     NODE_TYPES, PROJECTS,
 };
 use hanse_api::meta::{Object, ObjectMeta};
-use hanse_api::name::project_namespace;
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::capacity::GpuCapacity;
+use hanse_api::resources::node_type::NodeTypeCapacity;
 use hanse_api::resources::{GpuReservation, NodeClaim, NodeLog, NodeProfile, NodeType, Project};
 use hanse_api::status::Status;
 use hanse_apiserver::backend::{Backend, get_typed};
@@ -22,6 +23,7 @@ use hanse_auth::authz::roles::RoleCache;
 use hanse_autoscaler::{allocation, capacity_report};
 use http::StatusCode;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// Discovery information of the log of a claim or an environment.
 pub(super) const LOG: Subresource = Subresource {
@@ -56,7 +58,12 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> Result<Respons
 }
 
 /// Returns the node types and profiles that a project allows. This is how its members see them.
-pub(crate) async fn project_node_types(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn project_node_types(
+    context: &Context,
+    principal: &Principal,
+    name: &str,
+) -> Result<Value, Box<Status>> {
+    let backend = &context.backend;
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
     let mut types: Vec<NodeType> = list(backend, &NODE_TYPES, None).await?;
     types.retain(|node_type| project.spec.allows_node_type(&node_type.metadata.name));
@@ -64,6 +71,11 @@ pub(crate) async fn project_node_types(backend: &Backend, name: &str) -> Result<
         // Members do not learn the names of other projects.
         status.unavailable_until = status.unavailable_for(name);
         status.unavailable_for_projects.clear();
+    }
+    let mut roles = RoleCache::new(&context.authorizer, principal);
+    if !may_list(&mut roles, principal, &NODE_TYPES, None).await {
+        let claims: Vec<NodeClaim> = list(backend, &NODE_CLAIMS, Some(&project_namespace(name))).await?;
+        types.iter_mut().for_each(|node_type| hide_totals(node_type, &claims));
     }
     let mut profiles: Vec<NodeProfile> = list(backend, &NODE_PROFILES, None).await?;
     profiles.retain(|profile| project.spec.allows_node_profile(&profile.metadata.name));
@@ -78,6 +90,23 @@ pub(crate) async fn project_node_types(backend: &Backend, name: &str) -> Result<
         "kind": "ProjectNodeTypes", "apiVersion": PROJECTS.api_version(), "metadata": { "name": name },
         "nodeTypes": types, "nodeProfiles": profiles, "defaultNodeProfile": project.spec.default_node_profile,
     }))
+}
+
+/// Makes a node type count only `own` claims. It still shows whether a machine is left, as a new claim would.
+fn hide_totals(node_type: &mut NodeType, own: &[NodeClaim]) {
+    let name = std::mem::take(&mut node_type.metadata.name);
+    let machines = own.iter().filter_map(|claim| claim.status.allocation.as_ref());
+    let claimed = machines
+        .filter(|machine| machine.node_type == name)
+        .map(|_| 1_u32)
+        .sum();
+    node_type.status.capacity = NodeTypeCapacity { total: None, claimed };
+    node_type.spec.max_capacity = None;
+    // The resource version changes with each claim.
+    node_type.metadata = ObjectMeta {
+        name,
+        ..ObjectMeta::default()
+    };
 }
 
 /// Handles `get` and `list` of the GPU capacity report, which has one item per model.
@@ -120,8 +149,16 @@ async fn visible_capacities(context: &Context, principal: &Principal) -> Result<
         return Ok(Vec::new());
     }
     let types = declared_types(backend).await?;
-    let claims: Vec<NodeClaim> = list(backend, &NODE_CLAIMS, None).await?;
-    let reservations: Vec<GpuReservation> = list(backend, &GPU_RESERVATIONS, None).await?;
+    let mut claims: Vec<NodeClaim> = list(backend, &NODE_CLAIMS, None).await?;
+    let mut reservations: Vec<GpuReservation> = list(backend, &GPU_RESERVATIONS, None).await?;
+    if !sees_all {
+        let own = BTreeSet::from_iter(projects.iter().map(|project| project.metadata.name.as_str()));
+        claims.retain(|claim| {
+            let project = claim.metadata.namespace.as_deref().and_then(project_of_namespace);
+            project.is_some_and(|project| own.contains(project))
+        });
+        reservations.retain(|reservation| own.contains(reservation.spec.project.as_str()));
+    }
     let mut report = capacity_report(
         backend.clock.wall(),
         &Vec::from_iter(&types),
@@ -136,6 +173,12 @@ async fn visible_capacities(context: &Context, principal: &Principal) -> Result<
     };
     let usable = Vec::from_iter(types.iter().filter(is_allowed).map(|t| allocation(t, "").gpu_model));
     report.retain(|capacity| sees_all || !capacity.projects.is_empty() || usable.contains(&capacity.model));
+    for model in report.iter_mut().filter(|_| !sees_all) {
+        // With the capacity, the first claim that is refused would reveal what the others hold.
+        (model.own_projects_only, model.capacity, model.available) = (true, None, None);
+        model.regions.retain(|region| region.allocated > 0);
+        model.regions.iter_mut().for_each(|region| region.capacity = None);
+    }
     Ok(report)
 }
 
