@@ -218,7 +218,12 @@ async fn call(tenure: &Tenure, key: &ObjectRef, job: &Job, operation: &Operation
     let done = match &job.task {
         Task::CreateMachine(claim) => {
             let node_type = claim.status.allocation.as_ref().map_or("", |held| &held.node_type);
+            let uid = tenure
+                .shared
+                .cache
+                .read(|cache| Some(cache.project(&key.namespace)?.metadata.uid.clone()));
             let request = MachineRequest {
+                project_uid: uid.ok_or_else(|| ProviderError::Failed("the project cannot be read".to_owned()))?,
                 claim: NodeClaim::clone(claim),
                 project,
                 node_type: split_type_name(node_type).map_or("", |(_, name)| name).to_owned(),

@@ -3,6 +3,8 @@
 //! One conditional patch claims a host, so no two claims get the same one. The chosen host and its version are recorded
 //! before the patch is sent. A call that follows an interrupted one repeats that patch, and chooses again only after it
 //! has become impossible, so no claim gets two hosts.
+//!
+//! Metal3's API can only have partition tables erased, so by default a host stays with the project that has used it.
 
 use crate::deps::ProviderDeps;
 use crate::namespace::{
@@ -34,6 +36,10 @@ const IMAGE_PROPERTIES: [(&str, &str); 4] = [
     ("metal3.vcluster.com/image-checksum-type", "checksumType"),
     ("metal3.vcluster.com/image-format", "format"),
 ];
+/// Annotation of a host with the UID of the project whose data may be on its disks.
+const USED_BY: &str = "hanse.dev/used-by-project";
+/// Property by which an administrator states that cleaning erases whole disks.
+const DISKS_ARE_ERASED: &str = "metal3.hanse.dev/disks-are-erased";
 /// Annotations of hosts that must not be claimed.
 const UNUSABLE_ANNOTATIONS: [&str; 3] = [
     "baremetalhost.metal3.io/detached",
@@ -105,7 +111,8 @@ impl Metal3 {
         }))
     }
 
-    async fn choose(&self, declared: &ProviderNodeType, claim_uid: &str) -> Result<Choice, ProviderError> {
+    async fn choose(&self, declared: &ProviderNodeType, request: &MachineRequest) -> Result<Choice, ProviderError> {
+        let claim_uid = &request.claim.metadata.uid;
         let selector = declared.bare_metal_hosts.clone().unwrap_or_default().selector;
         let terms = Vec::from_iter(
             selector
@@ -116,10 +123,18 @@ impl Metal3 {
         let hosts = self.namespace.list(HOSTS, &terms.join(",")).await?;
         // Each claim has its own order, so the claims of a gang rarely compete, and a faulty host is not always first.
         let rank = |host: &&Value| Sha256::digest(format!("{claim_uid}/{}", namespace::name(host))).to_vec();
-        let Some(host) = hosts.iter().filter(|host| is_free(host)).min_by_key(rank) else {
+        let erased = declared
+            .properties
+            .get(DISKS_ARE_ERASED)
+            .or(self.properties.get(DISKS_ARE_ERASED));
+        let is_erased = erased.is_some_and(|value| value == "true");
+        let is_safe = |host: &Value| is_erased || used_by(host).is_none_or(|uid| uid == request.project_uid);
+        let usable = hosts.iter().filter(|host| is_free(host) && is_safe(host));
+        // A project reuses its hosts first, so that it leaves the unused ones to others.
+        let Some(host) = usable.min_by_key(|host| (!is_erased && used_by(host).is_none(), rank(host))) else {
             return Err(ProviderError::NoCapacity(format!(
-                "none of the {} BareMetalHosts that bareMetalHosts.selector matches is available",
-                hosts.len()
+                "no BareMetalHost of the type is available to this project; an administrator can add hosts, or erase \
+                 the disks of free ones and remove their annotation {USED_BY}"
             )));
         };
         Ok(Choice {
@@ -140,14 +155,17 @@ impl Metal3 {
                     let secret = self.namespace.user_data_secret(uid, "userData", &request.user_data);
                     self.namespace.create(SECRETS, secret).await?;
                 }
-                let metadata =
-                    json!({ "resourceVersion": choice.resource_version, "labels": self.namespace.labels(uid) });
+                let metadata = json!({
+                    "resourceVersion": choice.resource_version,
+                    "labels": self.namespace.labels(uid),
+                    "annotations": { USED_BY: request.project_uid },
+                });
                 let patch = json!({ "metadata": metadata, "spec": spec });
                 if self.namespace.patch(HOSTS, &choice.name, patch).await? || self.find(uid).await?.is_some() {
                     return Ok(());
                 }
             }
-            let choice = records::encode(&self.choose(declared, uid).await?)?;
+            let choice = records::encode(&self.choose(declared, request).await?)?;
             self.records
                 .put(&key, choice, record.map(|record| record.revision))
                 .await?;
@@ -220,6 +238,10 @@ fn state(host: &Value) -> &str {
     text(&host["status"]["provisioning"]["state"])
 }
 
+fn used_by(host: &Value) -> Option<&str> {
+    host["metadata"]["annotations"][USED_BY].as_str()
+}
+
 fn progress(host: &Value) -> String {
     format!("The BareMetalHost {} is {}", namespace::name(host), state(host))
 }
@@ -251,7 +273,12 @@ fn is_free(host: &Value) -> bool {
 /// Returns the next step in the release of a host, or `None` while the operator cleans it.
 fn release_patch(host: &Value) -> Option<Value> {
     let version = &host["metadata"]["resourceVersion"];
-    let unlabelled = json!({ "resourceVersion": version, "labels": { PROVIDER_LABEL: null, CLAIM_LABEL: null } });
+    let unlabelled = json!({
+        "resourceVersion": version,
+        "labels": { PROVIDER_LABEL: null, CLAIM_LABEL: null },
+        // An earlier version did not record the project.
+        "annotations": { USED_BY: used_by(host).unwrap_or("unknown") },
+    });
     if !is_consumed_by_its_claim(host) {
         // An administrator has given the host to another consumer, whose image must stay.
         Some(json!({ "metadata": unlabelled }))

@@ -63,6 +63,8 @@ pub struct MachineRequest {
     pub claim: NodeClaim,
     /// Name of the claim's project.
     pub project: String,
+    /// UID of that project.
+    pub project_uid: String,
     /// Name of the node type within the provider.
     pub node_type: String,
     /// The cloud-init script that joins the machine. It is the same in every call, and empty for a standalone machine.

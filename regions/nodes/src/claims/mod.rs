@@ -266,7 +266,7 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
         writes.push(Write::require(key, environment.revision));
     }
     if let Some(cached) = (decision.exhausted_type.as_ref()).and_then(|name| cache.types.get_by_name(name))
-        && let Some(node_type) = paused(&cached.object, after, now)
+        && let Some(node_type) = paused(cache, &cached.object, after, now)
     {
         writes.push(Write::put(NODE_TYPES, &node_type, Some(cached.revision)));
     }
@@ -274,7 +274,7 @@ fn writes_for(cache: &NodesCache, cached: &CachedObject<NodeClaim>, decision: &D
 }
 
 /// Returns a node type as it is after its provider had no capacity for `claim`, or `None` if it is paused already.
-fn paused(before: &NodeType, claim: &NodeClaim, now: Timestamp) -> Option<NodeType> {
+fn paused(cache: &NodesCache, before: &NodeType, claim: &NodeClaim, now: Timestamp) -> Option<NodeType> {
     let project = project_of_namespace(claim.metadata.namespace.as_deref()?)?;
     if before.status.unavailable_for(project) > Some(now) {
         return None;
@@ -282,7 +282,10 @@ fn paused(before: &NodeType, claim: &NodeClaim, now: Timestamp) -> Option<NodeTy
     let (mut node_type, until) = (before.clone(), now.plus(UNAVAILABLE_PERIOD));
     let status = &mut node_type.status;
     // A member who names a zone that is sold out must not close the type for other projects.
-    if claim.spec.properties.is_empty() || status.unavailable_for_projects.len() >= MAX_PAUSED_PROJECTS {
+    // Nor must a project for which Metal3 has no host, because the free ones still hold the data of others.
+    let provider = cache.providers.get_by_name(&claim.spec.provider_ref);
+    let affects_all = claim.spec.properties.is_empty() && provider.is_none_or(|p| p.object.spec.metal3.is_none());
+    if affects_all || status.unavailable_for_projects.len() >= MAX_PAUSED_PROJECTS {
         status.unavailable_until = Some(until);
     } else {
         status.unavailable_for_projects.insert(project.to_owned(), until);

@@ -150,6 +150,7 @@ pub fn request(node_type: &str) -> MachineRequest {
         "spec": { "providerRef": "test", "vClusterRef": "train" },
     });
     MachineRequest {
+        project_uid: "uid-research".to_owned(),
         claim: serde_json::from_value(claim).unwrap(),
         project: "research".to_owned(),
         node_type: node_type.to_owned(),

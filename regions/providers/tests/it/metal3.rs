@@ -109,11 +109,13 @@ impl Metal3 {
                 "metal3.vcluster.com/image-checksum": format!("{image}.sha256"),
                 "metal3.vcluster.com/image-checksum-type": "sha256",
                 "metal3.vcluster.com/image-format": "qcow2",
+                "metal3.hanse.dev/disks-are-erased": (name == "erased").to_string(),
             });
             json!({ "name": name, "bareMetalHosts": hosts, "properties": properties })
         };
         let types = [
             node_type("small", "small", IMAGE),
+            node_type("erased", "small", IMAGE),
             node_type("scarce", "large", IMAGE),
             node_type("broken", "small", MISSING_IMAGE),
             node_type("corrupt", "small", CORRUPT_IMAGE),
@@ -145,7 +147,7 @@ async fn conforms() {
 }
 
 #[tokio::test]
-async fn competing_claims_never_share_a_host() {
+async fn claims_never_share_a_host_and_projects_only_an_erased_one() {
     let metal3 = Metal3::start().await;
     let (fixture, requests) = (metal3.fixture(), ["small"; 5].map(request));
     let test = async {
@@ -161,6 +163,15 @@ async fn competing_claims_never_share_a_host() {
             fixture.delete(request).await.unwrap();
         }
         assert_eq!(metal3.machines().await + metal3.other_objects().await, 0);
+        for (node_type, project, is_created) in [
+            ("small", "other", false),
+            ("small", "research", true),
+            ("erased", "other", true),
+        ] {
+            let mut next = request(node_type);
+            next.project_uid = format!("uid-{project}");
+            assert_eq!(fixture.create(&next).await.is_ok(), is_created, "{node_type} {project}");
+        }
     };
     with_operator(async || metal3.reconcile().await, test).await;
 }
