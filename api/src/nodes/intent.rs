@@ -56,9 +56,19 @@ pub struct NodeIntent {
     /// Token (`id.secret`) with which a real node's kubelet gets its certificate. Empty once it has joined.
     #[serde(skip_serializing_if = "is_default")]
     pub bootstrap_token: String,
+    /// Set if the node is to be cordoned while its pods stay. The value identifies the decision to remove it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cordon: Option<Timestamp>,
     /// Set if the node is to be cordoned and drained.
     #[serde(skip_serializing_if = "is_default")]
     pub drain: Option<Drain>,
+}
+
+impl NodeIntent {
+    /// Returns true if the node must not get new pods.
+    pub const fn is_cordoned(&self) -> bool {
+        self.cordon.is_some() || self.drain.is_some()
+    }
 }
 
 /// A node without a machine.

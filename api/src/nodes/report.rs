@@ -31,6 +31,9 @@ pub struct NodesReport {
     /// Revision of the intent that the agent has applied.
     #[serde(skip_serializing_if = "is_default")]
     pub intent_revision: i64,
+    /// False for an agent of an earlier version, which reports neither cordons nor what cannot move.
+    #[serde(skip_serializing_if = "is_default")]
+    pub checks_removals: bool,
     /// The shapes that the other fields refer to, by a digest of their content.
     #[serde(skip_serializing_if = "is_default")]
     pub shapes: BTreeMap<String, PodShape>,
@@ -110,7 +113,7 @@ pub struct NodeReport {
     /// True if its condition `Ready` is true.
     #[serde(skip_serializing_if = "is_default")]
     pub ready: bool,
-    /// True if it is cordoned.
+    /// True if it is cordoned, unless that is only for a removal that is not certain yet or was cancelled.
     #[serde(skip_serializing_if = "is_default")]
     pub unschedulable: bool,
     /// Those of its labels that differ from the intent or that it lacks, if any shape refers to them.
@@ -131,14 +134,23 @@ pub struct NodeReport {
     /// Time at which `pods` last changed, or at which the agent first saw the node.
     #[serde(skip_serializing_if = "is_default")]
     pub pods_changed_at: Option<Timestamp>,
-    /// Why it must not be removed voluntarily or cannot be drained: an annotation, a PodDisruptionBudget, or a pod
-    /// without a controller. Usually empty.
+    /// Why it must not be removed voluntarily or cannot be drained: an annotation, a PodDisruptionBudget, a local
+    /// volume, or a pod without a controller. Usually empty.
     #[serde(skip_serializing_if = "is_default")]
     pub blocked: String,
+    /// Why one of its pods may not run on another node that has space for it. Usually empty.
+    #[serde(skip_serializing_if = "is_default")]
+    pub immovable: String,
+    /// True if the data of a PersistentVolume may be on its machine.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_local_volumes: bool,
+    /// The intent's `cordon`, once it is in effect and `pods` includes all pods that were bound before.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cordon: Option<Timestamp>,
     /// Its conditions that indicate a fault.
     #[serde(skip_serializing_if = "is_default")]
     pub problems: Vec<NodeProblem>,
-    /// True if it is cordoned for the intent's drain, and has no pod left to evict.
+    /// True if it is cordoned for the intent, and has no pod left to evict.
     #[serde(skip_serializing_if = "is_default")]
     pub drained: bool,
 }

@@ -22,6 +22,30 @@ pub struct NodePoolSetStatus {
     /// Pools and gangs for which no claim is created for a while, after failures.
     #[serde(skip_serializing_if = "is_default")]
     pub backoffs: Vec<Backoff>,
+    /// Nodes that are cordoned for a voluntary removal. Their claims are deleted once they are empty.
+    #[serde(skip_serializing_if = "is_default")]
+    pub removals: Vec<Removal>,
+}
+
+/// The voluntary removal of a node, while it can still be cancelled.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Removal {
+    /// Name of the node and of its claim.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node: String,
+    /// `Empty`, `Underutilized`, `Drifted` or `ScaledDown`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub reason: String,
+    /// Human-readable explanation.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+    /// True if the decision still held after the cordon, so that the pods are being evicted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_evicting: bool,
+    /// Start of the cordon, or of the eviction.
+    #[serde(skip_serializing_if = "is_default")]
+    pub since: Option<Timestamp>,
 }
 
 /// Observed state of a pool.

@@ -1,8 +1,8 @@
-//! Node pools with slow machines, a quota in two regions, and the loss of their coordinator.
+//! Node pools with slow machines, a quota in two regions, the loss of their coordinator, and consolidation.
 
 use crate::features::node_pools::{apply, gpu_pod, items, text};
 use anyhow::{Context as _, Result, ensure};
-use hanse_e2e::{Installation, MANAGEMENT, wait_for_text};
+use hanse_e2e::{Installation, MANAGEMENT, ensure_fails, wait_for_output, wait_for_text};
 use hanse_testkit::TIMEOUT;
 use hanse_testkit::blocking::{eventually, eventually_within};
 use serde_json::{Value, json};
@@ -168,5 +168,104 @@ fn another_region_finishes_the_claim_of_a_killed_coordinator() -> Result<()> {
     })?;
     installation.hanse("start eu")?;
     seen.finish_job(&installation)?;
+    installation.finish()
+}
+
+const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Keeps nodes from being cordoned, which holds a removal at its first step.
+const NO_CORDON: &str = "
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: no-cordon}
+spec:
+  matchConstraints:
+    resourceRules: [{apiGroups: [''], apiVersions: [v1], operations: [UPDATE], resources: [nodes]}]
+  validations: [{expression: '!has(object.spec.unschedulable)'}]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: no-cordon}
+spec: {policyName: no-cordon, validationActions: [Deny]}
+";
+
+fn node_term(node: &str) -> Value {
+    json!({ "matchExpressions": [{ "key": HOSTNAME, "operator": "In", "values": [node] }] })
+}
+
+/// Returns a Deployment whose pod has `spec`, and prefers `node`.
+fn deployment(name: &str, node: &str, mut spec: Value) -> Value {
+    let preferred = json!([{ "weight": 100, "preference": node_term(node) }]);
+    spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] = preferred;
+    spec["containers"] = json!([{ "name": "main", "image": "nginx" }]);
+    let template = json!({ "metadata": { "labels": { "app": name } }, "spec": spec });
+    let spec = json!({ "selector": { "matchLabels": { "app": name } }, "template": template });
+    json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name }, "spec": spec })
+}
+
+#[test]
+fn consolidation_removes_only_the_node_whose_pod_can_move() -> Result<()> {
+    let installation = Installation::up_with_regions(&["eu"])?;
+    let kubectl = |line: &str| installation.kubectl(TRAIN, line);
+    let values = |kind: &str, pool: Value| {
+        let nodes = json!({ "enabled": true, "autoNodes": [{ "provider": "simulated", kind: [pool] }] });
+        installation.write("vcluster.yaml", json!({ "privateNodes": nodes }))
+    };
+    let fixed = values("static", json!({ "name": "cpu", "quantity": 7 }))?;
+    installation.hanse(&["create", "train", "--values", &fixed])?;
+    installation.hanse("connect train")?;
+    wait_for_text("7/7", || installation.hanse("nodes train"))?;
+    wait_for_output("", || kubectl("get nodes -o jsonpath={.items[*].spec.taints}"))?;
+    let list_nodes = || kubectl("get nodes -o jsonpath={.items[*].metadata.name}");
+    let names = list_nodes()?;
+    let nodes = Vec::from_iter(names.split(' '));
+
+    let term = json!({ "topologyKey": HOSTNAME, "labelSelector": { "matchLabels": { "app": "db" } } });
+    let anti_affinity = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
+    let spread = json!({ "topologyKey": HOSTNAME, "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule" });
+    let pods = [
+        ("plain", json!({})),
+        ("db", json!({})),
+        ("web", json!({ "affinity": { "podAntiAffinity": anti_affinity } })),
+        ("spread", json!({ "topologySpreadConstraints": [spread] })),
+        ("named", json!({ "nodeName": nodes[4] })),
+    ];
+    for ((name, spec), node) in pods.into_iter().zip(&nodes) {
+        apply(&installation, TRAIN, &deployment(name, node, spec))?;
+        wait_for_text(node, || kubectl(&format!("get pods -l app={name} -o wide")))?;
+    }
+    let volume = json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": "data" },
+        "spec": {
+            "capacity": { "storage": "1Gi" }, "accessModes": ["ReadWriteOnce"], "local": { "path": "/data" },
+            "nodeAffinity": { "required": { "nodeSelectorTerms": [node_term(nodes[5])] } },
+        },
+    });
+    apply(&installation, TRAIN, &volume)?;
+    installation.apply(TRAIN, NO_CORDON)?;
+    let cordon = format!(
+        r#"patch node {} --dry-run=server -p {{"spec":{{"unschedulable":true}}}}"#,
+        nodes[0]
+    );
+    eventually("the policy", || ensure_fails(kubectl(&cordon), "no-cordon"))?;
+
+    let disruption = json!({
+        "consolidationPolicy": "WhenEmptyOrUnderutilized", "consolidateAfter": "1s", "budgets": [{ "nodes": "100%" }],
+    });
+    let dynamic = values("dynamic", json!({ "name": "cpu", "disruption": disruption }))?;
+    installation.hanse(&["update", "train", "--values", &dynamic, "--yes"])?;
+    let removals = "get nodepoolset train -n p-default -o jsonpath={.status.removals[*].node}";
+    wait_for_output(&[nodes[0], nodes[6]].join(" "), || {
+        installation.kubectl(MANAGEMENT, removals)
+    })?;
+    let spec = deployment("late", nodes[6], json!({}))["spec"]["template"]["spec"].take();
+    let late = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "late" }, "spec": spec });
+    apply(&installation, TRAIN, &late)?;
+    wait_for_text(nodes[6], || kubectl("get pod late -o wide"))?;
+    kubectl("delete validatingadmissionpolicybinding no-cordon")?;
+
+    wait_for_output(&nodes[1..].join(" "), list_nodes)?;
+    wait_for_output("", || installation.kubectl(MANAGEMENT, removals))?;
+    wait_for_output("6", || Ok(running_pods(&installation, TRAIN)?.to_string()))?;
+    ensure!(!kubectl("get nodes")?.contains("SchedulingDisabled"));
     installation.finish()
 }

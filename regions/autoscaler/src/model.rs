@@ -13,6 +13,8 @@ use hanse_api::resources::{NodeClaim, NodeProfile, NodeType, Project};
 pub enum TenantState {
     /// It runs or is starting.
     Awake,
+    /// It runs, but no longer sets `privateNodes.enabled`, so no agent cordons or drains its nodes.
+    WithoutPrivateNodes,
     /// It sleeps. All machines of providers are released, and those that joined with a token stay.
     Asleep,
     /// It is being deleted, or is gone. All of its claims are released.
@@ -41,7 +43,7 @@ pub struct Input<'a> {
     /// Its latest report. It must be `None` if the report is from an earlier host epoch or its agent is disconnected.
     /// Without a report, no pod gets a node, and no node is released for being empty, drifted or unhealthy.
     pub report: Option<&'a NodesReport>,
-    /// The status of the previous plan, which carries the backoffs.
+    /// The status of the previous plan, which carries the backoffs and the removals.
     pub previous: &'a NodePoolSetStatus,
     /// The node types of all providers that can launch machines.
     pub types: &'a [&'a NodeType],

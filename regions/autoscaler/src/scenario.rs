@@ -57,7 +57,10 @@ impl Scenario {
             project: named(PROJECT),
             pools: vec![pool("auto")],
             claims: Vec::new(),
-            report: NodesReport::default(),
+            report: NodesReport {
+                checks_removals: true,
+                ..NodesReport::default()
+            },
             is_reporting: true,
             status: NodePoolSetStatus::default(),
             types,

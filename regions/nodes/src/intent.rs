@@ -1,5 +1,6 @@
 //! Derives the desired nodes of a tenant cluster from its claims. The intent is not stored.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hanse_api::nodes::intent::{Drain, NodeIntent, NodesIntent, PodNotice, SimulatedNode};
@@ -7,7 +8,7 @@ use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_claim::{INITIALIZED, LAUNCHED, REGISTERED, SCHEDULED};
-use hanse_api::resources::node_pool::WaitingPods;
+use hanse_api::resources::node_pool::{Removal, WaitingPods};
 use hanse_api::resources::node_provider::SimulatedProvider;
 use hanse_autoscaler::{node_labels, node_taints};
 use hanse_controller::ObjectRef;
@@ -23,15 +24,22 @@ pub(crate) fn derive(cache: &NodesCache, key: &ObjectRef, sealer: &Sealer) -> Op
     let tenant = cache.tenant(key)?;
     let settings = tenant.private_nodes.as_ref()?;
     let claims = cache.claims_of(key, tenant).into_iter();
-    let waiting = cache
-        .pool_sets
-        .get(key)
-        .map_or(&[][..], |set| &set.object.status.waiting);
+    let status = cache.pool_sets.get(key).map(|set| &set.object.status);
+    let waiting = status.map_or(&[][..], |status| &status.waiting);
+    let removals = status.into_iter().flat_map(|status| &status.removals);
+    let removals = BTreeMap::from_iter(removals.map(|removal| (&removal.node, removal)));
+    let nodes = claims.filter_map(|claim| {
+        node(
+            cache,
+            claim,
+            removals.get(&claim.metadata.name).copied(),
+            settings,
+            sealer,
+        )
+    });
     Some(NodesIntent {
         revision: 0,
-        nodes: claims
-            .filter_map(|claim| node(cache, claim, settings, sealer))
-            .collect(),
+        nodes: nodes.collect(),
         notices: waiting.iter().map(notice).collect(),
         addons: settings.addons.clone(),
     })
@@ -53,7 +61,13 @@ pub(crate) fn startup_taints(cache: &NodesCache, claim: &NodeClaim) -> Vec<Taint
 
 /// Returns the node of a claim. A real one is listed before it is launched, because its kubelet may be faster than its
 /// provider.
-fn node(cache: &NodesCache, claim: &NodeClaim, settings: &PrivateNodes, sealer: &Sealer) -> Option<NodeIntent> {
+fn node(
+    cache: &NodesCache,
+    claim: &NodeClaim,
+    removal: Option<&Removal>,
+    settings: &PrivateNodes,
+    sealer: &Sealer,
+) -> Option<NodeIntent> {
     let is_true = |kind| conditions::is_true(&claim.status.conditions, kind);
     if !is_true(SCHEDULED) {
         return None;
@@ -88,7 +102,8 @@ fn node(cache: &NodesCache, claim: &NodeClaim, settings: &PrivateNodes, sealer: 
         },
         simulated,
         bootstrap_token: token.unwrap_or_default(),
-        drain: is_releasing(claim).then(|| Drain {
+        cordon: removal.and_then(|removal| removal.since),
+        drain: (is_releasing(claim) || removal.is_some_and(|removal| removal.is_evicting)).then(|| Drain {
             deadline: drain_deadline(claim, Some(settings)),
         }),
     })

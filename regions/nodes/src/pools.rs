@@ -153,6 +153,8 @@ fn plan_pools(cache: &NodesCache, key: &ObjectRef, now: Timestamp) -> Option<Pla
         tenant_uid: &tenant.uid,
         state: if tenant.is_asleep {
             TenantState::Asleep
+        } else if tenant.private_nodes.is_none() {
+            TenantState::WithoutPrivateNodes
         } else {
             TenantState::Awake
         },

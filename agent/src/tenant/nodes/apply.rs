@@ -149,7 +149,7 @@ impl Desired {
             labels.insert(SIMULATED_LABEL.to_owned(), "true".to_owned());
             labels.insert(HOSTNAME.to_owned(), claim.name.clone());
         }
-        taints.extend(claim.drain.as_ref().map(|_| Taint {
+        taints.extend(claim.is_cordoned().then(|| Taint {
             key: labels::DISRUPTED_TAINT.to_owned(),
             ..Taint::default()
         }));
@@ -242,7 +242,7 @@ fn patch(claim: &NodeIntent, node: &Node, version: Version, now: Timestamp) -> O
         listed_at: version,
         ..Managed::default()
     });
-    let is_draining = claim.drain.is_some();
+    let is_draining = claim.is_cordoned();
     let new = Managed {
         // A node that the tenant's administrator has cordoned stays cordoned if the drain is cancelled.
         cordoned: is_draining && (old.cordoned || !node.unschedulable),

@@ -3,7 +3,7 @@
 use super::report::{Observed, Reporter};
 use super::session::{self, RETRY_MAX, Session};
 use crate::tenant::lines::{LineError, Lines};
-use hanse_api::nodes::intent::{NodesIntent, WATCH_PATH};
+use hanse_api::nodes::intent::{NodeIntent, NodesIntent, WATCH_PATH};
 use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::error_chain;
@@ -115,7 +115,8 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
     let intent = session.intent.borrow().clone()?;
     let (pods, nodes, refusals) = (session.pods.borrow(), session.nodes.borrow(), session.refusals.borrow());
     let (daemon_sets, budgets) = (session.daemon_sets.borrow(), session.budgets.borrow());
-    if !(pods.is_synced && nodes.is_synced && daemon_sets.is_synced && budgets.is_synced) {
+    let volumes = session.volumes.borrow();
+    if !(pods.is_synced && nodes.is_synced && daemon_sets.is_synced && budgets.is_synced && volumes.is_synced) {
         return None;
     }
     let observed = Observed {
@@ -124,12 +125,13 @@ fn build(session: &Session, reporter: &mut Reporter) -> Option<(NodesReport, boo
         nodes: &nodes,
         daemon_sets: &daemon_sets,
         budgets: &budgets,
+        volumes: &volumes,
         refusals: &refusals,
         now: session.clock.wall(),
     };
     let mut report = reporter.report(&observed);
     report.intent_revision = *session.applied_revision.borrow();
-    Some((report, intent.nodes.iter().any(|node| node.drain.is_some())))
+    Some((report, intent.nodes.iter().any(NodeIntent::is_cordoned)))
 }
 
 /// Sends a report, and returns the pause that must follow it.
@@ -146,6 +148,7 @@ pub(super) async fn send_reports(session: &Session) {
     let (mut daemon_sets, mut budgets) = (session.daemon_sets.subscribe(), session.budgets.subscribe());
     let (mut intent, mut connections) = (session.intent.subscribe(), session.connections.subscribe());
     let (mut applied, mut refusals) = (session.applied_revision.subscribe(), session.refusals.subscribe());
+    let mut volumes = session.volumes.subscribe();
     let (mut reporter, mut backoff) = (Reporter::default(), session::backoff());
     let mut sent: Option<(u64, NodesReport)> = None;
     loop {
@@ -153,6 +156,7 @@ pub(super) async fn send_reports(session: &Session) {
         nodes.mark_unchanged();
         daemon_sets.mark_unchanged();
         budgets.mark_unchanged();
+        volumes.mark_unchanged();
         intent.mark_unchanged();
         applied.mark_unchanged();
         refusals.mark_unchanged();
@@ -182,6 +186,7 @@ pub(super) async fn send_reports(session: &Session) {
             _ = nodes.changed() => {}
             _ = daemon_sets.changed() => {}
             _ = budgets.changed() => {}
+            _ = volumes.changed() => {}
             _ = intent.changed() => {}
             _ = connections.changed() => {}
             _ = applied.changed() => {}

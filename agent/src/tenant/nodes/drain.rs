@@ -51,23 +51,26 @@ struct Removal {
 /// Returns the pods that may be removed now.
 fn removals(intent: &NodesIntent, nodes: &Table<Node>, pods: &Table<Pod>, now: Timestamp) -> Vec<Removal> {
     let drains = BTreeMap::from_iter(intent.nodes.iter().filter_map(|claim| {
-        let is_overdue = claim.drain.as_ref()?.deadline.is_some_and(|deadline| deadline <= now);
+        let deadline = claim.drain.as_ref()?.deadline;
         let node = nodes
             .entries()
             .get(&claim.name)
             .filter(|node| node.belongs_to(&claim.claim_uid))?;
-        Some((&claim.name, (node.draining_since()?, is_overdue)))
+        Some((&claim.name, (node.draining_since()?, deadline)))
     }));
     let remaining = Vec::from_iter(pods.entries().iter().filter_map(|(key, pod)| {
-        let (since, is_overdue) = *drains.get(&pod.node)?;
-        delays_drain(pod, since, now).then_some((key, pod, is_overdue))
+        let (since, deadline) = *drains.get(&pod.node)?;
+        delays_drain(pod, since, now).then_some((key, pod, deadline))
     }));
     let ordinary = remaining.iter().filter(|(_, pod, _)| !pod.is_critical);
     let has_ordinary = BTreeSet::from_iter(ordinary.map(|(_, pod, _)| pod.node.as_str()));
     let mut removals = Vec::new();
-    for &(key, pod, is_forced) in &remaining {
+    for &(key, pod, deadline) in &remaining {
+        let is_forced = deadline.is_some_and(|deadline| deadline <= now);
+        // A drain without a deadline is voluntary, and nothing would bring such a pod back.
+        let is_protected = pod.forbids_disruption || (deadline.is_none() && pod.owner == Owner::None);
         // Critical pods are evicted last, because the others may need them to shut down.
-        let must_wait = pod.forbids_disruption || (pod.is_critical && has_ordinary.contains(pod.node.as_str()));
+        let must_wait = is_protected || (pod.is_critical && has_ordinary.contains(pod.node.as_str()));
         let is_due = match pod.deleted_at {
             None => is_forced || !must_wait,
             Some(at) => is_forced && at > now.plus(FINAL_GRACE_PERIOD),

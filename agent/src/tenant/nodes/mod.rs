@@ -5,6 +5,7 @@
 //! summaries are kept, within a memory budget, and every loop pauses in proportion to its work.
 //!
 //! - `wire`, `shape`, `summary`: the fields that are decoded, and what is kept of them.
+//! - `mobility`: the pods and volumes that tie a node down.
 //! - `table`, `reflector`: the summaries of one resource, and the list and watch that maintain them.
 //! - `session`: the state that the tasks share.
 //! - `calls`, `report`: the two store calls, and the content of the report.
@@ -17,6 +18,7 @@ mod drain;
 mod events;
 #[cfg(test)]
 mod fixtures;
+mod mobility;
 mod real;
 mod reflector;
 mod report;
@@ -96,6 +98,7 @@ impl NodeSyncer {
             Box::pin(reflector::run(session, &session.nodes)),
             Box::pin(reflector::run(session, &session.daemon_sets)),
             Box::pin(reflector::run(session, &session.budgets)),
+            Box::pin(reflector::run(session, &session.volumes)),
             Box::pin(calls::watch_intent(session)),
             Box::pin(calls::send_reports(session)),
             Box::pin(apply::run(session)),

@@ -2,6 +2,7 @@
 //! appear empty or drained.
 
 use super::drain::{delays_drain, has_settled};
+use super::mobility::{Mobility, Volume};
 use super::shape::{Amounts, ID_DIGITS, Shape, add_amounts, format_amounts, json_bytes, limit_resources};
 use super::summary::{BlockingBudget, DaemonSet, Node, Owner, Pod, hash};
 use super::table::Table;
@@ -35,6 +36,7 @@ pub(super) struct Observed<'a> {
     pub(super) nodes: &'a Table<Node>,
     pub(super) daemon_sets: &'a Table<DaemonSet>,
     pub(super) budgets: &'a Table<BlockingBudget>,
+    pub(super) volumes: &'a Table<Volume>,
     pub(super) refusals: &'a BTreeMap<String, String>,
     pub(super) now: Timestamp,
 }
@@ -96,6 +98,8 @@ impl<'a> Usages<'a> {
 pub(super) struct Reporter {
     /// A hash of its pods and the time of their last change, by the UID of the node.
     changes: BTreeMap<String, (u64, Timestamp)>,
+    /// Time at which its cordon was first seen, by the UID of the node. Admission can delay the request for it.
+    cordons: BTreeMap<String, Timestamp>,
 }
 
 impl Reporter {
@@ -121,16 +125,32 @@ impl Reporter {
         }
         let (label_keys, previous) = (usages.label_keys(), std::mem::take(&mut self.changes));
         let (mut nodes, mut comparisons) = (Vec::new(), MAX_COMPARISONS);
+        let (mobility, cordons) = (
+            Mobility::new(observed.pods, observed.volumes),
+            std::mem::take(&mut self.cordons),
+        );
         for (claim, node, pods) in claimed.into_values() {
             let mut report = node_report(claim, node, &pods, &label_keys);
             let workload = pods.iter().filter(|(_, pod)| is_workload(pod));
+            let immovable = workload.clone().find_map(|(key, pod)| mobility.immovable(key, pod));
+            report.immovable = immovable.unwrap_or_default();
             let digest = hash(Vec::from_iter(workload.map(|(_, pod)| &pod.uid)));
             let unchanged = previous.get(&node.uid).filter(|(old, _)| *old == digest);
             let changed_at = unchanged.map_or(whole_seconds(observed.now), |(_, at)| *at);
             self.changes.insert(node.uid.clone(), (digest, changed_at));
             report.pods_changed_at = Some(changed_at);
-            report.blocked = blocked(observed, claim, node, &pods, &mut comparisons).unwrap_or_default();
-            report.drained = claim.drain.is_some() && is_drained(observed, node, &pods);
+            let volume = mobility.local_volume(&claim.name, node);
+            report.has_local_volumes = volume.is_some();
+            let blocked = volume
+                .filter(|_| !is_forced(claim))
+                .or_else(|| blocked(observed, claim, node, &pods, &mut comparisons));
+            report.blocked = blocked.unwrap_or_default();
+            if claim.is_cordoned() && node.draining_since().is_some() {
+                let seen_at = cordons.get(&node.uid).copied().unwrap_or(whole_seconds(observed.now));
+                self.cordons.insert(node.uid.clone(), seen_at);
+                report.cordon = claim.cordon.filter(|_| has_settled(seen_at, observed.now));
+                report.drained = is_drained(observed, node, &pods);
+            }
             for id in report.pods.keys() {
                 if let Some(usage) = usages.0.get_mut(id.as_str()) {
                     usage.nodes += 1;
@@ -165,10 +185,11 @@ fn node_report(claim: &NodeIntent, node: &Node, pods: &[Named<'_>], label_keys: 
         value: taint.value.clone(),
         effect: taint.effect,
     });
+    let is_tentative = claim.drain.is_none() && node.managed.as_ref().is_some_and(|managed| managed.cordoned);
     NodeReport {
         name: claim.name.clone(),
         ready: node.is_ready,
-        unschedulable: node.unschedulable,
+        unschedulable: node.unschedulable && !is_tentative,
         labels: labels.map(|(key, value)| (key.clone(), value.clone())).collect(),
         taints: taints.collect(),
         allocatable: format_amounts(&node.allocatable),
@@ -177,6 +198,11 @@ fn node_report(claim: &NodeIntent, node: &Node, pods: &[Named<'_>], label_keys: 
         problems: node.problems.clone(),
         ..NodeReport::default()
     }
+}
+
+/// Returns true if the removal of a node can no longer be cancelled.
+fn is_forced(claim: &NodeIntent) -> bool {
+    claim.drain.as_ref().is_some_and(|drain| drain.deadline.is_some())
 }
 
 fn is_drained(observed: &Observed<'_>, node: &Node, pods: &[Named<'_>]) -> bool {
@@ -203,8 +229,9 @@ fn blocked(
     if let Some(reason) = workload().find_map(|(key, pod)| budget_of(observed.budgets, key, pod, comparisons)) {
         return Some(reason);
     }
-    if claim.drain.is_some() {
-        return observed.refusals.get(&claim.name).cloned();
+    let refusal = observed.refusals.get(&claim.name);
+    if refusal.is_some() || is_forced(claim) {
+        return refusal.cloned();
     }
     if node.forbids_disruption {
         return Some(format!("the node has the annotation {DO_NOT_DISRUPT}"));
@@ -224,7 +251,7 @@ fn budget_of(budgets: &Table<BlockingBudget>, key: &str, pod: &Pod, comparisons:
         .entries()
         .range(format!("{namespace}/")..format!("{namespace}0"))
     {
-        *comparisons = comparisons.saturating_sub(budget.cost());
+        *comparisons = comparisons.saturating_sub(budget.selector.cost());
         if *comparisons == 0 {
             return Some(TOO_MANY_BUDGETS.to_owned());
         }
@@ -287,7 +314,10 @@ fn assemble(mut nodes: Vec<NodeReport>, usages: Usages<'_>) -> NodesReport {
         let since = usage.pending.as_ref().map(|pending| pending.since);
         (usage.daemon_sets == 0, !is_bound_gang, since.is_none(), since)
     });
-    let mut report = NodesReport::default();
+    let mut report = NodesReport {
+        checks_removals: true,
+        ..NodesReport::default()
+    };
     for usage in usages {
         let references = 2 + usage.daemon_sets + usage.nodes;
         let bytes = usage.shape.bytes + references * REFERENCE_BYTES + json_bytes(&usage.pending);
@@ -358,6 +388,7 @@ mod tests {
                 nodes: &self.nodes,
                 daemon_sets: &self.daemon_sets,
                 budgets: &self.budgets,
+                volumes: &Table::new(),
                 refusals: &BTreeMap::new(),
                 now: at(now),
             })
@@ -387,6 +418,7 @@ mod tests {
         let expected = json!([{
             "name": "n", "ready": true, "labels": { "disk": "ssd" }, "allocatable": { "cpu": "8" },
             "requested": { "cpu": "2" }, "pods": { id: 1 }, "podsChangedAt": at(10),
+            "immovable": "pod ml/a belongs to a gang",
         }]);
         assert_eq!(json!(report.nodes), expected);
     }
@@ -455,6 +487,18 @@ mod tests {
             cluster.pods.is_complete = is_complete;
             assert_eq!(cluster.report(now).nodes[0].drained, expected, "{case}");
         }
+    }
+
+    #[test]
+    fn cordon_is_confirmed_only_after_it_was_seen_for_a_while() {
+        let mut cluster = Cluster::new(node("n"), vec![]);
+        cluster.intent = intent(json!([{ "name": "n", "cordon": at(99) }]));
+        assert_eq!(cluster.report(150).nodes[0].cordon, None);
+        cluster.nodes = table([cordoned("n")]);
+        assert_eq!(
+            [160, 162].map(|now| cluster.report(now).nodes[0].cordon),
+            [None, Some(at(99))]
+        );
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The state that the tasks of one tenant share during one host epoch. Each channel has one task that writes to it.
 
+use super::mobility::Volume;
 use super::summary::{BlockingBudget, DaemonSet, Node, Pod};
 use super::table::Table;
 use crate::tenant::Host;
@@ -43,6 +44,7 @@ pub(super) struct Session {
     pub(super) nodes: watch::Sender<Table<Node>>,
     pub(super) daemon_sets: watch::Sender<Table<DaemonSet>>,
     pub(super) budgets: watch::Sender<Table<BlockingBudget>>,
+    pub(super) volumes: watch::Sender<Table<Volume>>,
 }
 
 impl Session {
@@ -61,6 +63,7 @@ impl Session {
             pods: watch::Sender::new(Table::new()),
             nodes: watch::Sender::new(Table::new()),
             daemon_sets: watch::Sender::new(Table::new()),
+            volumes: watch::Sender::new(Table::new()),
             budgets: watch::Sender::new(Table::new()),
         }
     }

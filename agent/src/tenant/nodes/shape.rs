@@ -262,7 +262,7 @@ fn terms(spec: &PodSpec) -> Result<Vec<Vec<Requirement>>, String> {
 }
 
 /// Returns a key for each host port. Addresses are ignored, which at worst adds a node.
-fn host_ports(spec: &PodSpec) -> BTreeSet<String> {
+pub(super) fn host_ports(spec: &PodSpec) -> BTreeSet<String> {
     let sidecars = spec.init_containers.iter().filter(|container| is_sidecar(container));
     let ports = sidecars.chain(&spec.containers).flat_map(|container| &container.ports);
     let keys = ports.filter_map(|port| {
@@ -277,7 +277,7 @@ fn host_ports(spec: &PodSpec) -> BTreeSet<String> {
 }
 
 /// Returns a key if `term` keeps the pod away from the nodes of pods like itself.
-fn anti_affinity_key(term: &PodAffinityTerm, metadata: &Metadata) -> Option<String> {
+pub(super) fn anti_affinity_key(term: &PodAffinityTerm, metadata: &Metadata) -> Option<String> {
     let selector = requirements(term.label_selector.as_ref()?);
     let covers_namespace = term.namespace_selector.is_some()
         || term.namespaces.is_empty()

@@ -1,5 +1,6 @@
 //! What is kept of pods, nodes, DaemonSets and PodDisruptionBudgets.
 
+use super::mobility::{self, AntiAffinity};
 use super::shape::{self, Amounts, Shape};
 use super::table::{ENTRY_BYTES, Summary};
 use super::wire::{self, Condition, Metadata, NodeTaint, Object};
@@ -60,6 +61,40 @@ impl Fingerprints {
     }
 }
 
+/// A label selector: for each requirement, whether a pod must have any of the fingerprints, or none of them.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Selector(Vec<(bool, Vec<u64>)>);
+
+impl Selector {
+    pub(super) fn of(selector: &wire::LabelSelector) -> Self {
+        let requirements = shape::requirements(selector).into_iter().map(|requirement| {
+            let pairs = || Vec::from_iter(requirement.values.iter().map(|value| hash((&requirement.key, value))));
+            match requirement.operator {
+                Operator::In => (true, pairs()),
+                Operator::NotIn => (false, pairs()),
+                Operator::DoesNotExist => (false, vec![hash(&requirement.key)]),
+                // Label selectors cannot compare numbers.
+                Operator::Exists | Operator::Gt | Operator::Lt => (true, vec![hash(&requirement.key)]),
+            }
+        });
+        Self(requirements.collect())
+    }
+
+    pub(super) fn matches(&self, pod: &Pod) -> bool {
+        let has_any = |hashes: &[u64]| hashes.iter().any(|hash| pod.labels.contains(*hash));
+        self.0.iter().all(|(expected, hashes)| has_any(hashes) == *expected)
+    }
+
+    /// Returns the number of comparisons that [`Self::matches`] makes at most.
+    pub(super) fn cost(&self) -> usize {
+        1 + self.0.iter().map(|(_, hashes)| hashes.len()).sum::<usize>()
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.0.len() * ENTRY_BYTES + self.cost() * size_of::<u64>()
+    }
+}
+
 fn forbids_disruption(metadata: &Metadata) -> bool {
     let annotation = metadata.annotations.get(labels::DO_NOT_DISRUPT);
     annotation.is_some_and(|value| value == "true")
@@ -100,6 +135,9 @@ pub(super) struct Pod {
     pub(super) forbids_disruption: bool,
     /// True if the scheduler may bind it to a node that is being drained.
     pub(super) tolerates_drain: bool,
+    /// Why it may not run on another node that fits its shape.
+    pub(super) immovable: Option<&'static str>,
+    pub(super) anti_affinity: Box<[AntiAffinity]>,
 }
 
 fn owner(metadata: &Metadata) -> Owner {
@@ -153,13 +191,16 @@ impl Summary for Pod {
             is_critical: spec.priority >= CRITICAL_PRIORITY,
             forbids_disruption: forbids_disruption(&metadata),
             tolerates_drain,
+            immovable: mobility::unmodelled(&metadata, &spec),
+            anti_affinity: AntiAffinity::all_of(&metadata, &spec),
             uid: metadata.uid,
             node: spec.node_name,
         })
     }
 
     fn heap_bytes(&self) -> usize {
-        self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
+        let terms: usize = self.anti_affinity.iter().map(AntiAffinity::bytes).sum();
+        terms + self.uid.len() + self.node.len() + size_of_val(&*self.labels.0)
     }
 
     fn shape_mut(&mut self) -> Option<&mut Arc<Shape>> {
@@ -320,26 +361,14 @@ impl Summary for DaemonSet {
 /// A PodDisruptionBudget that currently allows no disruption.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BlockingBudget {
-    /// Its requirements: whether a pod must have any of the fingerprints, or none of them.
-    selector: Vec<(bool, Vec<u64>)>,
+    pub(super) selector: Selector,
     allows_unready: bool,
 }
 
 impl BlockingBudget {
     /// Returns true if it forbids the eviction of `pod`, which must be in its namespace.
     pub(super) fn protects(&self, pod: &Pod) -> bool {
-        let has_any = |hashes: &[u64]| hashes.iter().any(|hash| pod.labels.contains(*hash));
-        let applies = pod.has_started && (pod.is_ready || !self.allows_unready);
-        applies
-            && self
-                .selector
-                .iter()
-                .all(|(expected, hashes)| has_any(hashes) == *expected)
-    }
-
-    /// Returns the number of comparisons that [`Self::protects`] makes at most.
-    pub(super) fn cost(&self) -> usize {
-        1 + self.selector.iter().map(|(_, hashes)| hashes.len()).sum::<usize>()
+        pod.has_started && (pod.is_ready || !self.allows_unready) && self.selector.matches(pod)
     }
 }
 
@@ -351,24 +380,14 @@ impl Summary for BlockingBudget {
 
     fn of(Object { spec, status, .. }: Object<Self::Spec, Self::Status>) -> Option<Self> {
         let selector = spec.selector.as_ref().filter(|_| status.disruptions_allowed <= 0)?;
-        let selector = shape::requirements(selector).into_iter().map(|requirement| {
-            let pairs = || Vec::from_iter(requirement.values.iter().map(|value| hash((&requirement.key, value))));
-            match requirement.operator {
-                Operator::In => (true, pairs()),
-                Operator::NotIn => (false, pairs()),
-                Operator::DoesNotExist => (false, vec![hash(&requirement.key)]),
-                // Label selectors cannot compare numbers.
-                Operator::Exists | Operator::Gt | Operator::Lt => (true, vec![hash(&requirement.key)]),
-            }
-        });
         Some(Self {
-            selector: selector.collect(),
+            selector: Selector::of(selector),
             allows_unready: spec.unhealthy_pod_eviction_policy == "AlwaysAllow",
         })
     }
 
     fn heap_bytes(&self) -> usize {
-        self.selector.len() * ENTRY_BYTES + self.cost() * size_of::<u64>()
+        self.selector.heap_bytes()
     }
 }
 

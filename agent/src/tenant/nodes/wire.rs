@@ -7,6 +7,7 @@ use hanse_api::nodes::{Labels, ResourceList};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 
 /// Decodes a time. Kubernetes accepts years that [`Timestamp`] does not, and those must not stop a watch.
 fn lenient_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Timestamp>, D::Error> {
@@ -35,6 +36,29 @@ pub(super) struct Metadata {
     pub(super) labels: Labels,
     pub(super) annotations: Labels,
     pub(super) owner_references: Vec<Owner>,
+    pub(super) managed_fields: Vec<ManagedFields>,
+}
+
+/// The fields that one client has set. The scheduler's binding is not recorded.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ManagedFields {
+    #[serde(rename = "fieldsV1")]
+    pub(super) fields: FieldSet,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct FieldSet {
+    #[serde(rename = "f:spec")]
+    pub(super) spec: SpecFields,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct SpecFields {
+    #[serde(rename = "f:nodeName")]
+    pub(super) node_name: Option<IgnoredAny>,
 }
 
 impl Metadata {
@@ -80,6 +104,43 @@ pub(super) struct PodSpec {
     pub(super) node_selector: Labels,
     pub(super) affinity: Affinity,
     pub(super) tolerations: Vec<Toleration>,
+    pub(super) restart_policy: String,
+    pub(super) scheduler_name: String,
+    pub(super) topology_spread_constraints: Vec<SpreadConstraint>,
+    pub(super) volumes: Vec<PodVolume>,
+    #[serde(flatten)]
+    pub(super) other: BTreeMap<String, IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct SpreadConstraint {
+    pub(super) when_unsatisfiable: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct PodVolume {
+    /// Its source, if every node can provide it. A volume has exactly one source.
+    #[serde(rename = "configMap", alias = "downwardAPI", alias = "emptyDir")]
+    #[serde(alias = "image", alias = "projected", alias = "secret")]
+    pub(super) portable_source: Option<IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct VolumeSpec {
+    pub(super) local: Option<IgnoredAny>,
+    pub(super) host_path: Option<IgnoredAny>,
+    pub(super) claim_ref: Option<IgnoredAny>,
+    pub(super) persistent_volume_reclaim_policy: String,
+    pub(super) node_affinity: VolumeAffinity,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct VolumeAffinity {
+    pub(super) required: NodeSelector,
 }
 
 #[derive(Debug, Default, Deserialize)]

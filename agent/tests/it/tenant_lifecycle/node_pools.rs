@@ -220,7 +220,8 @@ async fn drain_gang(server: &Server, kubectl: &Kubectl) {
         .ok("create pdb workers --selector app=gpu-gang --min-available 2")
         .await;
 
-    let draining = with_drain(claim("a"), json!({}));
+    // Only a drain with a deadline evicts pods that have no controller.
+    let draining = with_drain(claim("a"), json!({ "deadline": "2090-01-01T00:00:00Z" }));
     server.set_nodes(6, json!([draining, with_drain(claim("b"), json!({}))]));
     let are_blocked_by = |cause: &'static str| {
         move |report: &NodesReport| {

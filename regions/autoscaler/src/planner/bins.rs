@@ -8,6 +8,7 @@ use super::shapes::{Pods, Space};
 use crate::machine::{node_labels, node_taints};
 use hanse_api::nodes::Labels;
 use hanse_api::nodes::gpus::includes_gpu;
+use hanse_api::nodes::labels::DISRUPTED_TAINT;
 use hanse_api::nodes::scheduling::Taint;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,9 +18,14 @@ pub(super) const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Time for which a new node that has run no pod counts as what its type promised. If a real machine is smaller, or
 /// something taints each new node, its pods are then seen as rejected, and do not cause one claim after another.
 const PROBATION: Duration = Duration::from_secs(600);
-/// Taints that the node lifecycle controller removes from a ready node. They linger while that controller is not
-/// running, as after a failover.
-const NOT_READY_TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+/// Taints that are about to be removed from a ready and schedulable node. They linger after a cancelled removal, and
+/// while the node lifecycle controller is not running, as after a failover.
+const LINGERING_TAINTS: [&str; 4] = [
+    "node.kubernetes.io/not-ready",
+    "node.kubernetes.io/unreachable",
+    "node.kubernetes.io/unschedulable",
+    DISRUPTED_TAINT,
+];
 
 /// A node that can take pods, now or once it is initialized.
 pub(super) struct Bin {
@@ -104,7 +110,7 @@ impl Planner<'_> {
             let node = member.node.filter(|node| node.ready)?;
             let expected = machine.map(|machine| &machine.allocatable);
             let mut taints = node.taints.clone();
-            taints.retain(|taint| !NOT_READY_TAINTS.contains(&taint.key.as_str()));
+            taints.retain(|taint| !LINGERING_TAINTS.contains(&taint.key.as_str()));
             (taints, self.shapes.reported_space(node, expected))
         };
         Some(Bin {

@@ -4,8 +4,9 @@ use super::bins::Purpose;
 use super::catalog::{profile_name, selects};
 use super::members::Member;
 use super::packing::pack;
+use super::removal::SCALE_DOWN_BLOCKED;
 use super::shapes::Pods;
-use super::{Effort, Planner, grace_of};
+use super::{Effort, Planner};
 use crate::blocker::Blocker;
 use crate::machine::true_since;
 use hanse_api::nodes::pool::{Budget, ConsolidationPolicy, Pool};
@@ -39,6 +40,17 @@ impl<'a> Planner<'a> {
         for pool in pools {
             if pool.disruption.consolidation_policy == ConsolidationPolicy::WhenEmptyOrUnderutilized {
                 self.release_underutilized(pool, &mut effort);
+            }
+        }
+        for index in 0..self.members.len() {
+            let member = self.members[index];
+            if member.is_leaving || member.obstacle().is_none() {
+                continue;
+            }
+            if self.drift(&member).is_some() {
+                self.note_kept(index, "DriftBlocked");
+            } else if member.is_dynamic() && member.is_empty() {
+                self.note_kept(index, SCALE_DOWN_BLOCKED);
             }
         }
     }
@@ -112,7 +124,10 @@ impl<'a> Planner<'a> {
 
     /// Keeps space for the pods that drains are about to evict. Returns false if the effort ran out.
     fn keep_space_for_drains(&mut self, effort: &mut Effort) -> bool {
-        let draining = self.members.iter().filter(|m| m.is_leaving && m.is_disruptable());
+        let draining = self
+            .members
+            .iter()
+            .filter(|m| m.is_leaving && m.initialized_at.is_some());
         let draining = Vec::from_iter(draining.filter_map(|member| member.node));
         let mut pods = Vec::from_iter(draining.into_iter().flat_map(|node| self.shapes.pods_of(node)));
         pods.sort_unstable();
@@ -134,10 +149,11 @@ impl<'a> Planner<'a> {
         complexity.saturating_mul(self.bin_steps())
     }
 
-    /// Returns the nodes of a pool that nothing forbids to remove.
+    /// Returns the nodes of a pool that nothing forbids to remove, the cordoned ones first.
     fn candidates(&self, pool: &Pool) -> Vec<usize> {
         let mut candidates = self.staying(pool);
         candidates.retain(|&index| self.members[index].is_disruptable());
+        candidates.sort_by_key(|&index| self.members[index].removal.is_none());
         candidates
     }
 
@@ -160,7 +176,8 @@ impl<'a> Planner<'a> {
         let node = self.members[member].node?;
         let pods = self.shapes.pods_of(node);
         let mut specs = pods.iter().map(|(shape, _)| self.shapes.all[*shape].spec);
-        let is_movable = specs.all(|spec| spec.gang.is_none() && spec.unsupported.is_empty());
+        let is_movable =
+            specs.all(|spec| self.report.checks_removals && spec.gang.is_none() && spec.unsupported.is_empty());
         let are_all_known = pods.len() == node.pods.values().filter(|count| **count > 0).count();
         (is_movable && are_all_known && effort.spend(self.steps_to_move(&pods))).then_some(pods)
     }
@@ -200,7 +217,7 @@ impl<'a> Planner<'a> {
                     .iter()
                     .all(|placement| self.bins[placement.bin].is_initialized)
                 {
-                    self.release(index, DRIFTED, message, grace_of(pool));
+                    self.remove(index, DRIFTED, message);
                 }
             } else if may_claim && !self.claim_replacement(pool, &pods, effort) {
                 budget += 1;
@@ -236,7 +253,7 @@ impl<'a> Planner<'a> {
             let is_idle = self.members[index].is_empty() && !self.is_needed(index);
             if is_idle && self.is_settled(pool, index) && self.spend_budget(pool, &mut budget) {
                 let message = "the node runs nothing but DaemonSets".to_owned();
-                self.release(index, EMPTY, message, grace_of(pool));
+                self.remove(index, EMPTY, message);
             }
         }
     }
@@ -262,18 +279,22 @@ impl<'a> Planner<'a> {
             }
             self.place(&placements);
             let message = "the pods of the node fit on other nodes".to_owned();
-            self.release(index, UNDERUTILIZED, message, grace_of(pool));
+            self.remove(index, UNDERUTILIZED, message);
         }
     }
 
-    /// Returns the candidates of a pool, the most expensive first, and then those with the fewest pods.
+    /// Returns the candidates of a pool: the cordoned ones, the most expensive, and then those with the fewest pods.
     fn by_cost(&self, pool: &Pool) -> Vec<usize> {
         let mut candidates = self.candidates(pool);
         candidates.sort_by_cached_key(|&index| {
             let member = &self.members[index];
             let pods = member.node.iter().flat_map(|node| node.pods.values());
             let cost = member.claim.status.allocation.as_ref().map(|machine| machine.cost);
-            (Reverse(cost), pods.map(|count| u64::from(*count)).sum::<u64>())
+            (
+                member.removal.is_none(),
+                Reverse(cost),
+                pods.map(|count| u64::from(*count)).sum::<u64>(),
+            )
         });
         candidates
     }

@@ -1,4 +1,4 @@
-//! Claims that must go whatever their pods want: reclaimed and unhealthy ones, and those of removed pools.
+//! Claims that must go even if their pods cannot move: reclaimed and unhealthy ones.
 
 use super::backoff::pool_key;
 use super::members::Member;
@@ -7,6 +7,7 @@ use crate::blocker::{Blocker, clip};
 use hanse_api::Timestamp;
 use hanse_api::name::project_namespace;
 use hanse_api::nodes::pool::Pool;
+use hanse_api::nodes::report::NodeReport;
 use hanse_api::resources::node_claim::HEALTHY;
 use std::time::Duration;
 
@@ -24,11 +25,9 @@ const FORCED_GRACE: Duration = Duration::from_secs(5 * 60);
 const UNHEALTHY: &str = "Unhealthy";
 
 /// Returns the time for the drain of a node that must go even if its pods object.
-pub(super) fn forced_grace(pool: Option<&Pool>) -> Option<Duration> {
-    Some(
-        pool.and_then(grace_of)
-            .map_or(FORCED_GRACE, |grace| grace.min(FORCED_GRACE)),
-    )
+pub(super) fn forced_grace(pool: Option<&Pool>) -> Duration {
+    pool.and_then(grace_of)
+        .map_or(FORCED_GRACE, |grace| grace.min(FORCED_GRACE))
 }
 
 impl<'a> Planner<'a> {
@@ -38,17 +37,6 @@ impl<'a> Planner<'a> {
         for reclaim in ledger.reclaims().iter().filter(|r| r.namespace == namespace) {
             if let Some(index) = self.members.iter().position(|member| member.name() == reclaim.name) {
                 self.release_as(index, reclaim.release.clone());
-            }
-        }
-    }
-
-    pub(super) fn release_removed_pools(&mut self) {
-        for index in 0..self.members.len() {
-            let member = self.members[index];
-            let pool = &member.claim.status.pool;
-            if member.pool.is_none() && !pool.is_empty() {
-                let message = format!("pool {pool} was removed from privateNodes.autoNodes");
-                self.release(index, "ScaledDown", message, None);
             }
         }
     }
@@ -100,7 +88,15 @@ impl<'a> Planner<'a> {
             return;
         }
         for (index, (due, fault)) in faults {
-            if self.is_due(due) {
+            if !self.is_due(due) {
+                continue;
+            }
+            // A grace period permits deleting protected pods, but not volumes.
+            let is_protected =
+                |node: &NodeReport| node.has_local_volumes || (!node.blocked.is_empty() && grace_of(pool).is_none());
+            if self.members[index].node.is_some_and(is_protected) {
+                self.note_kept(index, "RepairBlocked");
+            } else {
                 let message = format!("the node is replaced, because it is unhealthy: {fault}");
                 self.release(index, UNHEALTHY, message, forced_grace(Some(pool)));
             }

@@ -98,10 +98,22 @@ impl<'a> Planner<'a> {
         members.map(|(index, _)| index).collect()
     }
 
-    /// Releases all nodes of the gangs that have waited too long for the rest.
+    /// Returns true if nothing but pods of `gang` would be lost with a claim.
+    fn serves_only(&self, member: usize, gang: &str) -> bool {
+        let is_of_gang = |id: &String| {
+            let spec = self.report.shapes.get(id).and_then(|shape| shape.gang.as_ref());
+            spec.is_some_and(|spec| spec.name == gang)
+        };
+        self.members[member]
+            .node
+            .is_none_or(|node| !node.has_local_volumes && node.pods.keys().all(is_of_gang))
+    }
+
+    /// Releases the nodes of the gangs that have waited too long for the rest.
     pub(super) fn release_partial_gangs(&mut self, gangs: &Gangs<'a>) {
         for (name, gang) in gangs {
-            let (key, claims) = (gang_key(name), self.claims_of(name));
+            let (key, mut claims) = (gang_key(name), self.claims_of(name));
+            claims.retain(|index| self.serves_only(*index, name));
             if gang.running >= u64::from(gang.spec.size) {
                 self.backoffs.forget(&key);
                 continue;

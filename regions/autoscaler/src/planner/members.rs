@@ -7,6 +7,7 @@ use hanse_api::nodes::pool::Pool;
 use hanse_api::nodes::report::{NodeProblem, NodeReport, NodesReport};
 use hanse_api::resources::NodeClaim;
 use hanse_api::resources::node_claim::INITIALIZED;
+use hanse_api::resources::node_pool::Removal;
 use std::collections::BTreeMap;
 
 /// A claim and its node.
@@ -17,19 +18,26 @@ pub(super) struct Member<'a> {
     pub(super) pool: Option<&'a Pool>,
     pub(super) node: Option<&'a NodeReport>,
     pub(super) initialized_at: Option<Timestamp>,
-    /// True if the claim is being deleted, or if this plan releases it.
+    /// True if the claim is being deleted, or if this plan removes its node.
     pub(super) is_leaving: bool,
+    /// True if it is leaving, but a plan after its cordon must confirm that.
+    pub(super) is_undecided: bool,
+    /// Its removal in the previous plan.
+    pub(super) removal: Option<&'a Removal>,
 }
 
 /// Returns the claims, oldest first. Reported nodes without a claim are ignored.
 pub(super) fn list<'a>(input: &Input<'a>, report: &'a NodesReport) -> Vec<Member<'a>> {
     let nodes = BTreeMap::from_iter(report.nodes.iter().map(|node| (node.name.as_str(), node)));
+    let removals = BTreeMap::from_iter(input.previous.removals.iter().map(|removal| (&removal.node, removal)));
     let mut members = Vec::from_iter(input.claims.iter().map(|&claim| Member {
         claim,
         pool: input.pools.iter().find(|pool| pool.name == claim.status.pool),
         node: nodes.get(claim.metadata.name.as_str()).copied(),
         initialized_at: true_since(claim, INITIALIZED),
         is_leaving: is_deleted(claim),
+        is_undecided: false,
+        removal: removals.get(&claim.metadata.name).copied(),
     }));
     members.sort_by_key(|member| (member.claim.metadata.creation_timestamp, member.name()));
     members
@@ -67,7 +75,15 @@ impl<'a> Member<'a> {
 
     /// Returns true if the node is initialized and known to have nothing that forbids its removal.
     pub(super) fn is_disruptable(&self) -> bool {
-        self.initialized_at.is_some() && self.node.is_some_and(|node| node.blocked.is_empty())
+        self.initialized_at.is_some() && self.node.is_some() && self.obstacle().is_none()
+    }
+
+    /// Returns what forbids the voluntary removal of the node.
+    pub(super) fn obstacle(&self) -> Option<&'a str> {
+        let node = self.node?;
+        [node.blocked.as_str(), node.immovable.as_str()]
+            .into_iter()
+            .find(|cause| !cause.is_empty())
     }
 
     /// Returns the time since which the node has been initialized and has had the same pods.

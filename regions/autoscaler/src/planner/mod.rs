@@ -3,7 +3,7 @@
 //! - `members`, `shapes`, `bins`, `catalog`: the claims, the pods, the free space, and what can be claimed.
 //! - `failures`, `backoff`: claims that failed, repair, and the pauses after failures.
 //! - `static_pools`, `demand`, `gangs`, `packing`: new claims.
-//! - `disruption`: empty, drifted and underutilized nodes.
+//! - `disruption`, `removal`: empty, drifted and underutilized nodes, and the steps of their removal.
 //! - `explain`: why pods get no node.
 
 mod backoff;
@@ -16,6 +16,7 @@ mod failures;
 mod gangs;
 mod members;
 mod packing;
+mod removal;
 mod shapes;
 mod static_pools;
 
@@ -42,7 +43,7 @@ pub fn plan(input: &Input<'_>) -> Plan {
     let no_report = NodesReport::default();
     let mut planner = Planner::new(*input, input.report.unwrap_or(&no_report));
     match input.state {
-        TenantState::Awake => planner.run(),
+        TenantState::Awake | TenantState::WithoutPrivateNodes => planner.run(),
         TenantState::Asleep => planner.release_all("TenantAsleep", "the tenant cluster is asleep"),
         TenantState::Deleted => planner.release_all("TenantDeleted", "the tenant cluster was deleted"),
     }
@@ -84,7 +85,8 @@ impl<'a> Planner<'a> {
     fn run(&mut self) {
         let pools = self.input.pools;
         self.release_reclaimed();
-        self.release_removed_pools();
+        self.continue_evictions();
+        self.empty_removed_pools();
         self.pause_failing_pools();
         let gangs = self.gangs();
         self.release_partial_gangs(&gangs);
@@ -109,17 +111,17 @@ impl<'a> Planner<'a> {
             // Waking could not bring back a machine that joined with a token.
             let has_provider = !self.members[index].claim.spec.provider_ref.is_empty();
             if has_provider || self.input.state == TenantState::Deleted {
-                self.release(index, reason, message.to_owned(), Some(Duration::ZERO));
+                self.release(index, reason, message.to_owned(), Duration::ZERO);
             }
         }
     }
 
-    /// Releases a claim. Its drain may take `grace`, or any time if that is `None`.
-    fn release(&mut self, index: usize, reason: &str, message: String, grace: Option<Duration>) {
+    /// Releases a claim. Its drain may take `grace`.
+    fn release(&mut self, index: usize, reason: &str, message: String, grace: Duration) {
         let release = Release {
             reason: reason.to_owned(),
             message,
-            deadline: grace.map(|grace| self.input.now.plus(grace)),
+            deadline: Some(self.input.now.plus(grace)),
         };
         self.release_as(index, release);
     }
@@ -166,7 +168,24 @@ impl<'a> Planner<'a> {
                 self.plan.create[group][index].status.nominated = pods.collect();
             }
         }
-        self.plan.status.pools = self.input.pools.iter().map(|pool| self.pool_status(pool)).collect();
+        // A pool that was removed is shown for as long as it keeps a node.
+        let removed = self
+            .notes
+            .keys()
+            .filter(|name| self.input.pools.iter().all(|pool| pool.name != **name));
+        let removed = Vec::from_iter(removed.map(|name| Pool {
+            name: (*name).to_owned(),
+            quantity: Some(0),
+            ..Pool::default()
+        }));
+        self.plan.status.removals.sort_by(|a, b| a.node.cmp(&b.node));
+        self.plan.status.pools = self
+            .input
+            .pools
+            .iter()
+            .chain(&removed)
+            .map(|pool| self.pool_status(pool))
+            .collect();
         for backoff in self.backoffs.list() {
             self.replan_at(backoff.until.unwrap_or_default());
             self.plan.status.backoffs.push(backoff);

@@ -1,9 +1,9 @@
 //! Pools with a fixed number of nodes.
 
+use super::Planner;
 use super::disruption::DRIFTED;
 use super::packing::{NewNode, Packing};
-use super::{Planner, grace_of};
-use crate::blocker::Blocker;
+use super::removal::{SCALE_DOWN_BLOCKED, SCALED_DOWN};
 use hanse_api::nodes::pool::Pool;
 use std::cmp::Reverse;
 
@@ -13,20 +13,19 @@ impl<'a> Planner<'a> {
         let Some(quantity) = pool.quantity else { return };
         let mut staying = self.staying(pool);
         let surplus = staying.len().saturating_sub(quantity as usize);
-        staying.retain(|&index| self.members[index].initialized_at.is_none() || self.members[index].is_disruptable());
+        let kept = staying.iter().copied().find(|&index| !self.may_remove(index));
+        staying.retain(|&index| self.may_remove(index));
         staying.sort_by_cached_key(|&index| {
             let member = &self.members[index];
             let is_useful = (member.initialized_at.is_some(), member.is_ready(), !member.is_empty());
             (is_useful, self.drift(member).is_none(), Reverse(index))
         });
-        if staying.len() < surplus && self.input.report.is_some() {
-            let message = "the surplus nodes cannot be drained; remove karpenter.sh/do-not-disrupt from them and \
-                           their pods, or relax the PodDisruptionBudgets";
-            self.note(pool, Blocker::new("ScaleDownBlocked", message.to_owned()));
+        if let Some(index) = kept.filter(|_| staying.len() < surplus && self.input.report.is_some()) {
+            self.note_kept(index, SCALE_DOWN_BLOCKED);
         }
         for &index in staying.iter().take(surplus) {
             let message = format!("pool {} has more nodes than its quantity of {quantity}", pool.name);
-            self.release(index, "ScaledDown", message, grace_of(pool));
+            self.remove(index, SCALED_DOWN, message);
         }
         let mut offerings = self.catalog.offerings.iter();
         let can_replace = offerings.any(|offering| offering.pool.name == pool.name && offering.is_allowed);
@@ -39,7 +38,7 @@ impl<'a> Planner<'a> {
             if let Some(message) = self.drift(&member).filter(|_| member.is_disruptable())
                 && self.spend_budget(pool, &mut budget)
             {
-                self.release(index, DRIFTED, message, grace_of(pool));
+                self.remove(index, DRIFTED, message);
             }
         }
     }
@@ -47,7 +46,8 @@ impl<'a> Planner<'a> {
     /// Claims the nodes that a static pool lacks, each of the cheapest type that the limits permit.
     pub(super) fn grow_static(&mut self, pool: &'a Pool) {
         let Some(quantity) = pool.quantity else { return };
-        let missing = (quantity as usize).saturating_sub(self.staying(pool).len());
+        let undecided = self.members.iter().filter(|m| m.is_in(pool) && m.is_undecided).count();
+        let missing = (quantity as usize).saturating_sub(self.staying(pool).len() + undecided);
         let mut packing = Packing {
             nodes: Vec::new(),
             left: Vec::new(),

@@ -30,7 +30,7 @@ fn empty_node_is_released_after_its_delay() {
     assert!(is_idle(&plan));
     assert_eq!(plan.replan_at, Some(due));
     s.now = due;
-    assert_eq!(released(&s.step()), ["Empty"]);
+    assert_eq!(released(&confirm(&mut s)), ["Empty"]);
     assert!(is_idle(&s.plan()));
 }
 
@@ -77,7 +77,7 @@ fn most_restrictive_active_budget_applies() {
     ] {
         let mut s = empty(10);
         s.pools[0].disruption.budgets.clone_from(&budgets);
-        assert_eq!(s.step().release.len(), expected, "{budgets:?}");
+        assert_eq!(confirm(&mut s).release.len(), expected, "{budgets:?}");
         assert!(is_idle(&s.plan()), "{budgets:?}");
     }
 }
@@ -86,9 +86,9 @@ fn most_restrictive_active_budget_applies() {
 fn drained_node_no_longer_counts_against_the_budget() {
     let mut s = empty(2);
     s.pools[0].disruption.budgets.push(budget(1));
-    assert_eq!(s.step().status.pools[0].reason, "DisruptionBudgetExhausted");
+    assert_eq!(confirm(&mut s).status.pools[0].reason, "DisruptionBudgetExhausted");
     set_true(&mut s, 0, TERMINATING);
-    assert_eq!(released(&s.plan()), ["Empty"]);
+    assert_eq!(released(&confirm(&mut s)), ["Empty"]);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn underutilized_nodes_do_not_count_on_each_other() {
     wait(&mut s, 60);
     assert!(is_idle(&s.plan()));
     s.pools[0].disruption.consolidation_policy = ConsolidationPolicy::WhenEmptyOrUnderutilized;
-    assert_eq!(released(&s.step()), ["Underutilized"]);
+    assert_eq!(evicted(&confirm(&mut s)), ["Underutilized"]);
     assert!(is_idle(&s.plan()));
 }
 
@@ -118,7 +118,7 @@ fn drifted_node_is_released_once_its_replacement_is_ready() {
     assert!(is_idle(&s.step()));
     initialize(&mut s, 2);
     wait(&mut s, 60);
-    assert_eq!(released(&s.step()), ["Drifted"]);
+    assert_eq!(evicted(&confirm(&mut s)), ["Drifted"]);
     assert!(is_idle(&s.plan()), "the replacement is kept for the drain");
 }
 
@@ -138,9 +138,12 @@ fn static_pool_rolls_within_its_budget() {
     s.pools[0].quantity = Some(3);
     s.pools[0].disruption.budgets.push(budget(1));
     s.pools[0].taints.push(taint("team"));
-    for _ in 0..3 {
-        let plan = s.step();
-        assert_eq!((created(&plan), released(&plan)), (vec!["gpu1"], vec!["Drifted"]));
+    for round in 0..3 {
+        let plan = confirm(&mut s);
+        assert_eq!((created(&plan), evicted(&plan)), (vec!["gpu1"], vec!["Drifted"]));
+        finish(&mut s, 2 - round);
+        cordon(&mut s);
+        assert_eq!(released(&s.step()), ["Drifted"]);
         remove_released(&mut s);
         assert!(is_idle(&s.step()));
         initialize(&mut s, 2);
@@ -148,11 +151,77 @@ fn static_pool_rolls_within_its_budget() {
     assert!(is_idle(&s.plan()));
 }
 
+/// Returns two nodes that each run a small pod, once for each cause of an eviction.
+fn evictions() -> Vec<Scenario> {
+    let changes: [fn(&mut Scenario); 5] = [
+        |s| s.pools[0].disruption.consolidation_policy = ConsolidationPolicy::WhenEmptyOrUnderutilized,
+        |s| s.claims[0].spec.node_labels = map(&[("image", "v0")]),
+        |s| (s.pools[0].quantity, s.pools[0].node_labels) = (Some(2), map(&[("image", "v2")])),
+        |s| s.pools[0].quantity = Some(1),
+        |s| s.pools.clear(),
+    ];
+    Vec::from(changes.map(|change| {
+        let mut s = Scenario::new(vec![node_type("small", 4, 16, 0, 100)]);
+        s.set_pending("web", shape(2, 1, 0), 4);
+        s.step();
+        s.report.pending.clear();
+        for claim in 0..2 {
+            initialize(&mut s, claim);
+            bind(&mut s, claim, "web");
+        }
+        wait(&mut s, 60);
+        change(&mut s);
+        s
+    }))
+}
+
 #[test]
-fn nodes_of_a_removed_pool_are_released() {
-    let mut s = busy(1);
-    s.pools.clear();
-    assert_eq!(released(&s.plan()), ["ScaledDown"]);
+fn node_with_an_immovable_pod_stays_even_if_it_is_cordoned() {
+    for mut s in evictions() {
+        assert!(!s.step().status.removals.is_empty());
+        cordon(&mut s);
+        (0..2).for_each(|claim| node(&mut s, claim).immovable = "a volume".into());
+        let plan = s.plan();
+        assert!(is_idle(&plan) && plan.status.removals.is_empty(), "{plan:?}");
+        assert_eq!(plan.status.pools.len(), 1);
+    }
+}
+
+#[test]
+fn blocked_eviction_is_given_up_unless_the_pool_has_a_grace_period() {
+    for mut s in evictions() {
+        let mut forced = s.clone();
+        if let Some(pool) = forced.pools.first_mut() {
+            pool.disruption.termination_grace_period_seconds = Some(60);
+            assert!(!confirm(&mut forced).release.is_empty());
+        }
+        assert!(!evicted(&confirm(&mut s)).is_empty());
+        (0..2).for_each(|claim| node(&mut s, claim).blocked = "a budget".into());
+        assert!(!evicted(&s.step()).is_empty());
+        wait(&mut s, 600);
+        assert!(s.step().status.removals.is_empty());
+        assert!(s.claims[..2].iter().all(|claim| claim.status.release.is_none()));
+    }
+}
+
+#[test]
+fn pod_that_arrives_during_a_scale_down_keeps_its_node() {
+    let arrivals: [fn(&mut Scenario); 2] = [|s| bind(s, 0, "job"), |s| s.set_pending("job", shape(1, 1, 1), 1)];
+    for arrive in arrivals {
+        let mut s = empty(1);
+        for _ in 0..2 {
+            let plan = s.step();
+            assert_eq!(
+                (plan.status.removals.len(), evicted(&plan).len(), plan.release.len()),
+                (1, 0, 0)
+            );
+        }
+        arrive(&mut s);
+        cordon(&mut s);
+        node(&mut s, 0).taints.push(taint("karpenter.sh/disrupted"));
+        let plan = s.plan();
+        assert!(is_idle(&plan) && plan.status.removals.is_empty(), "{plan:?}");
+    }
 }
 
 #[test]

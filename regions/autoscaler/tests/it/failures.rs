@@ -34,7 +34,7 @@ fn fault_is_tolerated_for_a_time_that_depends_on_its_condition() {
     ] {
         let mut s = busy(1);
         break_node(&mut s, 0, condition);
-        node(&mut s, 0).blocked = "do-not-disrupt".into();
+        node(&mut s, 0).immovable = "a Job".into();
         wait(&mut s, seconds);
         let plan = s.plan();
         assert_eq!(released(&plan), vec!["Unhealthy"; expected], "{condition} {seconds}");
@@ -106,5 +106,20 @@ fn other_failures_do_not_pause_the_pool() {
         s.claims[0].status.pool = pool.to_owned();
         fail_all(&mut s, reason);
         assert_eq!(created(&s.plan()), ["gpu1"], "{reason}");
+    }
+}
+
+#[test]
+fn repair_deletes_protected_pods_only_by_policy_and_never_a_volume() {
+    for (grace, has_local_volumes, expected) in [(None, false, 0), (Some(60), false, 1), (Some(60), true, 0)] {
+        let mut s = busy(1);
+        s.pools[0].disruption.termination_grace_period_seconds = grace;
+        break_node(&mut s, 0, "Ready");
+        node(&mut s, 0).blocked = "protected".into();
+        node(&mut s, 0).has_local_volumes = has_local_volumes;
+        wait(&mut s, 1800);
+        let plan = s.plan();
+        assert_eq!(plan.release.len(), expected);
+        assert_eq!(plan.status.pools[0].reason == "RepairBlocked", expected == 0);
     }
 }

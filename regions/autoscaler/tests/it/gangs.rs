@@ -94,6 +94,14 @@ fn partial_gang_is_released_on_timeout_and_retried_after_a_pause() {
     wait(&mut s, 898);
     let plan = s.step();
     assert!(is_idle(&plan), "the gang stays in its zone");
+    let mut shared = s.clone();
+    shared.set_pending("web", shape(1, 1, 0), 1);
+    bind(&mut shared, 0, "web");
+    node(&mut shared, 1).has_local_volumes = true;
+    assert!(
+        shared.plan().release.is_empty(),
+        "other pods and volumes keep their nodes"
+    );
     let plan = s.step();
     assert_eq!((released(&plan), plan.create.len()), (vec!["GangTimeout"; 2], 0));
     remove_released(&mut s);

@@ -209,7 +209,7 @@ fn node_that_advertises_its_gpu_late_causes_no_second_claim() {
             150 => bind(&mut s, 0, "job"),
             _ => {}
         }
-        assert!(s.step().release.is_empty(), "second {second}");
+        assert!(s.step().status.removals.is_empty(), "second {second}");
         assert_eq!(s.claims.len(), 1, "second {second}");
     }
 }
@@ -260,6 +260,7 @@ fn rejected_pod_gets_one_node_per_backoff() {
     let mut claims = 0;
     for _ in 0..120 {
         let plan = s.step();
+        cordon(&mut s);
         remove_released(&mut s);
         if !plan.create.is_empty() {
             claims += 1;
@@ -292,7 +293,7 @@ fn static_pool_keeps_its_quantity_and_serves_pending_pods() {
     assert!(is_idle(&s.plan()));
 
     s.pools[0].quantity = Some(1);
-    assert_eq!(released(&s.step()), ["ScaledDown"; 2]);
+    assert_eq!(released(&confirm(&mut s)), ["ScaledDown"; 2]);
     assert_eq!(s.claims[2].metadata.deletion_timestamp, None);
     node(&mut s, 2).blocked = "do-not-disrupt".into();
     s.pools[0].quantity = Some(0);

@@ -97,6 +97,29 @@ pub(crate) fn finish(s: &mut Scenario, claim: usize) {
     node.pods_changed_at = Some(now);
 }
 
+/// Cordons the nodes that are being removed, and reports the empty ones as drained.
+pub(crate) fn cordon(s: &mut Scenario) {
+    for node in &mut s.report.nodes {
+        let removal = s.status.removals.iter().find(|removal| removal.node == node.name);
+        node.cordon = removal.and_then(|removal| removal.since);
+        node.drained = node.cordon.is_some() && node.pods.is_empty();
+    }
+}
+
+/// Plans before and after the cordon, and returns the second plan.
+pub(crate) fn confirm(s: &mut Scenario) -> Plan {
+    let first = s.step();
+    assert!(first.release.is_empty() && evicted(&first).is_empty(), "{first:?}");
+    cordon(s);
+    s.step()
+}
+
+/// Returns the reasons of the removals whose pods are being evicted.
+pub(crate) fn evicted(plan: &Plan) -> Vec<&str> {
+    let removals = plan.status.removals.iter().filter(|removal| removal.is_evicting);
+    removals.map(|removal| removal.reason.as_str()).collect()
+}
+
 /// Removes the claims that are being deleted.
 pub(crate) fn remove_released(s: &mut Scenario) {
     s.claims.retain(|claim| claim.metadata.deletion_timestamp.is_none());
@@ -120,8 +143,9 @@ pub(crate) fn waiting(plan: &Plan) -> Vec<&str> {
     plan.status.waiting.iter().map(|pods| pods.reason.as_str()).collect()
 }
 
+/// Returns true if the plan starts nothing.
 pub(crate) fn is_idle(plan: &Plan) -> bool {
-    plan.create.is_empty() && plan.release.is_empty()
+    plan.create.is_empty() && plan.release.is_empty() && plan.status.removals.iter().all(|removal| removal.is_evicting)
 }
 
 pub(crate) fn requirement(key: &str, value: &str) -> Requirement {

@@ -317,7 +317,8 @@ impl<'a> Transition<'a> {
             return self.reach(INITIALIZED, "the node is ready, and advertises all of its resources");
         };
         self.wait_for_tenant("Joining", INITIALIZED, reason, &message);
-        if self.has_provider() && self.has_lasted(REGISTERED, INITIALIZATION_TIMEOUT) {
+        let is_protected = matches!(self.inputs.node, Node::Present(node) if !node.blocked.is_empty());
+        if self.has_provider() && !is_protected && self.has_lasted(REGISTERED, INITIALIZATION_TIMEOUT) {
             let minutes = INITIALIZATION_TIMEOUT.as_secs() / 60;
             let message = format!("the node was not initialized within {minutes} minutes: {message}");
             self.fail(INITIALIZED, "NotJoined", &message);

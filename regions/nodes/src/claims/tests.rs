@@ -384,3 +384,11 @@ fn claim_that_is_deleted_during_its_launch_is_billed_until_its_release() {
     case.complete(Verb::Delete, Ok(Machine::default()));
     assert_eq!(case.claim.status.billed_since, None);
 }
+
+#[test]
+fn node_that_never_initializes_stays_for_protected_work() {
+    let mut case = Case::launched();
+    case.node = node(json!({ "allocatable": {}, "blocked": "do-not-disrupt" }));
+    case.settle();
+    assert_eq!(case.wait(INITIALIZATION_TIMEOUT).claim.status.release, None);
+}

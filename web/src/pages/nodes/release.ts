@@ -9,7 +9,7 @@ import { releaseAction } from './model';
 
 function consequence({ spec, status }: NodeClaim): string {
   const sentences = [
-    spec?.vClusterRef && 'Its pods are evicted first.',
+    spec?.vClusterRef && 'Its pods are evicted first. Those that remain are deleted, by default after ten minutes.',
     spec?.providerRef
       ? 'The provider then takes the machine back, and the data on it is lost.'
       : 'The machine then loses its access to the tenant cluster.',
