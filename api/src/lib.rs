@@ -14,6 +14,7 @@
 //! - [`snapshots`]: rules for taking and keeping snapshots of tenant clusters.
 //! - [`space`]: validation, quotas and identities of spaces.
 //! - [`deletion`]: rules for automatic deletion, deletion protection and restores.
+//! - [`loss`]: what an operation would lose, and how a caller confirms that.
 //! - [`storage`], [`retention`]: locations, schedules and retention of snapshots and backups.
 //! - [`external`]: tenant clusters that were installed by other means.
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
@@ -38,6 +39,7 @@ pub mod keyring;
 pub mod kinds;
 pub mod kubernetes_version;
 pub mod limits;
+pub mod loss;
 pub mod meta;
 pub mod nodes;
 pub mod ownership;

@@ -31,7 +31,7 @@ use hanse_auth::subject_index::SubjectIndex;
 use hanse_auth::throttle::LoginThrottle;
 use hanse_oidc::config::watch_providers;
 use hanse_resources::cleanup;
-use hanse_resources::context::Context;
+use hanse_resources::context::{Context, Inspector, TunnelClusterApi};
 use hanse_resources::kinds::REGISTRY;
 use hanse_resources::template_metrics::TemplateMetrics;
 use hanse_runtime::shutdown::Phase;
@@ -113,6 +113,11 @@ impl Gateway {
         Arc::clone(&self.state.context.authorizer)
     }
 
+    /// Returns the inspector that admission uses, for controllers that must not lose anything.
+    pub fn inspector(&self) -> Inspector {
+        self.state.context.inspector.clone()
+    }
+
     /// Returns true if a stored access key would authenticate an administrator now.
     ///
     /// # Errors
@@ -187,6 +192,7 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         authenticator: Arc::new(authenticator),
         activity,
         passwords: Arc::new(Passwords::new(deps.limits.logins, login_metrics, subject_index)),
+        inspector: inspector(deps),
         oidc: deps.oidc.clone(),
         templates: TemplateMetrics::new(&deps.metrics),
         cluster_status: Arc::clone(&deps.cluster_status),
@@ -194,6 +200,21 @@ fn start_context(deps: &GatewayDeps, login_metrics: LoginMetrics) -> Context {
         outbound: deps.outbound.clone(),
         public_names: Arc::clone(&deps.public_names),
         ca_pem: deps.ca_pem.as_str().into(),
+    }
+}
+
+fn inspector(deps: &GatewayDeps) -> Inspector {
+    let clusters = TunnelClusterApi {
+        hub: Arc::clone(&deps.hub),
+        signer: Arc::clone(&deps.signer),
+        clock: deps.clock.clone(),
+        rng: deps.rng.clone(),
+    };
+    Inspector {
+        objects: deps.objects.clone(),
+        tenants: Arc::clone(&deps.tenants),
+        clusters: Some(Arc::new(clusters)),
+        clock: deps.clock.clone(),
     }
 }
 

@@ -12,7 +12,7 @@ use hanse_controller::{
     Controller, ControllerStats, ExitReason, Fence, NoCache, Reconciler, Scope, SharedCache, SharedStats, StepCtx,
     StepError,
 };
-use hanse_nodes::{Nodes, NodesCache};
+use hanse_nodes::{Inspector, Nodes, NodesCache};
 use hanse_notifications::{Dispatcher, QuotaAlertCache, QuotaAlerts, with_outbox};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
@@ -63,6 +63,8 @@ pub struct CoordinatorDeps {
     pub cache: Arc<SharedCache<ManagementCache>>,
     /// Provides the controllers of node pools.
     pub nodes: Nodes,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
     /// Registers tenant clusters with Argo CD. It needs a gateway, which simulations lack.
     pub argocd: Option<hanse_argocd::ArgoCd>,
     /// Delivers events to webhooks. It also needs a gateway.
@@ -324,38 +326,19 @@ impl Coordinators {
                 metrics: self.deps.lifecycle_metrics.clone(),
             }),
             spawner.spawn(Templates {
+                inspector: self.deps.inspector.clone(),
                 scope: scope.clone(),
                 server: self.deps.server.clone(),
             }),
             spawner.spawn(health),
             spawner.spawn(Sleep {
+                inspector: self.deps.inspector.clone(),
                 scope: scope.clone(),
                 server: self.deps.server.clone(),
             }),
         ];
         if *scope == Scope::Fleet {
-            let collector = GarbageCollector::new(Arc::clone(&self.deps.api_server));
-            let graph = collector.new_graph();
-            statuses.extend([
-                spawner.spawn(Placement),
-                spawner.spawn(Failover {
-                    server: self.deps.server.clone(),
-                    metrics: self.deps.failover_metrics.clone(),
-                }),
-                spawner.spawn(Rollouts),
-                spawner.spawn(Apps {
-                    server: self.deps.server.clone(),
-                }),
-                spawner.spawn(Spaces {
-                    server: self.deps.server.clone(),
-                }),
-                spawner.spawn(AgentUpgrades),
-                spawner.spawn(KeyRotation),
-                spawner.spawn_quota(),
-                spawner.spawn_with_own_cache(UsageController::new(self.deps.usage_metrics.clone()), NoCache),
-                spawner.spawn_with_own_cache(collector, graph),
-                spawner.spawn_with_own_cache(Expiry, NoCache),
-            ]);
+            statuses.extend(spawner.spawn_fleet());
         }
         statuses.extend(spawner.spawn_deletion());
         statuses.extend(spawner.spawn_nodes());
@@ -414,10 +397,40 @@ impl ControllerSpawner<'_> {
         self.start(|ctx, stats| Controller::new(reconciler, cache, ctx, stats))
     }
 
+    /// Starts the controllers that run only under the lease of the fleet.
+    fn spawn_fleet(&self) -> Vec<RunningController> {
+        let collector = GarbageCollector::new(Arc::clone(&self.deps.api_server));
+        let graph = collector.new_graph();
+        vec![
+            self.spawn(Placement),
+            self.spawn(Failover {
+                inspector: self.deps.inspector.clone(),
+                server: self.deps.server.clone(),
+                metrics: self.deps.failover_metrics.clone(),
+            }),
+            self.spawn(Rollouts),
+            self.spawn(Apps {
+                server: self.deps.server.clone(),
+            }),
+            self.spawn(Spaces {
+                inspector: self.deps.inspector.clone(),
+                server: self.deps.server.clone(),
+            }),
+            self.spawn(AgentUpgrades),
+            self.spawn(KeyRotation),
+            self.spawn(Encryption),
+            self.spawn_quota(),
+            self.spawn_with_own_cache(UsageController::new(self.deps.usage_metrics.clone()), NoCache),
+            self.spawn_with_own_cache(collector, graph),
+            self.spawn_with_own_cache(Expiry, NoCache),
+        ]
+    }
+
     /// Starts the controllers that delete inactive tenant clusters and purge deleted ones.
     fn spawn_deletion(&self) -> Vec<RunningController> {
         let (server, metrics) = (self.deps.server.clone(), self.deps.deletion_metrics.clone());
         let mut running = vec![self.spawn(AutoDeletion {
+            inspector: self.deps.inspector.clone(),
             scope: self.scope.clone(),
             server: server.clone(),
             deletions: metrics.auto_deletions.clone(),

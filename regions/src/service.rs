@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hanse_controller::{SharedCache, reflector};
-use hanse_nodes::Nodes;
+use hanse_nodes::{Inspector, Nodes};
 use hanse_notifications::Dispatcher;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{Registry, register_callback};
@@ -38,6 +38,8 @@ pub struct RegionsDeps {
     pub hub: Arc<dyn AgentHub>,
     /// Provides the controllers of node pools.
     pub nodes: Nodes,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
     /// Registers tenant clusters with Argo CD. It needs a gateway, which simulations lack.
     pub argocd: Option<hanse_argocd::ArgoCd>,
     /// Delivers events to webhooks. It also needs a gateway.
@@ -87,6 +89,7 @@ impl Regions {
             tenants,
             hub,
             nodes,
+            inspector,
             argocd,
             webhooks,
             snapshots,
@@ -128,6 +131,7 @@ impl Regions {
             tenants,
             cache,
             nodes,
+            inspector,
             argocd,
             webhooks,
             snapshots,

@@ -342,6 +342,7 @@ async fn serve(
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
         nodes: start_nodes(config, context, &secrets, (&objects, &gateway), Arc::clone(&clusters))?,
+        inspector: gateway.inspector(),
         argocd: Some(crate::argocd::controller(config, &secrets, &gateway, clusters)),
         webhooks: Some(webhook_dispatcher(context, gateway.clone())),
         snapshots: Some(crate::snapshots::deps(&backups, &storage, &gateway, &context.metrics)),

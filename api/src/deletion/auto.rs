@@ -2,7 +2,8 @@
 //!
 //! The deadline is the last activity plus the limit. The final warning fixes the time of the deletion: the deadline, or
 //! the end of a notice period if that is later. It is due two notice periods before the deadline, so it postpones the
-//! deletion only if it is late, because the limit is new or the platform was down.
+//! deletion only if it is late, because the limit is new or the platform was down. Unfinished work makes the limit
+//! start again, so that its results are not deleted as soon as it ends.
 
 use super::protection;
 use crate::meta::ObjectMeta;
@@ -40,6 +41,11 @@ pub enum Stage {
     /// It was used recently.
     Active {
         /// Time of the first warning.
+        until: Timestamp,
+    },
+    /// It had unfinished work at the last check.
+    Postponed {
+        /// Time of the next check.
         until: Timestamp,
     },
     /// The first warning is due.
@@ -83,10 +89,22 @@ pub fn stage(vci: &VirtualClusterInstance, config: &TenantConfig, now: Timestamp
             remedy,
         };
     }
-    let deadline = round_up(last_activity(vci).plus(limit).plus(RECORDING_MARGIN));
+    let postponed = vci.status.deletion.postponed_at.filter(|at| *at >= last_activity(vci));
+    let deadline = round_up(
+        postponed
+            .unwrap_or_else(|| last_activity(vci))
+            .plus(limit)
+            .plus(RECORDING_MARGIN),
+    );
     let notice = (limit / 8).clamp(MIN_NOTICE, MAX_NOTICE);
     let final_warning = minus(deadline, notice * 2);
     let first_warning = minus(deadline, (limit / 4).min(MAX_EARLY_NOTICE)).min(final_warning);
+    if let Some(until) = postponed
+        .map(|at| first_warning.max(at.plus(MIN_NOTICE)))
+        .filter(|until| now < *until)
+    {
+        return Stage::Postponed { until };
+    }
     if now < first_warning {
         return Stage::Active { until: first_warning };
     }

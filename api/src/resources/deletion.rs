@@ -47,6 +47,9 @@ pub struct DeletionStatus {
     /// Time at which it is deleted for inactivity, unless it is used before. It is set with the final warning.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduled_at: Option<Timestamp>,
+    /// Time at which unfinished Jobs or pods last made its inactivity limit start again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub postponed_at: Option<Timestamp>,
     /// True if it is being deleted for inactivity.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub automatic: bool,

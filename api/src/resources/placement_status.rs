@@ -24,9 +24,19 @@ pub struct PlacementStatus {
     /// Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected.
     #[serde(skip_serializing_if = "is_default")]
     pub requested_cluster: String,
+    /// True if that user has confirmed what the requested move loses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub loss_confirmed: bool,
     /// Latest changes of host, oldest first.
     #[serde(skip_serializing_if = "is_default")]
     pub history: Vec<HostChange>,
+}
+
+impl PlacementStatus {
+    /// Removes the request for a move, and its confirmation.
+    pub fn end_request(&mut self) {
+        (self.requested_cluster, self.loss_confirmed) = (String::new(), false);
+    }
 }
 
 /// One change of a tenant cluster's host.
@@ -77,6 +87,9 @@ pub enum HostChangeReason {
 pub struct MoveRequest {
     /// Connected cluster to move the tenant cluster to.
     pub cluster: String,
+    /// Code with which the caller accepts what is lost. The response to a request that needs one has it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub confirm_loss: String,
     /// Connected cluster that hosts it now. Only the response sets it.
     #[serde(skip_serializing_if = "is_default")]
     pub from: String,

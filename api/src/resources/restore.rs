@@ -17,6 +17,9 @@ pub struct RestoreRequest {
     pub into: String,
     /// Replaces the current data without taking a snapshot of it first.
     pub skip_safety_snapshot: bool,
+    /// Code with which the caller accepts what is lost. The response to a request that needs one has it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub confirm_loss: String,
     /// ID of the restore in `status.restore`. Only the response has it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub id: String,

@@ -38,6 +38,9 @@ pub struct SleepStatus {
     /// Next time of the wake schedule.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheduled_wakeup: Option<Timestamp>,
+    /// Time of the next attempt of an automatic sleep that waits for Jobs or pods to end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub postponed_until: Option<Timestamp>,
     /// Digest of the schedules and the time zone from which the next times were computed.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub schedule_digest: String,

@@ -154,6 +154,9 @@ pub struct VciStatus {
     /// Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_render: Option<RenderInputs>,
+    /// Digest of the change of node pools that a user has confirmed, until the template is applied.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub confirmed_pools: String,
     /// Current host, and the latest failovers and moves.
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     pub placement: PlacementStatus,

@@ -14,6 +14,8 @@ pub const REASON_SLEEPING: &str = "Sleeping";
 /// Reason of the conditions of a tenant cluster that is asleep, until its host has stopped it.
 pub const REASON_FALLING_ASLEEP: &str = "FallingAsleep";
 const REASON_WAKING: &str = "Waking";
+/// Condition: an automatic sleep is due, and waits for Jobs or pods to end. Absent otherwise.
+pub const AUTO_SLEEP_BLOCKED: &str = "AutoSleepBlocked";
 /// Conditions that are false after a transition, until the host reports otherwise.
 const SERVING_CONDITIONS: [&str; 4] = [
     "VirtualClusterDeployed",
@@ -37,6 +39,7 @@ pub struct Client<'a> {
 /// Puts a tenant cluster to sleep, or starts a new sleep if it is asleep. `duration` applies to
 /// [`SleepType::ForcedDuration`], which has no end without it.
 pub fn fall_asleep(vci: &mut VirtualClusterInstance, kind: SleepType, duration: Option<Duration>, now: Timestamp) {
+    end_postponement(vci);
     let status = &mut vci.status;
     let has_host = status.conditions.iter().any(|c| c.kind == "Scheduled" && c.is_true());
     if status.is_asleep() {
@@ -54,6 +57,11 @@ pub fn fall_asleep(vci: &mut VirtualClusterInstance, kind: SleepType, duration: 
     };
     let message = describe_sleep(vci);
     set_not_serving(vci, phase, (reason, &message), now);
+}
+
+pub(super) fn end_postponement(vci: &mut VirtualClusterInstance) {
+    vci.status.sleep.postponed_until = None;
+    vci.status.conditions.retain(|c| c.kind != AUTO_SLEEP_BLOCKED);
 }
 
 /// Wakes a tenant cluster that is asleep. The wake counts as activity.

@@ -5,8 +5,9 @@
 
 use super::schedule::{Schedule, parse_zone};
 use super::settings::AutoSleep;
-use super::state::{Client, fall_asleep, wake};
+use super::state::{AUTO_SLEEP_BLOCKED, Client, end_postponement, fall_asleep, wake};
 use super::{annotations, last_activity};
+use crate::meta::{Condition, set_condition};
 use crate::resources::sleep_status::{SleepStatus, SleepType, WakeCause};
 use crate::resources::{Phase, VirtualClusterInstance};
 use crate::time::Timestamp;
@@ -16,6 +17,8 @@ use std::time::Duration;
 const RECORDING_GRACE: Duration = Duration::from_secs(3);
 /// Minimum inactivity limit of a tenant cluster that is not ready, so that a short limit does not interrupt its start.
 const MIN_LIMIT_WHILE_PENDING: Duration = Duration::from_secs(300);
+/// Interval between the attempts of a sleep that waits for Jobs or pods to end.
+const POSTPONEMENT: Duration = Duration::from_secs(60);
 
 /// Result of [`run_timers`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +45,7 @@ pub fn next_timer(vci: &VirtualClusterInstance, settings: &AutoSleep) -> Option<
         sleep.forced_until,
         inactivity_deadline(vci, settings),
     ];
-    timers.into_iter().flatten().min()
+    sleep.postponed_until.or(timers.into_iter().flatten().min())
 }
 
 fn inactivity_deadline(vci: &VirtualClusterInstance, settings: &AutoSleep) -> Option<Timestamp> {
@@ -63,6 +66,7 @@ pub fn run_timers(
     may_wake: bool,
     now: Timestamp,
 ) -> TimerOutcome {
+    end_postponement(vci);
     let sleep = &mut vci.status.sleep;
     let fired = advance_schedules(sleep, settings, now);
     let (sleep_at, wake_at) = fired.clone().unwrap_or_default();
@@ -88,6 +92,26 @@ pub fn run_timers(
     };
     fall_asleep(vci, kind, None, now);
     TimerOutcome::Slept(kind)
+}
+
+/// Takes the place of [`run_timers`] if that would start a sleep of this `kind` that loses `work`. A scheduled sleep
+/// stays due until the wake schedule fires.
+pub fn postpone(vci: &mut VirtualClusterInstance, settings: &AutoSleep, kind: SleepType, work: &str, now: Timestamp) {
+    let sleep = &mut vci.status.sleep;
+    let due = sleep.scheduled_sleep.filter(|_| kind == SleepType::Scheduled);
+    preview_schedules(sleep, settings, now);
+    sleep.scheduled_sleep = due.or(sleep.scheduled_sleep);
+    sleep.postponed_until = Some(now.plus(POSTPONEMENT));
+    let condition = Condition {
+        kind: AUTO_SLEEP_BLOCKED.to_owned(),
+        status: "True".to_owned(),
+        observed_generation: vci.metadata.generation,
+        last_transition_time: now,
+        reason: "WorkInProgress".to_owned(),
+        message: format!("it stays awake while it has {work}; to interrupt that, put it to sleep manually"),
+    };
+    set_condition(&mut vci.status.conditions, condition);
+    annotations::mirror(vci);
 }
 
 /// Sets the next times of the schedules as [`run_timers`] will. Those of an invalid schedule are absent.

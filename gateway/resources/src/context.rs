@@ -13,6 +13,8 @@ use hanse_runtime::http_client::Guard;
 use hanse_state::objects::AuditAuthor;
 use std::sync::Arc;
 
+pub use hanse_nodes::{Inspector, TunnelClusterApi};
+
 /// Everything that the management API needs. Cheap to clone.
 #[derive(Clone)]
 pub struct Context {
@@ -32,6 +34,8 @@ pub struct Context {
     pub oidc: Option<Arc<Oidc>>,
     /// Counts admissions with a template.
     pub templates: TemplateMetrics,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
     /// Live status of the servers.
     pub cluster_status: Arc<dyn ClusterStatus>,
     /// SHA-256 of the installation's CA certificate, for enrolment tokens.

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::kinds::access_key::create::{self, KeyResource};
 use crate::kinds::access_key::rotate;
 use crate::kinds::cluster::agent_revocation;
+use crate::kinds::confirmation::{DELETION_PLAN, deletion_plan};
 use crate::kinds::cost;
 use crate::kinds::credentials::{self, TenantRef};
 use crate::kinds::deleted_project;
@@ -53,7 +54,7 @@ pub(crate) fn is_special(info: &RequestInfo) -> bool {
                 )
                 | (
                     "virtualclusterinstances",
-                    "accesskey" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken"
+                    "accesskey" | "deletionplan" | "forcedeletion" | "kubeconfig" | "move" | "nodetoken"
                 )
                 | ("users", "profile" | "signout")
                 | (
@@ -120,6 +121,10 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
         }
         let created = force_deletion::create(context, request.principal, &info.namespace, &info.name).await?;
         return Ok(response::json(StatusCode::CREATED, &created));
+    }
+    if is_tenant_request && info.subresource == DELETION_PLAN.name {
+        let plan = Box::pin(deletion_plan(context, request.principal, info)).await?;
+        return Ok(response::json(StatusCode::OK, &plan));
     }
     if is_tenant_request && info.subresource == moves::MOVE.name {
         return Box::pin(moves::serve(context, request)).await;

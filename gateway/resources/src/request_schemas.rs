@@ -33,11 +33,12 @@ fn schema_of(resource: &str, subresource: &str) -> Value {
         (_, "rotate") => strict(fields(&[("gracePeriodSeconds", "integer")])),
         (_, "enrolmenttoken" | "jointoken") => strict(fields(&[("ttlSeconds", "integer")])),
         ("virtualclusterinstances", "move") => closed(fields(
-            &["apiVersion", "cluster", "from", "kind"].map(|name| (name, "string")),
+            &["apiVersion", "cluster", "confirmLoss", "from", "kind"].map(|name| (name, "string")),
         )),
         (_, "move") => strict(fields(&[("raft", "string")])),
         ("virtualclusterinstances" | "virtualclustersnapshots", "restore") => closed(fields(&[
             ("apiVersion", "string"),
+            ("confirmLoss", "string"),
             ("into", "string"),
             ("kind", "string"),
             ("skipSafetySnapshot", "boolean"),

@@ -8,6 +8,7 @@
 //! - `operations`: runs the calls to providers, which `calls` describes.
 //! - `records`, `log`, `cluster_api`: the storage, the provisioning log and the connected clusters of a provider.
 //! - `agent_calls`: receives reports, and streams what `intent` derives.
+//! - `inspector`: reads the machines and workloads that an operation would lose.
 //! - `pacing`: limits on the reports and the planning time of one project.
 //! - [`credentials`]: the join tokens and keys of real nodes.
 //! - `writes`, `conditions`, `metrics`: commits, status conditions and metrics.
@@ -21,6 +22,7 @@ mod cluster_api;
 mod conditions;
 pub mod credentials;
 mod environments;
+mod inspector;
 mod intent;
 mod log;
 mod metrics;
@@ -41,6 +43,7 @@ pub use catalog::Catalog;
 pub use claims::Claims;
 pub use cluster_api::{PROVIDER_USER, Recipient, TunnelClusterApi};
 pub use environments::Environments;
+pub use inspector::Inspector;
 pub use pools::Pools;
 pub use reservations::Reservations;
 pub use service::{Nodes, Reconcilers};

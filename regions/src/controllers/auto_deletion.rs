@@ -5,17 +5,22 @@
 //!
 //! **Guarantees.** The deletion requires the revision that was judged, so new activity or protection prevents it. It
 //! commits together with its audit event. A tenant cluster is planned again only when it changes or a warning is due.
+//! Each warning and the deletion first look for unfinished work, which makes the limit start again.
 //!
 //! **Caveats.** Activity that is not recorded yet does not count.
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::deletion::auto::{self, Stage};
 use hanse_api::kinds::{FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::loss::{Loss, Operation, WORK_IN_PROGRESS};
 use hanse_api::resources::VirtualClusterInstance;
 pub use hanse_api::resources::deletion::AUTO_DELETION_SCHEDULED;
 use hanse_api::sleep::last_activity;
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_nodes::Inspector;
 use hanse_runtime::metrics::IntCounter;
 use hanse_state::objects::Op;
 
@@ -34,6 +39,8 @@ pub struct AutoDeletion {
     pub scope: Scope,
     /// Name of this server, for audit events.
     pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
     /// Counter of the deletions.
     pub deletions: IntCounter,
 }
@@ -47,6 +54,8 @@ pub struct Step {
     revision: i64,
     /// Reason and message of the event, if there is one.
     warning: Option<(&'static str, String)>,
+    /// The stored tenant cluster, if this step leads to its deletion.
+    at_risk: Option<Arc<VirtualClusterInstance>>,
 }
 
 impl AutoDeletion {
@@ -95,21 +104,39 @@ impl Reconciler for AutoDeletion {
         let warning = apply(&stage, &mut tenant, now);
         if tenant == *cached.object {
             return Plan::converged().with_requeue(match stage {
-                Stage::Active { until } | Stage::Warning { until, .. } => Some(until),
+                Stage::Active { until } | Stage::Postponed { until } | Stage::Warning { until, .. } => Some(until),
                 Stage::FinalWarning { at } => Some(at),
                 Stage::Off | Stage::Blocked { .. } | Stage::Delete => None,
             });
         }
+        let is_at_risk = matches!(
+            stage,
+            Stage::Warning { .. } | Stage::FinalWarning { .. } | Stage::Delete
+        );
         let step = Step {
             object_ref: key.clone(),
             tenant: Box::new(tenant),
             revision: cached.revision,
             warning,
+            at_risk: is_at_risk.then(|| Arc::clone(&cached.object)),
         };
         Plan::one(format!("inactivity: {stage:?}"), step)
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
+        if let Some(stored) = &step.at_risk {
+            let work = self
+                .inspector
+                .loss(stored, Operation::Automatic)
+                .await
+                .map_err(StepError::Management)?;
+            if !work.is_empty() {
+                let key = step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES);
+                return ctx
+                    .update(key, &postponed(stored, &work, ctx.clock.wall()), step.revision)
+                    .await;
+            }
+        }
         let mut ops = vec![Op::Update {
             key: step.object_ref.key(VIRTUAL_CLUSTER_INSTANCES),
             value: encode(step.tenant.as_ref())?,
@@ -143,6 +170,7 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
     };
     let condition = match stage {
         Stage::Off | Stage::Active { .. } => None,
+        Stage::Postponed { .. } => return None,
         Stage::Blocked { reason, remedy } => {
             let message = format!("it will not be deleted for inactivity; to allow that, {remedy}");
             Some(ObservedCondition::yes(AUTO_DELETION_BLOCKED, reason, message))
@@ -175,6 +203,18 @@ fn apply(stage: &Stage, tenant: &mut VirtualClusterInstance, now: Timestamp) -> 
     let warning = (!is_known).then(|| (condition.reason, condition.message.clone()));
     conditions::set(&mut status.conditions, tenant.metadata.generation, now, condition);
     warning
+}
+
+/// Returns a tenant cluster whose inactivity limit starts again, because it has unfinished `work`.
+fn postponed(stored: &VirtualClusterInstance, work: &Loss, now: Timestamp) -> VirtualClusterInstance {
+    let mut tenant = stored.clone();
+    let status = &mut tenant.status;
+    (status.deletion.scheduled_at, status.deletion.postponed_at) = (None, Some(now.max(last_activity(stored))));
+    conditions::clear(&mut status.conditions, AUTO_DELETION_SCHEDULED);
+    let message = format!("its inactivity limit started again at {now}, because it had {work}");
+    let condition = ObservedCondition::yes(AUTO_DELETION_BLOCKED, WORK_IN_PROGRESS, message);
+    conditions::set(&mut status.conditions, stored.metadata.generation, now, condition);
+    tenant
 }
 
 fn mark_for_deletion(tenant: &mut VirtualClusterInstance, now: Timestamp) {

@@ -5,7 +5,7 @@
 //!
 //! **Guarantees.** Every write requires the revision that it was planned from, so activity or a manual action that is
 //! recorded first takes precedence. A scheduled wake stays within the project's quota. If it would not, it is skipped
-//! with a warning event.
+//! with a warning event. A sleep waits for unfinished work.
 //!
 //! **Assumptions.** The gateways record activity well within the inactivity limit.
 
@@ -14,10 +14,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::loss::Operation;
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::sleep::{self, AutoSleep, SleepType, TimerOutcome};
 use hanse_controller::{ObjectRef, Plan, Reconciler, Scope, SharedCache, StepCtx, StepError, StepOutcome, encode};
+use hanse_nodes::Inspector;
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{AuditAuthor, ObjectError, Op};
 
@@ -31,6 +33,8 @@ pub struct Sleep {
     pub scope: Scope,
     /// Name of this server, for audit events.
     pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
 }
 
 /// The step of the `sleep` controller: runs the timers of a tenant cluster.
@@ -92,6 +96,9 @@ impl Reconciler for Sleep {
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         let (mut tenant, mut outcome) = step.run_timers(true);
+        if let Some(awake) = postponed(&self.inspector, &step.tenant, &step.settings, &outcome).await? {
+            (tenant, outcome) = (*awake, TimerOutcome::Unchanged);
+        }
         let mut extra_ops = Vec::new();
         if let TimerOutcome::InvalidSchedule(reason) = &outcome {
             let message = format!("the sleep schedules are not applied until they are changed: {reason}");
@@ -124,6 +131,28 @@ impl Reconciler for Sleep {
         }
         update_tenant(&ctx, &step.object_ref, &tenant, step.revision, extra_ops).await
     }
+}
+
+/// Returns `instance` with its sleep postponed, if the `outcome` of its timers is a sleep that would lose work.
+pub(super) async fn postponed(
+    inspector: &Inspector,
+    instance: &VirtualClusterInstance,
+    settings: &AutoSleep,
+    outcome: &TimerOutcome,
+) -> Result<Option<Box<VirtualClusterInstance>>, StepError> {
+    let TimerOutcome::Slept(kind) = outcome else {
+        return Ok(None);
+    };
+    let work = inspector
+        .loss(instance, Operation::Automatic)
+        .await
+        .map_err(StepError::Management)?;
+    if work.is_empty() {
+        return Ok(None);
+    }
+    let mut awake = Box::new(instance.clone());
+    sleep::postpone(&mut awake, settings, *kind, &work.to_string(), inspector.clock.wall());
+    Ok(Some(awake))
 }
 
 impl Sleep {
@@ -170,7 +199,19 @@ pub fn export_metrics(registry: &Registry, cache: &Arc<SharedCache<ManagementCac
             let count = i64::try_from(count).unwrap_or(i64::MAX);
             asleep.with_label_values(&[kind.as_str()]).set(count);
         }
-        collect(&[&asleep])
+        let help = "Number of tenant clusters and spaces whose automatic sleep waits for unfinished work.";
+        let blocked = gauge_vec("hanse_auto_sleep_blocked", help, &["kind"]);
+        cache.read(|cache| {
+            for (kind, all) in [("tenant", &cache.tenants), ("space", &cache.spaces.instances)] {
+                let waiting = all
+                    .iter()
+                    .filter(|(_, one)| one.object.status.sleep.postponed_until.is_some());
+                blocked
+                    .with_label_values(&[kind])
+                    .set(i64::try_from(waiting.count()).unwrap_or(i64::MAX));
+            }
+        });
+        collect(&[&asleep, &blocked])
     });
 }
 

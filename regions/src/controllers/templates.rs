@@ -6,7 +6,8 @@
 //!
 //! **Guarantees.** The status records digests of the inputs of the last success and the last failure, so the same
 //! inputs are never rendered twice. Rendering runs on a blocking thread, outside the cache's lock. If the template is
-//! missing or cannot be rendered, the definition stays as it is.
+//! missing or cannot be rendered, the definition stays as it is. It also stays if the new one would lose machines,
+//! unless a user has confirmed that.
 //!
 //! **Caveats.** Only the rendered definition is stored. New parameters are therefore rendered with the template's
 //! current content, even if its rollout has not reached the tenant cluster.
@@ -16,9 +17,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES};
+use hanse_api::loss::{CONFIRMATION_REQUIRED, Operation, pools_digest};
+use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{Cluster, VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx, StepError, StepOutcome, encode};
+use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 use hanse_template::update::{Action, pattern};
 use serde_json::Value;
@@ -37,6 +41,8 @@ pub struct Templates {
     pub scope: Scope,
     /// Name of this server, for audit events.
     pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
 }
 
 /// A step of the `templates` controller.
@@ -141,7 +147,7 @@ impl Reconciler for Templates {
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
         match step {
-            Step::Render(render) => render.run(ctx, &self.server).await,
+            Step::Render(render) => render.run(ctx, &self.server, &self.inspector).await,
             Step::Report {
                 object_ref,
                 tenant,
@@ -264,13 +270,17 @@ pub(crate) async fn render_for<T: Send + 'static>(
 }
 
 impl Render {
-    async fn run(&self, ctx: &StepCtx, server: &str) -> Result<StepOutcome, StepError> {
+    async fn run(&self, ctx: &StepCtx, server: &str, inspector: &Inspector) -> Result<StepOutcome, StepError> {
         self.require_current_template(ctx).await?;
         let (inputs, now) = (self.clone(), ctx.clock.wall());
         let rendered = render_for(&self.object_ref, move || inputs.render(now)).await?;
-        let Some((tenant, event)) = rendered else {
+        let Some((mut tenant, mut event)) = rendered else {
             return Err(StepError::Timeout("rendering the template"));
         };
+        if self.needs_confirmation(inspector, &tenant).await? {
+            (tenant, event) = self.hold(now);
+        }
+        tenant.status.confirmed_pools.clear();
         let reason = event.message.clone();
         let mut ops = update_ops(ctx, &self.object_ref, &tenant, self.tenant.revision, Some(event)).await?;
         let quota_ops = hanse_quota::admit(&ctx.objects, &ops).await;
@@ -282,6 +292,50 @@ impl Render {
         with_change_reason(ctx, server, "update", &key, &reason)
             .commit(ops)
             .await
+    }
+
+    /// Returns true if the definition of `after` loses machines, and no user has confirmed that.
+    async fn needs_confirmation(
+        &self,
+        inspector: &Inspector,
+        after: &VirtualClusterInstance,
+    ) -> Result<bool, StepError> {
+        let before = self.tenant.object.as_ref();
+        if before.status.virtual_cluster == after.status.virtual_cluster {
+            return Ok(false);
+        }
+        let loss = inspector
+            .loss(before, Operation::Update(after))
+            .await
+            .map_err(StepError::Management)?;
+        Ok(!loss.is_empty() && before.status.confirmed_pools != pools_digest(before.metadata.generation, after))
+    }
+
+    /// Returns the tenant cluster with its current definition and a request for a confirmation, and the event for that.
+    fn hold(&self, now: Timestamp) -> (Box<VirtualClusterInstance>, Event) {
+        let mut tenant = Box::new(self.tenant.object.as_ref().clone());
+        // The user must be able to ask for a sync again.
+        if let Some(reference) = tenant
+            .spec
+            .template_ref
+            .as_mut()
+            .filter(|reference| reference.sync_once)
+        {
+            reference.sync_once = false;
+            tenant.metadata.generation += 1;
+        }
+        let target = self.template.target(pattern(&tenant)).ok();
+        tenant.status.failed_render = target.map(|target| target.inputs(&tenant, self.cluster.as_deref()));
+        let message = format!(
+            "the tenant cluster keeps its current definition, because the new one would release machines; to see and \
+             confirm that, run `hanse update {} --project {} --sync`",
+            self.object_ref.name,
+            project_of_namespace(&self.object_ref.namespace).unwrap_or_default()
+        );
+        let observed = [TEMPLATE_RESOLVED, TEMPLATE_SYNCED]
+            .map(|kind| ObservedCondition::no(kind, CONFIRMATION_REQUIRED, &message));
+        set_conditions(&mut tenant, &observed, now);
+        (tenant, warning_event(&observed[0]))
     }
 
     /// Fails if the cached template is older than the request that is being served, which `syncOnce` would never

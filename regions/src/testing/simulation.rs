@@ -252,6 +252,12 @@ impl Simulation {
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
         let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, &supervisor);
         let regions = Regions::start(RegionsDeps {
+            inspector: hanse_nodes::Inspector {
+                objects: objects.clone(),
+                tenants: Arc::clone(&tenants) as Arc<dyn Store>,
+                clusters: None,
+                clock: Arc::clone(&self.shared),
+            },
             argocd: None,
             webhooks: None,
             nodes: hanse_nodes::Nodes::start(nodes_deps, objects.clone(), Arc::clone(&self.shared)),

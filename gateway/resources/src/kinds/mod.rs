@@ -11,6 +11,7 @@ mod builtin;
 pub(crate) mod cluster;
 mod cluster_access;
 mod cluster_role_template;
+pub(crate) mod confirmation;
 pub(crate) mod cost;
 pub(crate) mod credentials;
 pub(crate) mod deleted_project;

@@ -9,6 +9,7 @@ use crate::context::Context;
 use hanse_api::access::Principal;
 use hanse_api::intent::Runtime;
 use hanse_api::kinds::{self, KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::loss::{FIELD_CONFIRM, Operation};
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::resources::restore::{RestorePhase, RestoreRequest, RestoreStatus};
@@ -37,7 +38,8 @@ pub(super) const RESTORE: Subresource = Subresource {
     verbs: &["create"],
     description: "Replaces the objects of this tenant cluster with those in `snapshot`, by default the latest. It \
          saves the current ones first, unless `skipSafetySnapshot` is true. With `into`, it creates a clone of that \
-         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress.",
+         name instead. It requires `update`, and cluster-admin inside. `status.restore` shows the progress. If \
+         it can lose volumes or running work, `confirmLoss` must have the code from the refusal.",
 };
 /// Discovery information of the subresource of a snapshot.
 pub(super) const CLONE: Subresource = Subresource {
@@ -176,6 +178,8 @@ impl Call<'_> {
             return Err(Box::new(Status::new(Reason::Conflict, message)));
         }
         let mut restore = self.new_restore(&snapshot, &tenant.status.kubernetes_version)?;
+        let code = (FIELD_CONFIRM, self.sent.confirm_loss.as_str());
+        super::confirmation::require(self.context, &tenant, Operation::Restore, code).await?;
         if !self.sent.skip_safety_snapshot {
             let prefix = snapshots::name_prefix(&info.name, restore.started_at);
             restore.safety_snapshot = format!("{prefix}{:.5}", restore.id);

@@ -5,6 +5,7 @@
 //! disallowed. A caller without `create` on `virtualclusterinstances/restricted` is limited to templates.
 
 use super::apps::catalog::admit_charts;
+use super::confirmation;
 use super::kubernetes_version::admit_version;
 use super::tenant_deletion::admit_auto_deletion;
 use crate::admission::{AuthzContext, TypedChange};
@@ -50,6 +51,22 @@ pub(super) async fn admit(
     old: Option<&Value>,
     new: &mut Value,
 ) -> Result<(), Box<Status>> {
+    let code = confirmation::take_code(new);
+    let future = Box::pin(complete(kind, context, principal, old, new)).await?;
+    match old {
+        Some(old) => confirmation::admit_update(context, (old, new), future.as_ref(), &code).await,
+        None => Ok(()),
+    }
+}
+
+/// Completes `new`. If that or the request changes its definition or metadata, returns it with its template applied.
+async fn complete(
+    kind: &dyn Kind,
+    context: &Context,
+    principal: &Principal,
+    old: Option<&Value>,
+    new: &mut Value,
+) -> Result<Option<Value>, Box<Status>> {
     let name = object::name(new).to_owned();
     let instance_kind = InstanceKind::named(kind.names().kind);
     if old.is_none() {
@@ -75,7 +92,7 @@ pub(super) async fn admit(
     let changes_metadata = admission.apply_metadata(is_redefined).await?;
     admission.check_protection().await?;
     if !is_redefined && !changes_metadata {
-        return Ok(());
+        return Ok(None);
     }
     admission.write_to(new);
     // Validate the tenant cluster as it will be once the controller has stored the new definition.
@@ -84,7 +101,7 @@ pub(super) async fn admit(
         future["status"][instance_kind.rendered_field()] = definition(&admission.tenant).clone();
     }
     if instance_kind == InstanceKind::Space {
-        return reject_invalid(instance_kind, &name, validation_errors(kind, old, &future));
+        return reject_invalid(instance_kind, &name, validation_errors(kind, old, &future)).map(|()| Some(future));
     }
     admit_auto_deletion(AuthzContext::new(context, principal), old, &future).await?;
     reject_invalid(instance_kind, &name, validation_errors(kind, old, &future))?;
@@ -95,7 +112,7 @@ pub(super) async fn admit(
         admit_version(&context.backend, old, &future).await?;
         super::tenant_helm::admit_release(&context.backend, old, &future).await?;
     }
-    Ok(())
+    Ok(Some(future))
 }
 
 /// Admits the restore of a deleted tenant cluster. It keeps its rendered definition, so the template need not exist.

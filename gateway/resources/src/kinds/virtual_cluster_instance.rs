@@ -66,6 +66,7 @@ impl Kind for VirtualClusterInstances {
                 description: "Creates an access key that is scoped to this tenant cluster, or the registration token \
                      of an external one.",
             },
+            super::confirmation::DELETION_PLAN,
             Subresource {
                 name: "forcedeletion",
                 kind: "ForceDeletion",

@@ -70,11 +70,15 @@ impl<'a> Subject<'a> {
         announced_epoch(store).unwrap_or(store.spec.epoch.saturating_add(1))
     }
 
-    /// Returns true if a change of host for `reason` must not be made while the tenant cluster has volume claims.
-    pub(super) fn protects_volumes(&self, cache: &ManagementCache, reason: HostChangeReason) -> bool {
-        self.status().helm.is_some()
-            && reason != HostChangeReason::Move
-            && !self.rules(cache).is_ok_and(|(_, rules)| rules.discard_volumes)
+    /// Returns true if a change of host for `reason` can lose something that no user has given up.
+    pub(super) fn is_guarded(&self, reason: HostChangeReason) -> bool {
+        let is_confirmed = reason == HostChangeReason::Move && self.status().placement.loss_confirmed;
+        self.status().helm.is_some() && !is_confirmed
+    }
+
+    /// Returns true if the policy lets a failover or a drain delete the volumes.
+    pub(super) fn discards_volumes(&self, cache: &ManagementCache) -> bool {
+        self.rules(cache).is_ok_and(|(_, rules)| rules.discard_volumes)
     }
 
     fn status(&self) -> &'a VciStatus {

@@ -7,7 +7,7 @@
 //! **Guarantees.** The fence is raised before any host learns of the new epoch, so two epochs never write one key
 //! space. The fence is raised only to an announced epoch, and an announcement is always completed, if necessary by
 //! giving the new epoch to the same host. A tenant is therefore never left behind its fence.
-//! Only a user's request or a policy lets a vCluster leave its `volumes` behind.
+//! Only a user's confirmation or a policy lets a vCluster leave its volumes behind; see `guard`.
 //!
 //! **Assumptions.** Each agent keeps a session with every server.
 //!
@@ -15,10 +15,10 @@
 //! change of policy alone moves nothing. See docs/design/0045-failover.md.
 
 mod decision;
+mod guard;
 mod metrics;
 #[cfg(test)]
 mod tests;
-mod volumes;
 
 use std::time::Duration;
 
@@ -29,6 +29,7 @@ use hanse_api::meta::Condition;
 use hanse_api::resources::placement_status::MAX_HOST_CHANGES;
 use hanse_api::resources::{HostChange, HostChangeReason, TenantStore, VciStatus, VirtualClusterInstance};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome, encode};
+use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 
 use self::decision::{Decision, Subject, decide};
@@ -54,6 +55,8 @@ const ANNOTATION_NEXT_EPOCH: &str = "hanse.dev/next-epoch";
 pub struct Failover {
     /// Name of this server, for audit events.
     pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
     /// Counts the changes of host.
     pub metrics: FailoverMetrics,
 }
@@ -68,8 +71,8 @@ pub struct Step {
     revision: i64,
     handover: Option<Handover>,
     event: Option<Event>,
-    /// Set if the step may be taken only while the tenant has no volume claims.
-    guard: Option<volumes::Guard>,
+    /// Set if the step may be taken only while the tenant has nothing to lose.
+    guard: Option<guard::Guard>,
 }
 
 /// The start of a host epoch. The new status names its host and number.
@@ -125,7 +128,7 @@ impl Reconciler for Failover {
     }
 
     async fn step(&self, ctx: &StepCtx, step: &Step) -> Result<StepOutcome, StepError> {
-        let Some(step) = volumes::choose(ctx, step).await? else {
+        let Some(step) = guard::choose(&self.inspector, ctx, step).await? else {
             return Ok(StepOutcome::Converged);
         };
         let key = step.key.key(VIRTUAL_CLUSTER_INSTANCES);
@@ -145,7 +148,7 @@ impl Reconciler for Failover {
             return ctx.commit(ops).await;
         };
         ops.push(fence(ctx, step, &handover.store).await?);
-        volumes::confirm(ctx, step).await?;
+        guard::confirm(ctx, step).await?;
         let (Some((revision, reason)), Some(event)) = (handover.change, &step.event) else {
             return ctx.commit(ops).await;
         };
@@ -245,7 +248,7 @@ fn plan_move(
     let history = &mut status.placement.history;
     history.push(change);
     history.drain(..history.len().saturating_sub(MAX_HOST_CHANGES));
-    status.placement.requested_cluster.clear();
+    status.placement.end_request();
     set_host(cache, status, to, epoch);
     let event = move_event(from, to, reason);
     let mut observed = vec![
@@ -265,8 +268,8 @@ fn plan_move(
     });
     let description = event.message.clone();
     step.event = Some(event);
-    if subject.protects_volumes(cache, reason) {
-        return volumes::plan_guarded(cache, subject, step, now);
+    if subject.is_guarded(reason) {
+        return guard::plan_guarded(cache, subject, step, reason, now);
     }
     Plan::one(description, step)
 }
@@ -306,7 +309,7 @@ fn plan_stay(subject: &Subject<'_>, check_at: Option<Timestamp>, now: Timestamp)
     }
     let mut step = unchanged(subject);
     let status = &mut step.tenant.status;
-    status.placement.requested_cluster.clear();
+    status.placement.end_request();
     status.conditions.retain(|c| c.kind != RELOCATED || c.is_true());
     Plan::one("it no longer has to move", step)
 }
@@ -324,7 +327,7 @@ fn plan_refusal(subject: &Subject<'_>, condition: ObservedCondition, now: Timest
         });
     }
     let (status, description) = (&mut step.tenant.status, condition.message.clone());
-    status.placement.requested_cluster.clear();
+    status.placement.end_request();
     conditions::set(&mut status.conditions, before.metadata.generation, now, condition);
     if *status == before.status {
         return Plan::converged();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use hanse_api::intent::{ApplyResult, TenantState};
+use hanse_api::loss::CONFIRMATION_REQUIRED;
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{TenantStore, VirtualClusterInstance};
 use hanse_controller::ObjectRef;
@@ -32,9 +33,15 @@ impl Tenants for CachedTenants<'_> {
         let tenant = tenant.object.as_ref();
         let refers = template_name(tenant) == Some(self.template.object.metadata.name.as_str());
         let target = self.template.target(pattern(tenant)).ok();
+        let is_held = tenant
+            .status
+            .conditions
+            .iter()
+            .any(|c| c.reason == CONFIRMATION_REQUIRED);
         match target.filter(|target| refers && target.follows) {
             None => Health::Exempt,
             Some(target) if target.is_applied_to(tenant) => health(self.cache, key, tenant, store),
+            Some(target) if is_held && target.has_failed_for(tenant) => Health::Exempt,
             Some(target) if target.has_failed_for(tenant) => Health::Failed("RenderFailed"),
             Some(_) => Health::Pending,
         }

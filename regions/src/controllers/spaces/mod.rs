@@ -24,6 +24,7 @@ use hanse_api::sleep::{self, AutoSleep, TimerOutcome};
 use hanse_controller::{
     CachedObject, ObjectRef, Plan, Reconciler, SharedCache, StepCtx, StepError, StepOutcome, encode,
 };
+use hanse_nodes::Inspector;
 use hanse_runtime::metrics::{Registry, collect, gauge_vec, register_callback};
 use hanse_state::objects::{ObjectError, Op};
 use hanse_template::update::{Action, pattern};
@@ -44,6 +45,8 @@ const QUOTA_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Spaces {
     /// Name of this server, for audit events.
     pub server: String,
+    /// Tells what an operation would lose.
+    pub inspector: Inspector,
 }
 
 /// The step of the `spaces` controller: one write of a space.
@@ -128,7 +131,7 @@ impl Reconciler for Spaces {
         match &step.work {
             Work::None => ctx.commit(vec![step.update(&step.space)?]).await,
             Work::Render(template, cluster) => step.render(ctx, &self.server, template, cluster.clone()).await,
-            Work::RunTimers => step.run_timers(ctx, &self.server).await,
+            Work::RunTimers => step.run_timers(ctx, &self.server, &self.inspector).await,
             Work::Release => step.release(ctx).await,
         }
     }
@@ -264,13 +267,18 @@ impl Step {
         ctx.commit(vec![self.update(&space)?]).await
     }
 
-    async fn run_timers(&self, ctx: &StepCtx, server: &str) -> Result<StepOutcome, StepError> {
+    async fn run_timers(&self, ctx: &StepCtx, server: &str, inspector: &Inspector) -> Result<StepOutcome, StepError> {
         let run = |may_wake| {
             let mut space = self.space.clone();
             let outcome = sleep::run_timers(&mut space, &sleep_settings(&self.space), may_wake, ctx.clock.wall());
             (space, outcome)
         };
         let (space, outcome) = run(true);
+        if let Some(awake) =
+            super::sleep::postponed(inspector, &self.space, &sleep_settings(&self.space), &outcome).await?
+        {
+            return ctx.commit(vec![self.update(&awake)?]).await;
+        }
         let (reason, message) = match (self.within_quota(ctx, &space).await?, outcome) {
             (Err(exceeded), _) => ("WakeSkipped", format!("the scheduled wake was skipped: {exceeded}")),
             (Ok(_), TimerOutcome::InvalidSchedule(reason)) => ("InvalidSleepSchedule", reason),

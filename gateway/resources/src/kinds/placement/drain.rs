@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::kinds::nodes::{invalid, list};
 use hanse_api::access::Principal;
 use hanse_api::kinds::{DRILLS, PROJECTS, REGION_LEASES, REGIONS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::loss::WORK_IN_PROGRESS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::{HAS_VOLUMES, PlacementRequest, choose};
 use hanse_api::quorum::check_region_loss;
@@ -165,8 +166,13 @@ fn destination(
     region: &str,
 ) -> Result<String, String> {
     let project = project.ok_or("its project does not exist; delete the tenant cluster")?;
-    // Only the controller reads the volume claims, so this is known once the drain has begun.
-    if let Some(refusal) = tenant.status.conditions.iter().find(|c| c.reason == HAS_VOLUMES) {
+    // Only the controller reads the workloads, so this is known once the drain has begun.
+    if let Some(refusal) = tenant
+        .status
+        .conditions
+        .iter()
+        .find(|c| c.kind == "Relocated" && [HAS_VOLUMES, WORK_IN_PROGRESS].contains(&c.reason.as_str()))
+    {
         return Err(refusal.message.clone());
     }
     let mut candidates = inventory.candidates(project, tenant)?;

@@ -3,10 +3,12 @@
 use super::inventory::Inventory;
 use crate::admission::AuthzContext;
 use crate::context::Context;
+use crate::kinds::confirmation;
 use crate::kinds::nodes::{find, invalid};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, PROJECTS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::loss::{FIELD_CONFIRM, Operation};
 use hanse_api::name::project_of_namespace;
 use hanse_api::placement::check_target;
 use hanse_api::resources::virtual_cluster_instance::host;
@@ -33,7 +35,8 @@ pub(crate) const MOVE: Subresource = Subresource {
     kind: "MoveRequest",
     verbs: &["create"],
     description: "Moves the control plane to the connected cluster in `cluster`, and returns the current host in \
-         `from`. It requires `update` on this tenant cluster. `status.placement` shows the progress.",
+         `from`. It requires `update` on this tenant cluster. `status.placement` shows the progress. If the move \
+         loses volumes or running work, `confirmLoss` must have the code from the refusal.",
 };
 /// Maximum number of attempts when the tenant cluster changes concurrently.
 const MAX_ATTEMPTS: usize = 10;
@@ -56,12 +59,17 @@ pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<
     let sent: Value = decode(request.headers, &bytes)?;
     crate::request_schemas::check(info, &sent)?;
     let cluster = sent["cluster"].as_str().unwrap_or_default();
+    let code = sent[FIELD_CONFIRM].as_str().unwrap_or_default();
     for _ in 0..MAX_ATTEMPTS {
-        let (from, op) = prepare(&context.backend, principal, info, cluster).await?;
+        let (from, op) = prepare(context, principal, info, (cluster, code)).await?;
         match context.backend.objects.commit(vec![op]).await {
             Ok(_) => {
                 let cluster = cluster.to_owned();
-                let mut accepted = json!(MoveRequest { cluster, from });
+                let mut accepted = json!(MoveRequest {
+                    cluster,
+                    from,
+                    ..MoveRequest::default()
+                });
                 accepted["apiVersion"] = KIND.api_version().into();
                 accepted["kind"] = MOVE.kind.into();
                 return Ok(response::json(StatusCode::CREATED, &accepted));
@@ -75,11 +83,12 @@ pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<
 
 /// Checks a move to `cluster`. Returns the current host, and the operation that requests the move.
 async fn prepare(
-    backend: &Backend,
+    context: &Context,
     principal: &Principal,
     info: &RequestInfo,
-    cluster: &str,
+    (cluster, code): (&str, &str),
 ) -> Result<(String, Op), Box<Status>> {
+    let backend = &context.backend;
     let key = ObjectKey::new(KIND, &info.namespace, &info.name);
     let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, &info.name)))?;
@@ -98,9 +107,12 @@ async fn prepare(
     if let Some(reason) = target_problem(backend, principal, &tenant, cluster).await? {
         return Err(invalid(KIND, &value, "cluster", &format!("{cluster:?}: {reason}")));
     }
+    let is_confirmed = confirmation::require(context, &tenant, Operation::Move, (FIELD_CONFIRM, code)).await?;
     object::meta_mut(&mut value).remove("resourceVersion");
     object::member_mut(&mut value, "status");
-    object::member_mut(&mut value["status"], "placement").insert("requestedCluster".into(), cluster.into());
+    let mut placement = tenant.status.placement.clone();
+    (placement.requested_cluster, placement.loss_confirmed) = (cluster.to_owned(), is_confirmed);
+    value["status"]["placement"] = json!(placement);
     let op = Op::Update {
         key,
         value: stored_json(&value)?,

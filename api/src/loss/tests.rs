@@ -1,0 +1,101 @@
+//! Tests of what each operation loses.
+
+use super::Operation::{Automatic, Delete, Move, Restore, Sleep, Update};
+use super::*;
+
+fn instance(object: Value) -> VirtualClusterInstance {
+    serde_json::from_value(object).unwrap()
+}
+
+fn with_pools(pools: &str) -> VirtualClusterInstance {
+    let values = format!("privateNodes: {{enabled: true, autoNodes: [{{provider: dc, {pools}}}]}}");
+    let vci = instance(json!({ "metadata": {}, "spec": { "template": { "helmRelease": { "values": values } } } }));
+    assert_eq!(TenantConfig::of(&vci).errors, []);
+    vci
+}
+
+/// Returns a machine of the pool `gpu`, and one that the user has joined.
+fn claims() -> [NodeClaim; 2] {
+    [("m1", "dc", "gpu"), ("own", "", "")].map(|(name, provider, pool)| {
+        let mut claim = NodeClaim::default();
+        (claim.metadata.name, claim.spec.provider_ref, claim.status.pool) = (name.into(), provider.into(), pool.into());
+        claim
+    })
+}
+
+fn lost(vci: &VirtualClusterInstance, operation: Operation<'_>, claims: &[NodeClaim]) -> String {
+    let pod = |name: &str, node: &str| Pod {
+        name: name.into(),
+        node: node.into(),
+        is_protected: name == "protected",
+        is_replaceable: name != "bare",
+    };
+    let workloads = Workloads {
+        pods: vec![pod("web", "m1"), pod("bare", "m1"), pod("protected", "own")],
+        jobs: vec!["job".into()],
+        volumes: vec!["data".into()],
+        is_incomplete: false,
+    };
+    let loss = assess(vci, operation, claims, &workloads);
+    [loss.machines, loss.jobs, loss.pods, loss.volumes].concat().join(" ")
+}
+
+#[test]
+fn loss_depends_on_where_the_pods_run() {
+    let process = VirtualClusterInstance::default();
+    let helm = instance(json!({ "metadata": {}, "spec": {}, "status": { "helm": {} } }));
+    let (work, all) = ("job bare protected", "job bare protected data");
+    for (operation, simulated, private, shared) in [
+        (Sleep, "", "m1 job web bare", work),
+        (Automatic, "job protected", work, work),
+        (Move, "", "", all),
+        (Restore, "", work, all),
+        (
+            Delete,
+            "job web bare protected",
+            "m1 own job web bare protected",
+            "job web bare protected data",
+        ),
+    ] {
+        assert_eq!(lost(&process, operation, &[]), simulated, "{operation:?}");
+        assert_eq!(lost(&process, operation, &claims()), private, "{operation:?}");
+        assert_eq!(lost(&helm, operation, &[]), shared, "{operation:?}");
+    }
+}
+
+#[test]
+fn update_loses_the_machines_of_a_pool_that_is_removed_shrunk_or_changed() {
+    let before = with_pools("static: [{name: gpu, quantity: 2}]");
+    for (pools, loses) in [
+        ("static: [{name: gpu, quantity: 3}]", false),
+        ("static: [{name: gpu, quantity: 1}]", false),
+        ("dynamic: [{name: gpu}]", false),
+        ("static: [{name: gpu, quantity: 0}]", true),
+        ("static: [{name: other, quantity: 2}]", true),
+        ("static: [{name: gpu, quantity: 2, nodeLabels: {a: b}}]", true),
+    ] {
+        let expected = if loses { "m1 web bare" } else { "" };
+        assert_eq!(
+            lost(&before, Update(&with_pools(pools)), &claims()),
+            expected,
+            "{pools}"
+        );
+    }
+}
+
+#[test]
+fn code_confirms_one_operation_in_one_state() {
+    let vci = VirtualClusterInstance::default();
+    let loss = assess(&vci, Sleep, &claims(), &Workloads::default());
+    let refusal = Refusal::from_status(&loss.require_confirmation(&vci, Sleep, ("", "true")).unwrap_err()).unwrap();
+    assert_eq!(refusal.losses, ["1 machine: m1"]);
+    let code = ("", refusal.code.as_str());
+    loss.require_confirmation(&vci, Sleep, code).unwrap();
+    loss.require_confirmation(&vci, Update(&vci), code).unwrap_err();
+
+    let (mut woken, mut larger) = (vci.clone(), loss.clone());
+    woken.status.sleep.last_wake = Some(Box::default());
+    loss.require_confirmation(&woken, Sleep, code).unwrap_err();
+    larger.machines.push("m2".into());
+    larger.require_confirmation(&vci, Sleep, code).unwrap_err();
+}

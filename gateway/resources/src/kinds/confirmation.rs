@@ -1,0 +1,119 @@
+//! Rejects requests that would lose machines, running work or volumes until the caller confirms that, and serves the
+//! `deletionplan` subresource. [`hanse_api::loss`] has the rules.
+
+use super::deletion_protection::check_deletion_protection;
+use super::nodes::find;
+use super::tenant_deletion::undelete_notice;
+use crate::admission::{AuthzContext, TypedChange};
+use crate::context::Context;
+use hanse_api::access::Principal;
+use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
+use hanse_api::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
+use hanse_api::resources::VirtualClusterInstance;
+use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
+use hanse_api::sleep::{Client, annotations};
+use hanse_api::status::Status;
+use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::kind::Subresource;
+use hanse_apiserver::object;
+use hanse_apiserver::request_info::RequestInfo;
+use serde_json::{Value, json};
+
+/// Discovery information of the subresource.
+pub(crate) const DELETION_PLAN: Subresource = Subresource {
+    name: "deletionplan",
+    kind: "DeletionPlan",
+    verbs: &["get"],
+    description: "What a deletion would remove, in `losses`, and whether it can be undone, in `notice`. It requires \
+         `delete` on this tenant cluster.",
+};
+
+/// Fails unless `operation` loses nothing, or the code in `confirmation` accepts the loss. Returns true if it does.
+pub(super) async fn require(
+    context: &Context,
+    instance: &VirtualClusterInstance,
+    operation: Operation<'_>,
+    confirmation: (&str, &str),
+) -> Result<bool, Box<Status>> {
+    let loss = Box::pin(context.inspector.loss(instance, operation)).await;
+    let loss = loss.map_err(|error| registry_error(&error))?;
+    loss.require_confirmation(instance, operation, confirmation)?;
+    Ok(!loss.is_empty())
+}
+
+/// Removes the confirmation code from a tenant cluster or a space, and returns it.
+pub(super) fn take_code(new: &mut Value) -> String {
+    let annotations = new.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
+    let Some(Value::String(code)) = annotations.and_then(|all| all.remove(ANNOTATION_CONFIRM)) else {
+        return String::new();
+    };
+    if new["metadata"]["annotations"] == json!({}) {
+        object::meta_mut(new).remove("annotations");
+    }
+    code
+}
+
+/// Admits an update that may be a sleep or a change of pools. `future` is `new` with its template applied.
+pub(super) async fn admit_update(
+    context: &Context,
+    (old, new): (&Value, &mut Value),
+    future: Option<&Value>,
+    code: &str,
+) -> Result<(), Box<Status>> {
+    let mut change = Box::new(TypedChange::<VirtualClusterInstance>::decode(
+        Some(old),
+        future.unwrap_or(new),
+    )?);
+    let TypedChange {
+        old: before,
+        new: after,
+    } = change.as_mut();
+    if before.metadata.uid.is_empty() {
+        // An undecodable stored object must remain repairable.
+        return Ok(());
+    }
+    annotations::apply_commands(
+        &before.metadata.annotations,
+        after,
+        Client::default(),
+        context.backend.clock.wall(),
+    );
+    let is_redefined = definition(before) != definition(after);
+    let operation = match after.status.is_asleep() && !before.status.is_asleep() {
+        // A sleep releases the machines of all pools.
+        true => Operation::Sleep,
+        false if is_redefined => Operation::Update(after),
+        false => return Ok(()),
+    };
+    let place = format!("the annotation {ANNOTATION_CONFIRM}");
+    let is_confirmed = require(context, before, operation, (&place, code)).await?;
+    if is_confirmed && is_redefined && template_name(after).is_some() && after.kind == VIRTUAL_CLUSTER_INSTANCES.kind {
+        let digest = pools_digest(after.metadata.generation, after);
+        object::member_mut(new, "status").insert("confirmedPools".into(), digest.into());
+    }
+    Ok(())
+}
+
+/// Authorizes and handles a request for the subresource.
+pub(crate) async fn deletion_plan(
+    context: &Context,
+    principal: &Principal,
+    info: &RequestInfo,
+) -> Result<Value, Box<Status>> {
+    let kind = &VIRTUAL_CLUSTER_INSTANCES;
+    AuthzContext::new(context, principal)
+        .require("delete", kind, None, (&info.namespace, Some(&info.name)))
+        .await?;
+    if info.verb != "get" {
+        return Err(method_not_allowed());
+    }
+    let found = find::<Value>(&context.backend, kind, &info.namespace, &info.name).await?;
+    let (object, _) = found.ok_or_else(|| Status::not_found(kind.group, kind.plural, &info.name))?;
+    check_deletion_protection(kind, &object)?;
+    let tenant = Box::new(TypedChange::<VirtualClusterInstance>::decode(None, &object)?.new);
+    let loss = context.inspector.loss(&tenant, Operation::Delete).await;
+    let losses = loss.map_err(|error| registry_error(&error))?.lines();
+    let notice = undelete_notice(&context.backend, &object).await?;
+    let notice = notice.as_deref().unwrap_or("it cannot be restored");
+    Ok(json!({ "apiVersion": kind.api_version(), "kind": DELETION_PLAN.kind, "losses": losses, "notice": notice }))
+}

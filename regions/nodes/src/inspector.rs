@@ -1,0 +1,349 @@
+//! Reads the machines and workloads of a tenant cluster or a space, to tell what an operation would lose.
+//!
+//! Workloads come from the tenant's key space, which is exact even if its host is unreachable. Those of a space, and of
+//! a vCluster that keeps its state in its host, come from their API server. Neither counts as activity.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ROLE_PREFIX, Principal};
+use hanse_api::kinds::NODE_CLAIMS;
+use hanse_api::loss::{self, Loss, Operation, Workloads, assess};
+use hanse_api::nodes::labels::DO_NOT_DISRUPT;
+use hanse_api::nodes::report::NodeObservation;
+use hanse_api::resources::virtual_cluster_instance::host;
+use hanse_api::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
+use hanse_api::space;
+use hanse_runtime::BoxError;
+use hanse_runtime::clock::{SharedClock, timeout};
+use hanse_state::objects::{ObjectError, Objects};
+use hanse_state::{Access, Store, keys, pb};
+use hanse_tunnel::Target;
+use prost::Message;
+use serde::Deserialize;
+
+use crate::cluster_api::{Recipient, TunnelClusterApi};
+use crate::release::is_releasing;
+
+/// The user as which an API server is read, with the role `view`.
+const USER: &str = "hanse:inspector";
+/// Prefix of every protobuf value that kube-apiserver stores.
+const MAGIC: &[u8] = b"k8s\0";
+/// Time for reading the workloads of one instance. At this limit and the following ones, the result is incomplete.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of objects in a page. Each may be about a megabyte.
+const PAGE_SIZE: i64 = 64;
+/// Maximum number of pages of one resource.
+const MAX_PAGES: usize = 500;
+/// Maximum size of a page from an API server, in bytes.
+const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// Maximum number of characters that are kept of a name.
+const MAX_NAME_CHARS: usize = 253;
+
+#[derive(Clone, Copy)]
+enum Resource {
+    Volumes,
+    Jobs,
+    Pods,
+}
+
+impl Resource {
+    /// Returns the path of its group and version, and its plural.
+    const fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Volumes => ("/api/v1", "persistentvolumeclaims"),
+            Self::Jobs => ("/apis/batch/v1", "jobs"),
+            Self::Pods => ("/api/v1", "pods"),
+        }
+    }
+}
+
+/// Tells what an operation would lose. Cheap to clone.
+#[derive(Clone)]
+pub struct Inspector {
+    /// Object store of the management group.
+    pub objects: Objects,
+    /// Store of the tenant group.
+    pub tenants: Arc<dyn Store>,
+    /// The API servers behind the agents. Simulations have none.
+    pub clusters: Option<Arc<TunnelClusterApi>>,
+    /// Source of time.
+    pub clock: SharedClock,
+}
+
+impl std::fmt::Debug for Inspector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inspector").finish_non_exhaustive()
+    }
+}
+
+impl Inspector {
+    /// Returns what `operation` would lose now. Workloads that cannot be read count as a loss.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the management group cannot be read.
+    pub async fn loss(&self, instance: &VirtualClusterInstance, operation: Operation<'_>) -> Result<Loss, ObjectError> {
+        let claims = self.claims(instance).await?;
+        let mut workloads = Workloads {
+            is_incomplete: true,
+            ..Workloads::default()
+        };
+        if assess(instance, operation, &claims, &workloads).is_empty() {
+            return Ok(Loss::default());
+        }
+        match timeout(
+            self.clock.as_ref(),
+            READ_TIMEOUT,
+            Box::pin(self.read(instance, &mut workloads)),
+        )
+        .await
+        {
+            Ok(Ok(())) => workloads.is_incomplete = false,
+            result => tracing::info!(uid = instance.metadata.uid, ?result, "cannot list the workloads"),
+        }
+        Ok(assess(instance, operation, &claims, &workloads))
+    }
+
+    /// Returns the claims of a tenant cluster that are not being released. No controller acts on an undecodable one.
+    async fn claims(&self, instance: &VirtualClusterInstance) -> Result<Vec<NodeClaim>, ObjectError> {
+        let (meta, mut claims) = (&instance.metadata, Vec::new());
+        let mut pages = self.objects.pager(&NODE_CLAIMS, meta.namespace.as_deref());
+        while let Some(page) = pages.next().await? {
+            let all = page
+                .items
+                .iter()
+                .filter_map(|stored| serde_json::from_slice::<NodeClaim>(&stored.value).ok());
+            claims.extend(all.filter(|claim| claim.status.tenant_uid == meta.uid && !is_releasing(claim)));
+        }
+        Ok(claims)
+    }
+
+    async fn read(&self, instance: &VirtualClusterInstance, into: &mut Workloads) -> Result<(), BoxError> {
+        let (meta, status) = (&instance.metadata, &instance.status);
+        let key = ObjectKey::new(
+            &NODE_OBSERVATIONS,
+            meta.namespace.as_deref().unwrap_or_default(),
+            &meta.name,
+        );
+        if let Some(stored) = self.objects.get_local(&key).await? {
+            let report: NodeObservation = serde_json::from_slice(&stored.value)?;
+            let nodes = report.spec.nodes.into_iter().filter(|node| node.has_local_volumes);
+            into.nodes_with_volumes = nodes.map(|node| node.name).collect();
+        }
+        let is_stored = InstanceKind::of(instance) == InstanceKind::Tenant && !status.has_state_in_cluster();
+        let has_run = !status.kubernetes_version.is_empty() || space::has_condition(instance, space::INITIALIZED);
+        for resource in [Resource::Volumes, Resource::Jobs, Resource::Pods] {
+            if is_stored {
+                self.read_store(&instance.metadata.uid, resource, into).await?;
+            } else if has_run && !status.is_asleep() {
+                self.read_api(instance, resource, into).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_store(&self, tenant: &str, resource: Resource, into: &mut Workloads) -> Result<(), BoxError> {
+        let prefix = format!("/registry/{}/", resource.names().1);
+        let mut request = pb::RangeRequest {
+            key: prefix.clone().into(),
+            range_end: keys::prefix_end(prefix.as_bytes()).into(),
+            limit: PAGE_SIZE,
+            keys_only: matches!(resource, Resource::Volumes),
+            ..Default::default()
+        };
+        for _ in 0..MAX_PAGES {
+            let page = self.tenants.range(&Access::tenant(tenant), request.clone()).await?;
+            for object in &page.kvs {
+                let name = printable(&String::from_utf8_lossy(
+                    object.key.get(prefix.len()..).unwrap_or_default(),
+                ));
+                match resource {
+                    Resource::Volumes => into.volumes.push(name),
+                    Resource::Jobs => decode::<Job>(&object.value)?.add(name, into),
+                    Resource::Pods => decode::<Pod>(&object.value)?.add(name, into),
+                }
+                tokio::task::yield_now().await;
+            }
+            let Some(last) = page.kvs.last().filter(|_| page.more) else {
+                return Ok(());
+            };
+            // The first read has brought the local replica up to date.
+            (request.key, request.serializable) = ([&last.key[..], &[0_u8][..]].concat().into(), true);
+        }
+        Err("there are too many objects".into())
+    }
+
+    async fn read_api(
+        &self,
+        instance: &VirtualClusterInstance,
+        resource: Resource,
+        into: &mut Workloads,
+    ) -> Result<(), BoxError> {
+        let clusters = self.clusters.as_ref().ok_or("there is no tunnel")?;
+        let ((recipient, scope), (group, plural)) = (recipient(instance), resource.names());
+        let mut next = String::new();
+        for _ in 0..MAX_PAGES {
+            // The tokens of kube-apiserver are URL-safe.
+            let path = format!("{group}{scope}/{plural}?limit={PAGE_SIZE}&continue={next}");
+            let (code, list) = clusters.send(&recipient, "GET", &path, None).await?;
+            let items = list["items"]
+                .as_array()
+                .filter(|items| code == 200 && items.len() <= PAGE_SIZE as usize);
+            for object in items.ok_or_else(|| format!("the response with code {code} is not a page of {plural}"))? {
+                let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+                let name = printable(&format!("{}/{}", text("namespace"), text("name")));
+                match resource {
+                    Resource::Volumes => into.volumes.push(name),
+                    Resource::Jobs => Job::deserialize(object)?.add(name, into),
+                    Resource::Pods => Pod::deserialize(object)?.add(name, into),
+                }
+            }
+            next = list["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
+            if next.is_empty() {
+                return Ok(());
+            }
+        }
+        Err("there are too many objects".into())
+    }
+}
+
+/// Returns the API server of an instance, and the part of a path that selects its namespace.
+fn recipient(instance: &VirtualClusterInstance) -> (Recipient, String) {
+    let id = instance.metadata.uid.clone();
+    let (principal, target, scope) = match InstanceKind::of(instance) {
+        InstanceKind::Space => {
+            let scope = format!("/namespaces/{}", instance.spec.cluster_ref.namespace);
+            (space::identity(&id, USER, ["view"]), Target::Cluster, scope)
+        }
+        InstanceKind::Tenant => {
+            let principal = Principal {
+                user: USER.to_owned(),
+                groups: vec![
+                    format!("{GROUP_TENANT_ROLE_PREFIX}view"),
+                    GROUP_AUTHENTICATED.to_owned(),
+                ],
+                ..Principal::default()
+            };
+            (principal, Target::Tenant { id }, String::new())
+        }
+    };
+    let recipient = Recipient {
+        cluster: host(instance).to_owned(),
+        target,
+        principal,
+        max_response_bytes: MAX_RESPONSE_BYTES,
+    };
+    (recipient, scope)
+}
+
+fn printable(name: &str) -> String {
+    name.chars()
+        .filter(char::is_ascii_graphic)
+        .take(MAX_NAME_CHARS)
+        .collect()
+}
+
+fn decode<T: Message + Default>(value: &[u8]) -> Result<T, BoxError> {
+    let envelope = Envelope::decode(value.strip_prefix(MAGIC).ok_or("an object is not in protobuf")?)?;
+    Ok(T::decode(envelope.raw)?)
+}
+
+// These types declare only the fields of `k8s.io/api` that matter, for both protobuf and JSON.
+
+#[derive(Message)]
+struct Envelope {
+    #[prost(bytes = "bytes", tag = "2")]
+    raw: Bytes,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+struct Pod {
+    #[prost(message, required, tag = "1")]
+    metadata: Metadata,
+    #[prost(message, required, tag = "2")]
+    spec: PodSpec,
+    #[prost(message, required, tag = "3")]
+    status: PodStatus,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Metadata {
+    #[prost(btree_map = "string, string", tag = "12")]
+    annotations: BTreeMap<String, String>,
+    #[prost(message, repeated, tag = "13")]
+    owner_references: Vec<Owner>,
+}
+
+#[derive(Message, Deserialize)]
+struct Owner {}
+
+#[derive(Message, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct PodSpec {
+    #[prost(string, tag = "3")]
+    restart_policy: String,
+    #[prost(string, tag = "10")]
+    node_name: String,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    #[prost(string, tag = "1")]
+    phase: String,
+}
+
+impl Pod {
+    fn add(self, name: String, into: &mut Workloads) {
+        if !matches!(self.status.phase.as_str(), "Succeeded" | "Failed") {
+            into.pods.push(loss::Pod {
+                name,
+                node: printable(&self.spec.node_name),
+                is_protected: self
+                    .metadata
+                    .annotations
+                    .get(DO_NOT_DISRUPT)
+                    .is_some_and(|value| value == "true"),
+                is_replaceable: !self.metadata.owner_references.is_empty() && self.spec.restart_policy == "Always",
+            });
+        }
+    }
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+struct Job {
+    #[prost(message, required, tag = "3")]
+    status: JobStatus,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+struct JobStatus {
+    #[prost(message, repeated, tag = "1")]
+    conditions: Vec<JobCondition>,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default)]
+struct JobCondition {
+    #[prost(string, tag = "1")]
+    #[serde(rename = "type")]
+    kind: String,
+    #[prost(string, tag = "2")]
+    status: String,
+}
+
+impl Job {
+    fn add(self, name: String, into: &mut Workloads) {
+        let is_end = |c: &JobCondition| matches!(c.kind.as_str(), "Complete" | "Failed") && c.status == "True";
+        if !self.status.conditions.iter().any(is_end) {
+            into.jobs.push(name);
+        }
+    }
+}
