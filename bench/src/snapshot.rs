@@ -129,7 +129,7 @@ fn measure(installation: &Installation, etcd: &StoreCluster, members: u8) -> Res
     let restores = (0..members).map(|n| peer("etcdutl", format!("snapshot restore etcd.db --data-dir=member-{n}")));
     let etcd_restore = restores.sum::<Result<f64>>()?;
     let restore = hanse("snapshot restore bench measured --yes --skip-safety-snapshot")?;
-    hanse("snapshot delete bench measured")?;
+    hanse("snapshot delete bench measured --yes")?;
     // Otherwise, the compactions that follow a restore would slow down etcd's next run.
     std::thread::sleep(std::time::Duration::from_secs_f64(restore));
     Ok([save, etcd_save, restore, etcd_restore])

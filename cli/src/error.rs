@@ -1,5 +1,6 @@
 //! Command errors. Each has a message that says what failed, an optional hint, and an exit code.
 
+use hanse_api::loss::Refusal;
 use std::fmt;
 use std::process::ExitCode;
 
@@ -55,6 +56,7 @@ pub(crate) struct Error {
     kind: ErrorClass,
     message: String,
     hint: Option<String>,
+    refusal: Option<Box<Refusal>>,
 }
 
 /// Result type of this crate.
@@ -67,6 +69,7 @@ impl Error {
             kind,
             message: message.into(),
             hint: None,
+            refusal: None,
         }
     }
 
@@ -100,6 +103,17 @@ impl Error {
     pub(crate) fn with_hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Adds the server's request for a confirmation, if it has made one.
+    pub(crate) fn with_refusal(mut self, refusal: Option<Refusal>) -> Self {
+        self.refusal = refusal.map(Box::new);
+        self
+    }
+
+    /// Returns the server's request for a confirmation, if that is why the request failed.
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_deref()
     }
 
     /// Prefixes the message with `context`.

@@ -19,6 +19,7 @@ mod app;
 mod browser;
 mod client;
 mod commands;
+mod confirm;
 mod daemon;
 mod definition_report;
 mod duration;

@@ -2,12 +2,13 @@
 
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::error::{Error, ErrorClass, Result};
 use crate::output::table::Table;
 use crate::output::{Format, progress};
 use crate::suggest;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS};
+use hanse_api::kinds::{KindName, PROJECTS, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use serde_json::{Value, json};
 
 /// Maximum number of attempts of an update that conflicts with concurrent writers.
@@ -173,6 +174,32 @@ pub(crate) async fn delete(
     } else {
         Err(not_found_error(management, kind, noun, name).await)
     }
+}
+
+/// Deletes a user or a team, after showing what it owns and asking.
+pub(crate) async fn delete_owner(
+    app: &App,
+    management: &ManagementClient,
+    (kind, noun): (&KindName, &str),
+    name: &str,
+    confirm: ConfirmArgs,
+) -> Result<()> {
+    if !confirm.yes && hanse_api::name::check_subdomain(name).is_ok() {
+        require_exists(management, kind, noun, name).await?;
+        let mut losses = Vec::new();
+        for (instances, plural) in [
+            (&VIRTUAL_CLUSTER_INSTANCES, "tenant clusters"),
+            (&SPACE_INSTANCES, "spaces"),
+        ] {
+            let mut owned: Vec<Value> = management.list(instances, None).await?;
+            owned.retain(|instance| instance["spec"]["owner"][noun] == name);
+            losses
+                .extend((!owned.is_empty()).then(|| format!("{plural} that lose their owner: {}", name_list(&owned))));
+        }
+        let heading = format!("this deletes {noun} {name} with all access keys and memberships, and cannot be undone");
+        confirm.ask(app, &with_losses(&heading, &losses), noun, name)?;
+    }
+    delete(app, management, kind, noun, name).await
 }
 
 /// Prints objects as a document or as a table.

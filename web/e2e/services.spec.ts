@@ -31,7 +31,7 @@ test.beforeAll(async ({ api }) => {
 
 test.afterAll(async () => {
   await hanse('project', 'delete', project, '--yes');
-  await hanse('user', 'delete', project);
+  await hanse('user', 'delete', project, '--yes');
 });
 
 const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });

@@ -23,7 +23,7 @@ test.beforeAll(async () => {
 
 test.afterAll(async () => {
   await hanse('project', 'delete', project, '--yes');
-  for (const user of keys.keys()) await hanse('user', 'delete', user);
+  for (const user of keys.keys()) await hanse('user', 'delete', user, '--yes');
 });
 
 /** Creates a sleeping tenant cluster, which costs no process, and returns a function that reads it. */

@@ -6,6 +6,7 @@ use crate::error::{Error, ErrorClass, Result};
 use ::http::Method;
 use bytes::Bytes;
 use hanse_api::kinds::KindName;
+use hanse_api::loss::Refusal;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -156,11 +157,16 @@ impl ManagementClient {
         name: &str,
         object: &impl Serialize,
     ) -> Result<()> {
+        self.put(path(kind, namespace, Some(name)), object).await
+    }
+
+    /// Like [`Self::replace`], for a `path` that may have a query.
+    pub(crate) async fn put(&self, path: String, object: &impl Serialize) -> Result<()> {
         let body =
             serde_json::to_vec(object).map_err(|e| Error::failed(format!("cannot serialize the request: {e}")))?;
         let request = HttpRequest {
             method: Method::PUT,
-            path: path(kind, namespace, Some(name)),
+            path,
             body: Some(Bytes::from(body)),
         };
         let reply = self.send(&request).await?;
@@ -260,7 +266,10 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
         }
         404 => Error::not_found(format!("{server}: {message}")),
         409 => Error::new(ErrorClass::Conflict, message),
-        400 | 413 | 415 | 422 => Error::usage(message),
+        400 | 413 | 415 | 422 => {
+            let status = serde_json::from_slice(&reply.body).ok();
+            Error::usage(message).with_refusal(status.as_ref().and_then(Refusal::from_status))
+        }
         429 | 502..=504 => Error::new(
             ErrorClass::Unreachable,
             format!("{server} is temporarily unavailable: {message}"),

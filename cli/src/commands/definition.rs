@@ -8,7 +8,8 @@ use clap::Args;
 use hanse_api::kinds::PROJECTS;
 use hanse_api::resources::{InstanceKind, Project};
 use serde_json::{Map, Value, json};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 /// The definition of a tenant cluster. The server validates it.
 #[derive(Clone, Debug, Default, Args)]
@@ -28,6 +29,9 @@ pub(crate) struct DefinitionArgs {
     /// vcluster.yaml to use instead of a template
     #[arg(short = 'f', long, value_name = "FILE", conflicts_with_all = ["template", "template_version", "set", "params"])]
     pub(crate) values: Option<PathBuf>,
+    /// Content of the file of `--values` or `--params`. A request may be repeated, but a pipe can be read only once.
+    #[arg(skip)]
+    pub(super) file: OnceLock<String>,
 }
 
 pub(super) fn parse_assignment(text: &str) -> std::result::Result<(String, String), String> {
@@ -38,6 +42,15 @@ pub(super) fn parse_assignment(text: &str) -> std::result::Result<(String, Strin
 }
 
 impl DefinitionArgs {
+    fn read(&self, path: &Path) -> Result<String> {
+        let content = self
+            .file
+            .get()
+            .cloned()
+            .map_or_else(|| files::read_required(path), Ok)?;
+        Ok(self.file.get_or_init(|| content).clone())
+    }
+
     /// Returns true if a flag needs a template.
     pub(crate) const fn uses_template(&self) -> bool {
         self.template.is_some() || self.template_version.is_some() || !self.set.is_empty() || self.params.is_some()
@@ -72,7 +85,7 @@ impl DefinitionArgs {
     pub(crate) fn apply(&self, spec: &mut Value, unset: &[String]) -> Result<()> {
         if let Some(path) = &self.values {
             remove(spec, &["templateRef", "parameters"]);
-            spec["template"]["helmRelease"]["values"] = files::read_required(path)?.into();
+            spec["template"]["helmRelease"]["values"] = self.read(path)?.into();
             // `vcluster create --upgrade` requires this chart name.
             let chart = &mut spec["template"]["helmRelease"]["chart"];
             if chart["name"].is_null() {
@@ -98,7 +111,7 @@ impl DefinitionArgs {
             return Ok(());
         }
         let text = match &self.params {
-            Some(path) => files::read_required(path)?,
+            Some(path) => self.read(path)?,
             None => spec["parameters"].as_str().unwrap_or_default().to_owned(),
         };
         spec["parameters"] = self.edit_parameters(text, unset)?.into();

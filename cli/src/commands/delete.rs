@@ -4,6 +4,7 @@ use super::undelete;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
+use crate::confirm::{ConfirmArgs, with_losses};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, ProjectArgs, TimeoutArgs};
 use crate::kubeconfig::store::KubeconfigStore;
@@ -38,6 +39,8 @@ pub(crate) struct DeleteArgs {
     pub(crate) timeout: TimeoutArgs,
     #[command(flatten)]
     pub(crate) kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs `hanse delete`.
@@ -51,6 +54,8 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
                 Err(denied) if denied.kind() == ErrorClass::Denied => return Err(error),
                 found => found?.ok_or(error)?,
             };
+            let warning = format!("this drops the data of the deleted tenant cluster {name} for good");
+            args.confirm.ask(app, &warning, "tenant cluster", name)?;
             purge(&management, project, objects::name(&record)).await?;
             return app.output.line(&format!("{name} purged"));
         }
@@ -58,6 +63,10 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
     };
     if args.purge {
         check_purge(&management, project, name).await?;
+    }
+    if !args.confirm.yes {
+        args.confirm
+            .ask(app, &warning(&management, args).await?, "tenant cluster", name)?;
     }
     let notes = delete_instance(app, &management, args, &vci).await?;
     let target = ContextTarget::Tenant {
@@ -72,6 +81,26 @@ pub(crate) async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
         (false, false) => "is being deleted",
     };
     app.output.line(&format!("{name} {outcome}"))
+}
+
+/// Returns what the deletion removes, and whether it can be undone.
+async fn warning(management: &ManagementClient, args: &DeleteArgs) -> Result<String> {
+    #[derive(serde::Deserialize)]
+    struct Plan {
+        losses: Vec<String>,
+        notice: String,
+    }
+    let (name, namespace) = (&args.name, project_namespace(&args.project.project));
+    let object = api_path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(name));
+    let plan: Plan = management.fetch(&format!("{object}/deletionplan")).await?;
+    let with = if plan.losses.is_empty() { "" } else { ", which has:" };
+    let notice = if args.purge {
+        "its data is dropped for good"
+    } else {
+        &plan.notice
+    };
+    let removed = with_losses(&format!("this deletes tenant cluster {name}{with}"), &plan.losses);
+    Ok(format!("{removed}\n{notice}"))
 }
 
 /// Deletes a tenant cluster, and waits as far as the options require. Returns notes on how to undo that.

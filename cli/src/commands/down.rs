@@ -3,6 +3,7 @@
 
 use super::login::remove_server_contexts;
 use crate::app::App;
+use crate::confirm::ConfirmArgs;
 use crate::error::Result;
 use crate::flags::KubeconfigArgs;
 use crate::local::cleanup;
@@ -13,15 +14,18 @@ use crate::logins::Logins;
 use crate::output::progress::Step;
 use clap::Args;
 use futures::future::try_join_all;
+use std::io::IsTerminal as _;
 
 /// Options of `down`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DownArgs {
-    /// Also delete all data
+    /// Also delete all data; on a terminal, this asks first
     #[arg(long)]
     delete: bool,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs `hanse down`.
@@ -33,6 +37,11 @@ pub(crate) async fn down(app: &App, args: &DownArgs) -> Result<()> {
             layout.home().display()
         ));
         return Ok(());
+    }
+    if args.delete && std::io::stdin().is_terminal() {
+        let home = layout.home().display();
+        let warning = format!("this deletes the installation \"local\" in {home}, with all its tenant clusters");
+        args.confirm.ask(app, &warning, "installation", "local")?;
     }
     let lock = InstallationLock::acquire(&layout, &*app.clock).await?;
     stop_all(app, &layout).await?;

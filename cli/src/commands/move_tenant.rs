@@ -3,6 +3,7 @@
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs};
 use crate::objects::text;
@@ -11,8 +12,8 @@ use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
-use hanse_api::resources::MoveRequest;
-use serde_json::{Value, json};
+use hanse_api::resources::{InstanceKind, MoveRequest};
+use serde_json::Value;
 use std::time::Duration;
 
 /// Interval between polls while waiting.
@@ -31,14 +32,13 @@ pub(crate) struct MoveArgs {
     /// Check the move, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Confirm that the persistent volumes of a vCluster are deleted; only its objects move
-    #[arg(long)]
-    discard_volumes: bool,
     /// Do not wait for the tenant cluster to become ready on the new host
     #[arg(long, conflicts_with = "dry_run")]
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// State of a requested move.
@@ -69,20 +69,22 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
         Some(&project_namespace(project)),
         Some(name),
     );
-    // The server's reasons against the move come first, so an unconfirmed move is still checked.
-    let is_confirmed = args.discard_volumes || !may_have_volumes(&management, &before, args).await;
-    let query = if args.dry_run || !is_confirmed {
-        "?dryRun=All"
-    } else {
-        ""
+    let query = if args.dry_run { "?dryRun=All" } else { "" };
+    let (client, url) = (&management, &format!("{object}/move{query}"));
+    let request = |confirm_loss| async move {
+        let request = MoveRequest {
+            cluster: to.clone(),
+            confirm_loss,
+            ..MoveRequest::default()
+        };
+        client.post(url.clone(), &request).await
     };
-    let request = json!({ "cluster": to });
-    let response = management.post(format!("{object}/move{query}"), &request).await?;
+    let response = args
+        .confirm
+        .or(args.dry_run)
+        .send(app, (InstanceKind::Tenant, name), request)
+        .await?;
     let MoveRequest { from, .. } = management.parse(&response)?;
-    if !is_confirmed {
-        let error = Error::usage(format!("{name} may have persistent volumes, and a move deletes them"));
-        return Err(error.with_hint("back up their data, and repeat the command with --discard-volumes"));
-    }
     if args.dry_run {
         return app
             .output
@@ -94,17 +96,6 @@ pub(crate) async fn move_tenant(app: &App, args: &MoveArgs) -> Result<()> {
     let step = Step::start(app.output, &app.clock, &format!("tenant cluster {name}"));
     wait(app, &management, args, placement.epoch, step).await?;
     app.output.line(&format!("{name} moved from {from} to {to}"))
-}
-
-/// Returns true for a vCluster, unless it is known to have no volume claims. A sleeping one is not woken to find out.
-async fn may_have_volumes(management: &ManagementClient, vci: &Value, args: &MoveArgs) -> bool {
-    if vci["status"]["runtime"] != "helm" {
-        return false;
-    }
-    let (project, name) = (&args.project.project, &args.name);
-    let claims = format!("/kubernetes/project/{project}/virtualcluster/{name}/api/v1/persistentvolumeclaims?limit=1");
-    let is_empty = |list: Value| list["items"].as_array().is_some_and(Vec::is_empty);
-    tenant::phase(vci) != "Ready" || !management.fetch(&claims).await.is_ok_and(is_empty)
 }
 
 /// Waits until the move that was requested in host epoch `epoch` is complete.
@@ -167,6 +158,7 @@ fn progress(vci: &Value, to: &str, epoch: u64) -> Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn only_a_newer_change_to_the_target_completes_a_move() {

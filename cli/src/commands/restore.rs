@@ -9,6 +9,7 @@ use super::backup::{
 use crate::app::App;
 use crate::client::http::{HttpRequest, Upload};
 use crate::client::management::status_error;
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs};
 use crate::objects;
@@ -54,6 +55,8 @@ pub(crate) struct RestoreArgs {
     pub(crate) passphrase: PassphraseArgs,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs `hanse restore`.
@@ -117,6 +120,11 @@ async fn restore_tenant(app: &App, args: &RestoreArgs, name: &str, passphrase: O
     })?;
     let id = objects::text(&target, "/tenant").to_owned();
     check_contains_tenant(args, &summary, (project, name), &id)?;
+    let warning = format!(
+        "this replaces the objects of {name} with those in the backup; pods, volume claims and other objects that were \
+         created later are deleted for good"
+    );
+    args.confirm.ask(app, &warning, "tenant cluster", name)?;
     let restored = upload(app, args, path, id, passphrase).await?;
     if app.output.print_document(args.output.output, &restored)? {
         return Ok(());

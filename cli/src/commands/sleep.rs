@@ -2,6 +2,7 @@
 
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::confirm::ConfirmArgs;
 use crate::duration::{parse_grace_period, parse_ttl};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
@@ -10,13 +11,16 @@ use crate::output::progress::{Step, age, format_duration};
 use crate::tenant;
 use clap::Args;
 use hanse_api::Timestamp;
+use hanse_api::loss::ANNOTATION_CONFIRM;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_api::sleep::annotations::{
     FORCE, FORCE_DURATION, IGNORE_WATCHERS, LAST_ACTIVITY, SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE,
 };
-use hanse_api::sleep::{ActivityInfo, AutoSleep, describe_sleep, describe_wake, percent_asleep, sleep_mode_config};
+use hanse_api::sleep::{
+    AUTO_SLEEP_BLOCKED, ActivityInfo, AutoSleep, describe_sleep, describe_wake, percent_asleep, sleep_mode_config,
+};
 use hanse_api::tenant_config::TenantConfig;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -47,6 +51,8 @@ pub(crate) struct SleepArgs {
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Options of `wake`.
@@ -151,10 +157,13 @@ fn sleep_changes(args: &SleepArgs, vci: &VirtualClusterInstance) -> Changes {
 /// Runs `hanse sleep`.
 pub(crate) async fn sleep(app: &App, args: &SleepArgs) -> Result<()> {
     let (management, project, name) = (app.management()?, &args.project.project, &args.name);
-    annotate(&management, InstanceKind::Tenant, (project, name), |vci| {
-        sleep_changes(args, vci)
-    })
-    .await?;
+    let request = |code: String| {
+        let changes = move |vci: &VirtualClusterInstance| {
+            [sleep_changes(args, vci), vec![(ANNOTATION_CONFIRM, code.clone())]].concat()
+        };
+        annotate(&management, InstanceKind::Tenant, (project, name), changes)
+    };
+    args.confirm.send(app, (InstanceKind::Tenant, name), request).await?;
     if args.no_wait {
         return app.output.line(&format!("{name} is being put to sleep"));
     }
@@ -273,6 +282,10 @@ pub(crate) async fn auto_sleep(app: &App, args: &AutoSleepArgs) -> Result<()> {
     if !lines.iter().any(|(label, _)| *label == "Sleeps") {
         lines.insert(1, ("Sleeps", "only manually".to_owned()));
     }
+    if config.private_nodes.is_some() && (settings.after_inactivity.is_some() || settings.schedule.is_some()) {
+        let effect = "released by each sleep, which waits for unfinished Jobs and do-not-disrupt pods";
+        lines.push(("Machines", effect.to_owned()));
+    }
     let line = |(label, value): &(&str, String)| format!("{:<12} {value}\n", format!("{label}:"));
     app.output.print(&lines.iter().map(line).collect::<String>())
 }
@@ -306,6 +319,8 @@ fn details(vci: &VirtualClusterInstance, settings: &AutoSleep, now: Timestamp) -
         let describe = |schedule: &String| format!("on \"{schedule}\" in {zone}{}", next.unwrap_or_default());
         lines.extend(schedule.as_ref().map(describe).map(|value| (label, value)));
     }
+    let blocked = vci.status.conditions.iter().find(|c| c.kind == AUTO_SLEEP_BLOCKED);
+    lines.extend(blocked.map(|condition| ("Postponed", condition.message.clone())));
     if let Some(time) = sleep.last_activity {
         let what = sleep.last_activity_info.as_deref().map(describe_activity);
         let ago = age(now.since(time));

@@ -4,6 +4,7 @@ use super::backup::format_mib;
 use super::snapshot_restore::{SnapshotRestoreArgs, restore};
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects::{self, text};
@@ -86,6 +87,8 @@ pub(crate) struct DeleteArgs {
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs a subcommand of `snapshot`.
@@ -301,6 +304,11 @@ async fn delete(app: &App, args: &DeleteArgs) -> Result<()> {
                 .with_hint(format!("see `hanse snapshot list --project {project}`"))
         })?);
     }
+    let warning = format!(
+        "this deletes these snapshots of {tenant} for good: {}",
+        args.snapshots.join(", ")
+    );
+    args.confirm.ask(app, &warning, "tenant cluster", tenant)?;
     for mut snapshot in selected {
         let name = snapshot.metadata.name.clone();
         management.delete(&SNAPSHOTS, Some(&namespace), &name).await?;

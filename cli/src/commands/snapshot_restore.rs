@@ -4,6 +4,7 @@ use super::create::check_name;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::output::progress::{Step, format_duration};
@@ -11,6 +12,7 @@ use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
+use hanse_api::resources::InstanceKind;
 use hanse_api::resources::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::resources::snapshot::{Snapshot, SnapshotTrigger};
 use hanse_api::snapshots::is_restorable;
@@ -32,9 +34,8 @@ pub(crate) struct SnapshotRestoreArgs {
     /// Create a new tenant cluster with this name from the snapshot, and leave the original as it is
     #[arg(long, value_name = "NEW")]
     into: Option<String>,
-    /// Do not ask before replacing the current data
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     /// Do not take a snapshot of the current data first; the restore then cannot be undone
     #[arg(long, conflicts_with = "into")]
     skip_safety_snapshot: bool,
@@ -59,17 +60,18 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
         skip_safety_snapshot: args.skip_safety_snapshot,
         ..RestoreRequest::default()
     };
-    if !args.yes && args.into.is_none() {
-        let checked = management.post(format!("{url}?dryRun=All"), &request).await?;
-        request.snapshot = management.parse::<RestoreRequest>(&checked)?.snapshot;
+    if !args.confirm.yes && args.into.is_none() {
+        // The response names the snapshot, and repeats the code for the loss that was shown.
+        request = send(app, args.confirm.or(true), name, &format!("{url}?dryRun=All"), &request).await?;
+        request.id.clear();
         let warning = format!(
             "this restarts {name}, and replaces its objects with those in snapshot {}; objects that were created \
              later are deleted, including volume claims",
             request.snapshot
         );
-        app.output.confirm(&warning, "tenant cluster", name)?;
+        args.confirm.ask(app, &warning, "tenant cluster", name)?;
     }
-    let RestoreRequest { snapshot, id, .. } = management.parse(&management.post(url, &request).await?)?;
+    let RestoreRequest { snapshot, id, .. } = send(app, args.confirm, name, &url, &request).await?;
     let summary = if args.no_wait {
         format!("{name} is being restored from {snapshot}; see `hanse get {name} --project {project} -o yaml`")
     } else {
@@ -84,6 +86,25 @@ pub(crate) async fn restore(app: &App, args: &SnapshotRestoreArgs) -> Result<()>
         return Ok(());
     }
     app.output.line(&summary)
+}
+
+/// Posts `request`, and confirms its loss unless it already has the code for that.
+async fn send(
+    app: &App,
+    confirm: ConfirmArgs,
+    name: &str,
+    url: &str,
+    request: &RestoreRequest,
+) -> Result<RestoreRequest> {
+    let management = &app.management()?;
+    let post = |code: String| async move {
+        let mut request = request.clone();
+        if !code.is_empty() {
+            request.confirm_loss = code;
+        }
+        management.post(url.to_owned(), &request).await
+    };
+    management.parse(&confirm.send(app, (InstanceKind::Tenant, name), post).await?)
 }
 
 /// Returns the path of the tenant cluster, or that of the snapshot to clone if its tenant cluster was deleted.

@@ -7,6 +7,7 @@ use super::sleep::{annotate, wake_changes};
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path as api_path;
+use crate::confirm::ConfirmArgs;
 use crate::duration::parse_ttl;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, OutputArgs, ProjectArgs, TimeoutArgs, parse_pair};
@@ -17,6 +18,7 @@ use crate::output::progress::{Step, format_duration};
 use crate::{files, tenant};
 use clap::{Args, Subcommand};
 use hanse_api::kinds::{FINALIZER_SPACE, PROJECTS, SPACE_INSTANCES};
+use hanse_api::loss::ANNOTATION_CONFIRM;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::{InstanceKind, SpaceInstance};
 use hanse_api::sleep::annotations::{FORCE, FORCE_DURATION, SLEEP_AFTER};
@@ -70,6 +72,8 @@ pub(crate) enum SpaceCommand {
         /// Reject requests until `hanse space wake`
         #[arg(long)]
         until_woken: bool,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
         #[command(flatten)]
         wait: WaitArgs,
     },
@@ -173,6 +177,8 @@ pub(crate) struct DeleteArgs {
     timeout: TimeoutArgs,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs `hanse space`.
@@ -196,11 +202,19 @@ pub(crate) async fn space(app: &App, command: &SpaceCommand) -> Result<()> {
         SpaceCommand::Sleep {
             space,
             until_woken,
+            confirm,
             wait,
         } => {
             let duration = if *until_woken { "0" } else { "" };
-            let changes = |_: &SpaceInstance| vec![(FORCE, "true".to_owned()), (FORCE_DURATION, duration.to_owned())];
-            annotate(management, KIND, space.id(), changes).await?;
+            let request = |code| {
+                let changes = vec![
+                    (FORCE, "true".to_owned()),
+                    (FORCE_DURATION, duration.to_owned()),
+                    (ANNOTATION_CONFIRM, code),
+                ];
+                annotate(management, KIND, space.id(), move |_: &SpaceInstance| changes.clone())
+            };
+            confirm.send(app, (KIND, &space.name), request).await?;
             space.finish(app, management, Goal::Asleep, wait).await
         }
         SpaceCommand::Wake { space, wait } => {
@@ -242,7 +256,7 @@ async fn create(app: &App, management: &ManagementClient, args: &CreateArgs) -> 
             template_version: args.template_version.clone(),
             set: args.set.clone(),
             params: args.params.clone(),
-            values: None,
+            ..DefinitionArgs::default()
         };
         definition.define(management, KIND, project, &mut spec).await?;
     } else {
@@ -348,6 +362,8 @@ async fn connect(app: &App, management: &ManagementClient, args: &ConnectArgs) -
 
 async fn delete(app: &App, management: &ManagementClient, args: &DeleteArgs) -> Result<()> {
     let (space, (project, name)) = (args.space.require(management).await?, args.space.id());
+    let warning = format!("this deletes space {name} with all its objects, pods and volumes; it cannot be restored");
+    args.confirm.ask(app, &warning, "space", name)?;
     management
         .delete(&SPACE_INSTANCES, Some(&project_namespace(project)), name)
         .await?;

@@ -2,6 +2,7 @@
 
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::confirm::ConfirmArgs;
 use crate::error::Result;
 use crate::flags::OutputArgs;
 use crate::objects::{self, require_exists, update_with_retry};
@@ -43,6 +44,8 @@ pub(crate) enum TeamCommand {
     Delete {
         /// Name of the team
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -82,7 +85,9 @@ pub(crate) async fn team(app: &App, command: TeamCommand) -> Result<()> {
             set_team_member(&management, &team, &user, false).await?;
             app.output.line(&format!("{user} is no longer in {team}"))
         }
-        TeamCommand::Delete { name } => objects::delete(app, &management, &TEAMS, "team", &name).await,
+        TeamCommand::Delete { name, confirm } => {
+            objects::delete_owner(app, &management, (&TEAMS, "team"), &name, confirm).await
+        }
     }
 }
 

@@ -4,6 +4,8 @@ use super::definition::DefinitionArgs;
 use super::placement_policy::PlacementPolicyArgs;
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::client::management::path;
+use crate::confirm::{ConfirmArgs, add_code};
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs};
 use crate::objects::text;
@@ -12,6 +14,7 @@ use crate::tenant;
 use clap::Args;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_namespace;
+use hanse_api::resources::InstanceKind;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -37,11 +40,16 @@ pub(crate) struct UpdateArgs {
     sync: bool,
     #[command(flatten)]
     placement: PlacementPolicyArgs,
+    /// Check the change and show what it would lose, and change nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Do not wait for the template or the values to be applied
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs `hanse update`.
@@ -55,15 +63,31 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     }
     let management = app.management()?;
     args.placement.check_name(&management).await?;
-    let Some(old) = write(&management, args).await? else {
-        return app.output.line(&format!("{} unchanged", args.name));
-    };
+    let (name, confirm) = (&args.name, args.confirm.or(args.dry_run));
+    let old = tenant::require(&management, &args.project.project, name).await?;
     let template = text(&old, "/spec/templateRef/name");
+    let (target, mut shown) = ((InstanceKind::Tenant, name.as_str()), String::new());
     if definition.values.is_some() && !template.is_empty() {
-        app.output.note(&format!(
-            "{} no longer uses the template {template}; the file replaces all of its settings and node pools",
-            args.name
-        ));
+        let warning = format!(
+            "with this, {name} no longer uses the template {template}; the file replaces all settings and node pools"
+        );
+        if confirm.yes {
+            app.output.note(&warning);
+        } else {
+            let check = |code| write(&management, args, code, true);
+            shown = confirm.or(true).send(app, target, check).await?.unwrap_or_default();
+            confirm.ask(app, &warning, "tenant cluster", name)?;
+        }
+    }
+    let request = |code: String| {
+        let code = if code.is_empty() { shown.clone() } else { code };
+        write(&management, args, code, args.dry_run)
+    };
+    if confirm.send(app, target, request).await?.is_none() {
+        return app.output.line(&format!("{name} unchanged"));
+    }
+    if args.dry_run {
+        return app.output.line(&format!("{name} would be updated (dry run)"));
     }
     if !args.no_wait && definition.values.is_some() {
         let step = Step::start(app.output, &app.clock, &format!("tenant cluster {}", args.name));
@@ -78,10 +102,17 @@ pub(crate) async fn update(app: &App, args: &UpdateArgs) -> Result<()> {
     super::snapshot::warn_of_missing_secret(app, &args.project.project, &args.name).await
 }
 
-/// Writes the change. Returns the tenant cluster as it was before, or `None` if there is no change.
-async fn write(management: &ManagementClient, args: &UpdateArgs) -> Result<Option<Value>> {
+/// Writes the change. Returns the confirmation `code` that was accepted, or `None` if there is no change.
+async fn write(
+    management: &ManagementClient,
+    args: &UpdateArgs,
+    code: String,
+    dry_run: bool,
+) -> Result<Option<String>> {
     let (name, project) = (&args.name, &args.project.project);
     let namespace = project_namespace(project);
+    let query = if dry_run { "?dryRun=All" } else { "" };
+    let url = path(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), Some(name)) + query;
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -99,12 +130,10 @@ async fn write(management: &ManagementClient, args: &UpdateArgs) -> Result<Optio
         if new == old {
             return Ok(None);
         }
-        match management
-            .replace(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace), name, &new)
-            .await
-        {
+        add_code(&mut new, &code);
+        match management.put(url.clone(), &new).await {
             Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_ATTEMPTS => {}
-            result => return result.map(|()| Some(old)),
+            result => return result.map(|()| Some(code)),
         }
     }
 }

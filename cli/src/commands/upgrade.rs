@@ -3,6 +3,7 @@
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::management::path;
+use crate::confirm::{ConfirmArgs, add_code};
 use crate::definition_report::wait_applied;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
@@ -17,6 +18,7 @@ use hanse_api::kinds::{
 use hanse_api::kubernetes_version::{Selector, Version};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::Cluster;
+use hanse_api::resources::InstanceKind;
 use hanse_api::tenant_config::{TenantConfig, helm};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -52,6 +54,8 @@ pub(crate) struct UpgradeArgs {
     no_wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Options of `kubernetes-versions`.
@@ -79,8 +83,9 @@ fn parse_chart_version(text: &str) -> std::result::Result<String, &'static str> 
 pub(crate) async fn upgrade(app: &App, args: &UpgradeArgs) -> Result<()> {
     let values = args.values.as_deref().map(files::read_required).transpose()?;
     let (management, name) = (app.management()?, &args.name);
+    let send = |code| request(&management, args, values.as_deref(), code);
+    args.confirm.send(app, (InstanceKind::Tenant, name), send).await?;
     let step = Step::start(app.output, &app.clock, &format!("upgrade of {name}"));
-    request(&management, args, values.as_deref()).await?;
     if args.no_wait {
         step.done("requested; not waiting for it to finish");
         return app.output.line(&format!("upgrade of {name} requested"));
@@ -147,7 +152,7 @@ pub(super) async fn wait(
 }
 
 /// Stores the requested version and values, retrying on conflict.
-async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Option<&str>) -> Result<()> {
+async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Option<&str>, code: String) -> Result<()> {
     let namespace = project_namespace(&args.project.project);
     let mut attempts = 0;
     loop {
@@ -158,6 +163,7 @@ async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Opti
         if let Some(version) = &args.chart_version {
             set_chart_version(&mut vci, version)?;
         }
+        add_code(&mut vci, &code);
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         match management.replace(kind, Some(&namespace), &args.name, &vci).await {
             Err(error) if error.kind() == ErrorClass::Conflict && attempts < MAX_UPDATE_ATTEMPTS => {}

@@ -71,6 +71,7 @@ fn values_that_replace_a_template_are_pointed_out() {
         "update",
         "train",
         "--no-wait",
+        "--yes",
         "--values",
         values.path().to_str().unwrap(),
     ]);

@@ -186,7 +186,7 @@ fn check_update(installation: &Installation, admin: &CliUser) -> Result<()> {
     }
     check_values_upgrade(installation, admin)?;
     check_chart_upgrade(installation, admin)?;
-    installation.hanse("delete ours --wait").map(|_| ())
+    installation.hanse("delete ours --wait --yes").map(|_| ())
 }
 
 /// Checks that `create --upgrade` with values replaces the API server.

@@ -12,11 +12,11 @@ fn member_creates_tenants(installation: &Installation) -> Result<()> {
         export HANSE_CONFIG=$PWD/ann.toml KUBECONFIG=$PWD/ann.kubeconfig
         hanse login $HANSE_URL --access-key-file ann.key
         hanse create y --project shop --cluster ap --no-wait
-        hanse delete y --project shop --wait
+        hanse delete y --project shop --wait --yes
         hanse create x --region eu
         hanse connect x
         kubectl create namespace mine
-        hanse delete x --wait";
+        hanse delete x --wait --yes";
     installation.run(script).map(drop)
 }
 
@@ -26,9 +26,9 @@ fn terminating_tenant_is_reported(installation: &Installation) -> Result<()> {
         hanse connect --management
         kubectl -n p-default patch vci team-a --type=json \
             -p '[{"op":"add","path":"/metadata/finalizers/-","value":"example.com/hold"}]'
-        hanse delete team-a"#;
+        hanse delete team-a --yes"#;
     installation.run(script)?;
-    for command in ["hanse create team-a", "hanse restore all.backup --tenant team-a"] {
+    for command in ["hanse create team-a", "hanse restore all.backup --tenant team-a --yes"] {
         ensure_fails(installation.run(command), "team-a is being deleted")?;
     }
     Ok(())

@@ -43,7 +43,7 @@ pub(super) fn with_installation(tests: impl FnOnce(&Path) -> Result<()>) -> Resu
     let remove = || {
         clusters
             .remove_all()
-            .and_then(|()| run_hanse(&["down", "--delete"], "removed"))
+            .and_then(|()| run_hanse(&["down", "--delete", "--yes"], "removed"))
     };
     if clusters.home().exists() {
         remove()?;

@@ -4,6 +4,7 @@ use super::{InstanceArgs, parse_name};
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::commands::definition::{remove_path, set_path};
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{ProjectArgs, TimeoutArgs, parse_pair};
 use crate::output::progress::Step;
@@ -83,6 +84,8 @@ pub(crate) struct UninstallArgs {
     instance: InstanceArgs,
     #[command(flatten)]
     wait: WaitArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 #[derive(Debug, Args)]
@@ -252,6 +255,11 @@ pub(super) async fn upgrade(app: &App, management: &ManagementClient, args: &Upg
 pub(super) async fn uninstall(app: &App, management: &ManagementClient, args: &UninstallArgs) -> Result<()> {
     let target = &args.instance;
     target.require(management).await?;
+    let warning = format!(
+        "this deletes the objects of app {}, including its pods and volume claims",
+        target.name
+    );
+    args.confirm.ask(app, &warning, "app", &target.name)?;
     management
         .delete(&APP_INSTANCES, Some(&target.namespace()), &target.name)
         .await?;

@@ -5,6 +5,7 @@ use crate::app::App;
 use crate::client::ManagementClient;
 use crate::client::http::HttpRequest;
 use crate::client::management::path;
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{OutputArgs, ProjectArgs, TimeoutArgs};
 use crate::objects::name_list;
@@ -52,6 +53,8 @@ pub(crate) struct ReleaseArgs {
     wait: bool,
     #[command(flatten)]
     timeout: TimeoutArgs,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Returns the claim. If it does not exist, the error lists the existing ones.
@@ -138,6 +141,8 @@ pub(super) async fn release(app: &App, args: &ReleaseArgs) -> Result<()> {
     let (management, name) = (app.management()?, &args.claim.name);
     let claim = require(&management, &args.claim).await?;
     let namespace = claim.metadata.namespace.as_deref();
+    let warning = format!("this evicts the pods of {name}, and releases the machine with its local disks");
+    args.confirm.ask(app, &warning, "node", name)?;
     let existed = management.delete(&NODE_CLAIMS, namespace, name).await?;
     if !claim.status.pool.is_empty() {
         let pool = &claim.status.pool;

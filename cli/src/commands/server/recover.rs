@@ -1,6 +1,7 @@
 //! `hanse server recover`: makes a stopped server the only member, after a majority was lost permanently.
 
 use crate::app::App;
+use crate::confirm::ConfirmArgs;
 use crate::error::{Error, Result};
 use crate::output::progress::Step;
 use clap::Args;
@@ -15,9 +16,8 @@ pub(crate) struct RecoverArgs {
     /// Configuration of the surviving server, which must be stopped
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
 }
 
 /// Runs `hanse server recover`.
@@ -31,13 +31,11 @@ pub(super) async fn recover(app: &App, args: &RecoverArgs) -> Result<()> {
     for (other, state) in others {
         app.output.note(&format!("  {other} at {state}"));
     }
-    if !args.yes {
-        let warning = format!(
-            "this permanently removes every server except {name}, and loses the writes that {name} has not received; \
+    let warning = format!(
+        "this permanently removes every server except {name}, and loses the writes that {name} has not received; \
              make sure that the others are destroyed or switched off, and not merely unreachable"
-        );
-        app.output.confirm(&warning, "server", &name)?;
-    }
+    );
+    args.confirm.ask(app, &warning, "server", &name)?;
     let step = Step::start(app.output, &app.clock, "recover");
     let dropped = survivor.recover(&app.clock, &app.rng).await.map_err(failed)?;
     step.done("the other servers are locked out");

@@ -201,7 +201,7 @@ fn progress(rollout: &RolloutStatus) -> String {
         (rollout.batch.len(), "updating"),
         (rollout.failures.len(), "failed"),
         (rollout.skipped.len(), "skipped"),
-        (rollout.render_errors, "cannot be rendered"),
+        (rollout.render_errors, "cannot be rendered or need a confirmation"),
     ];
     let shown = counts.into_iter().filter(|(count, _)| *count > 0);
     let details: String = shown.map(|(count, state)| format!(", {count} {state}")).collect();

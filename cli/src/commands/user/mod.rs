@@ -4,6 +4,7 @@ pub(super) mod password;
 
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::confirm::ConfirmArgs;
 use crate::error::Result;
 use crate::flags::OutputArgs;
 use crate::objects::{self, update_with_retry};
@@ -57,6 +58,8 @@ pub(crate) enum UserCommand {
     Delete {
         /// Name of the user
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmArgs,
     },
 }
 
@@ -109,7 +112,9 @@ pub(crate) async fn user(app: &App, command: UserCommand) -> Result<()> {
         UserCommand::SignOut { name, all } => password::sign_out(app, name.as_deref(), all).await,
         UserCommand::Lock { name } => set_locked(app, &management, &name, true).await,
         UserCommand::Unlock { name } => set_locked(app, &management, &name, false).await,
-        UserCommand::Delete { name } => objects::delete(app, &management, &USERS, "user", &name).await,
+        UserCommand::Delete { name, confirm } => {
+            objects::delete_owner(app, &management, (&USERS, "user"), &name, confirm).await
+        }
     }
 }
 

@@ -145,7 +145,7 @@ fn every_dashboard_and_alert_query_has_data_and_counts_once() -> Result<()> {
 
     hanse("create train --region us --template gpu")?;
     hanse("connect train")?;
-    hanse("sleep train")?;
+    hanse("sleep train --yes")?;
     hanse("wake train")?;
     expect("sum(hanse_tenant_wake_duration_seconds_count) == 1")?;
 
@@ -185,7 +185,7 @@ fn every_dashboard_and_alert_query_has_data_and_counts_once() -> Result<()> {
     expect("absent(ALERTS{alertname=~'Hanse(TargetDown|PeerUnreachable|QuorumAtRisk|AgentOffline)'})")?;
 
     // A drained server keeps running, but must stop reporting what belongs to its leases.
-    hanse("sleep train")?;
+    hanse("sleep train --yes")?;
     let holder = expect(&format!("hanse_build_info and on (instance) {FLEET_LEASE}"))?;
     hanse(&format!(
         "region drain {}",

@@ -68,7 +68,7 @@ fn restored_state_wins_over_the_agents_intent_after_each_restore() -> Result<()>
     let backup = installation.scratch_path("all.backup").display().to_string();
     installation.hanse(&["backup", &backup])?;
     for round in 0..2 {
-        installation.hanse("delete a --wait")?;
+        installation.hanse("delete a --wait --yes")?;
         installation.hanse("create b --region us --simulated-nodes 0")?;
         let seen = write(&installation, &kept, "lost")?;
         ensure!(hosted(&installation)? != expected);

@@ -49,7 +49,15 @@ fn check_invalid_restores_rejected(installation: &Installation, context: &str) -
         ("all.backup", "younger", "good", "does not contain the key space"),
     ];
     for (file, tenant, phrase, expected) in cases {
-        let args = ["restore", file, "--tenant", tenant, "--passphrase-file", phrase];
+        let args = [
+            "restore",
+            file,
+            "--tenant",
+            tenant,
+            "--passphrase-file",
+            phrase,
+            "--yes",
+        ];
         ensure_fails(installation.hanse(&args), expected)?;
     }
     installation.kubectl(context, "get configmap too-late").map(|_| ())
@@ -98,7 +106,7 @@ async fn one_tenant_is_restored_while_another_writes() -> Result<()> {
     let client = installation.client(&healthy).await?;
     let mut writes = tenant_writes(&client, "w");
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
-    let restored = installation.json("restore all.backup --tenant hurt --passphrase-file good")?;
+    let restored = installation.json("restore all.backup --tenant hurt --passphrase-file good --yes")?;
     println!("restored: {restored}");
     ensure!(restored["keys"].as_u64() > Some(20), "{restored}");
     eventually("the tenant shows what was restored", || {

@@ -153,7 +153,7 @@ fn restore_and_clone_grant_no_quota_credential_or_revoked_secret() -> Result<()>
 
     let client_ca = "-n kube-system get cm extension-apiserver-authentication -o=jsonpath={.data.client-ca-file}";
     let source_ca = inside(WORK, client_ca)?;
-    ann.hanse("delete work --purge")?;
+    ann.hanse("delete work --purge --yes")?;
     ann.hanse("snapshot restore work --into copy")?;
     admin("connect copy")?;
     inside(COPY, "get pod web")?;

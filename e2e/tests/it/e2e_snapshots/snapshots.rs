@@ -45,7 +45,7 @@ fn snapshots_in_a_project_bucket_survive_faults_and_are_deleted_with_the_project
     ann.hanse("snapshot create dev kept")?;
     ann.hanse("snapshot restore dev kept --yes --skip-safety-snapshot")?;
     set_credentials(&shop, "wrong")?;
-    ensure_fails(ann.hanse("snapshot delete dev kept"), "cannot delete its file")?;
+    ensure_fails(ann.hanse("snapshot delete dev kept --yes"), "cannot delete its file")?;
     set_credentials(&shop, S3Server::SECRET_KEY)?;
     wait_for_output("", || shop.management("get vcs kept --ignore-not-found"))?;
     ensure!(files()? == 1);
@@ -62,7 +62,7 @@ fn snapshots_in_a_project_bucket_survive_faults_and_are_deleted_with_the_project
     wait_for_output("Running1", || shop.management(&progress("cancelled")))?;
     ann.hanse("snapshot create dev resumed --no-wait")?;
     wait_for_output("Pending", || shop.management(&progress("resumed")))?;
-    ann.hanse("snapshot delete dev cancelled --no-wait")?;
+    ann.hanse("snapshot delete dev cancelled --no-wait --yes")?;
     wait_for_output("Running1", || shop.management(&progress("resumed")))?;
     for region in ["eu", "us", "ap"] {
         shop.process("server", region)?.kill()?;

@@ -99,7 +99,7 @@ impl User {
             &format!("hanse app install attack -p NAME {destination} --manifests attack.yaml"),
             expected,
         )?;
-        self.run("hanse app uninstall attack -p NAME")
+        self.run("hanse app uninstall attack -p NAME --yes")
     }
 }
 
@@ -150,14 +150,14 @@ fn chart_is_installed_upgraded_and_uninstalled_in_a_space() -> Result<()> {
         "ReleaseExists",
     )?;
     member.run(
-        "hanse app uninstall base -p NAME
+        "hanse app uninstall base -p NAME --yes
          hanse space sleep dev -p NAME
-         hanse app uninstall web -p NAME
+         hanse app uninstall web -p NAME --yes
          hanse space wake dev -p NAME
          kubectl get configmap base",
     )?;
     member.fails("kubectl get configmap web", "not found")?;
-    member.run("hanse space delete dev -p NAME")?;
+    member.run("hanse space delete dev -p NAME --yes")?;
     member.wait_for("hanse app list -p NAME 2>&1 | grep 'no apps'")
 }
 
@@ -235,7 +235,7 @@ fn interrupted_installation_and_upgrade_are_recovered_in_a_cluster() -> Result<(
              kubectl --context CLUSTER -n NAME get configmap web -o yaml | grep blue",
         )?;
     }
-    admin.run("hanse app uninstall web -p NAME")?;
+    admin.run("hanse app uninstall web -p NAME --yes")?;
     admin.fails("helm --kube-context CLUSTER -n NAME history web", "not found")
 }
 
@@ -256,9 +256,9 @@ fn check_tenant(name: &'static str, cluster: &str) -> Result<()> {
         &format!("{:#}", cluster_admin_binding()),
         "is forbidden",
     )?;
-    member.run("hanse sleep shop -p NAME; hanse app uninstall hello -p NAME")?;
+    member.run("hanse sleep shop -p NAME; hanse app uninstall hello -p NAME --yes")?;
     member.fails("kubectl get configmap hello", "not found")?;
-    member.run("hanse delete shop -p NAME --wait")?;
+    member.run("hanse delete shop -p NAME --wait --yes")?;
     member.wait_for("hanse app list -p NAME 2>&1 | grep 'no apps'")
 }
 

@@ -105,7 +105,7 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     fixture.hanse(&["cluster", "connect", FIRST, "--kube-context", FIRST, "--region", REGION])?;
     done("connected");
 
-    fixture.defer("if hanse get survivor; then hanse delete survivor --purge --force --wait; fi");
+    fixture.defer("if hanse get survivor; then hanse delete survivor --purge --force --wait --yes; fi");
     fixture.hanse(&["create", "survivor", "--cluster", FIRST, "--template", "small"])?;
     done("created");
     let namespace = status(&fixture, "helm.namespace")?;
@@ -125,7 +125,7 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     done("the agent was replaced");
 
     let before = objects(&fixture)?;
-    fixture.hanse("sleep survivor")?;
+    fixture.hanse("sleep survivor --yes")?;
     let pods = fixture.kubectl(FIRST, &["-n", &namespace, "get", "pods", "-o", "name"])?;
     ensure!(pods.is_empty(), "the sleeping tenant has pods:\n{pods}");
     done("asleep");
@@ -149,7 +149,7 @@ fn vcluster_sleeps_wakes_and_outlives_its_cluster() -> Result<()> {
     ensure!(after == before, "before the loss:\n{before}\nafter it:\n{after}");
     create_order(&fixture, "after-loss")?;
 
-    fixture.hanse("delete survivor --purge --wait")?;
+    fixture.hanse("delete survivor --purge --wait --yes")?;
     hanse_e2e::wait_for_output("", || {
         fixture.kubectl(CLUSTER, &["get", "namespace", &namespace, "--ignore-not-found"])
     })?;
@@ -170,7 +170,7 @@ fn vcluster_moves_with_its_project_secret_but_keeps_its_volumes_by_default() -> 
     fixture.defer(&format!(
         "kubectl -n p-default delete cluster/{TARGET} projectsecret/mover --ignore-not-found"
     ));
-    fixture.defer("if hanse get mover; then hanse delete mover --purge --force --wait; fi");
+    fixture.defer("if hanse get mover; then hanse delete mover --purge --force --wait --yes; fi");
     fixture.run(&format!(
         "hanse cluster connect {TARGET} --kube-context {TARGET} --region {REGION}
          kubectl apply -f - <<<'{SECRET}'
@@ -181,12 +181,9 @@ fn vcluster_moves_with_its_project_secret_but_keeps_its_volumes_by_default() -> 
     let has_secret = format!("{TENANT} get secret synced -o yaml | grep cHJvamVjdA==");
     fixture.wait_for(&has_secret)?;
 
-    ensure_fails(
-        fixture.run(&format!("hanse move mover --to {TARGET}")),
-        "--discard-volumes",
-    )?;
+    ensure_fails(fixture.run(&format!("hanse move mover --to {TARGET}")), "1 volume: ")?;
     fixture.run(&format!(
-        "hanse move mover --to {TARGET} --discard-volumes
+        "hanse move mover --to {TARGET} --yes
          helm --kube-context {TARGET} -n loft-default-v-mover list | grep deployed
          {has_secret}
          kubectl --context {CLUSTER} wait --for=delete namespace/loft-default-v-mover --timeout=4m"

@@ -63,7 +63,7 @@ const HOSTILE_VALUES: [(&str, &str); 14] = [
 /// Creates a project and a user of it, both with this name, and logs in as that user.
 fn member(admin: &Installation, name: &str) -> Result<Installation> {
     admin.hanse(&["user", "create", name])?;
-    admin.defer(&format!("hanse user delete {name}"));
+    admin.defer(&format!("hanse user delete {name} --yes"));
     admin.hanse(&["project", "create", name])?;
     admin.defer(&format!("hanse project delete {name} --purge --yes"));
     admin.hanse(&["members", "add", "-p", name, "--user", name, "--role", "user"])?;
@@ -199,7 +199,7 @@ fn tenant_keeps_its_objects_through_upgrade_rollback_and_undelete() -> Result<()
     );
     user.run(&format!("{upgrade} {NEXT_CHART_VERSION}; kubectl get service kept"))?;
 
-    user.run("hanse sleep app -p charts; hanse delete app -p charts --wait")?;
+    user.run("hanse sleep app -p charts; hanse delete app -p charts --wait --yes")?;
     user.run("hanse undelete app -p charts; hanse connect app -p charts; kubectl get service kept")?;
     admin.run(&is_upgraded).map(drop)
 }

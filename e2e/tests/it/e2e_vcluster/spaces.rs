@@ -114,7 +114,9 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
 
     let namespace = member.run("kubectl config view --minify -o jsonpath={..namespace}")?;
     let host = format!("kubectl --context {CLUSTER} -n {}", namespace.trim());
-    member.run("hanse space sleep dev -p space-life --until-woken")?;
+    member.run(&format!("kubectl create -f - <<< '{pod}'"))?;
+    ensure_fails(member.run("hanse space sleep dev -p space-life"), "1 pod: ")?;
+    member.run("hanse space sleep dev -p space-life --until-woken --yes")?;
     ensure!(!admin.run(&format!("{host} get pods"))?.contains("Running"));
     ensure_fails(
         admin.run(&format!("{host} create -f - <<< '{pod}'")),
@@ -216,7 +218,7 @@ fn member_cannot_escape_from_a_space() -> Result<()> {
     let claim = format!("{create} claim --namespace {namespace}");
     ensure_fails(member.run(&claim), "only an administrator")?;
     ensure_fails(admin.run(&claim), "already exists")?;
-    admin.run("hanse space delete claim -p space-escape --wait")?;
+    admin.run("hanse space delete claim -p space-escape --wait --yes")?;
     ensure!(
         member
             .run(&format!("kubectl get namespace {namespace}"))?

@@ -2,7 +2,7 @@
 //! `e2e_autoscaling` has the slow cases.
 
 use anyhow::{Result, ensure};
-use hanse_e2e::{Installation, wait_for_output, wait_for_text};
+use hanse_e2e::{Installation, ensure_fails, wait_for_output, wait_for_text};
 use hanse_testkit::blocking::eventually;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -39,6 +39,7 @@ fn example_job_gets_a_node_from_zero_which_is_then_released() -> Result<()> {
     oversized_pod_is_told_why_it_waits(&installation)?;
     reservation_keeps_gpus_from_a_standalone_machine(&installation)?;
     token_creates_a_claim_that_waits_for_its_machine(&installation)?;
+    running_job_is_lost_only_with_a_confirmation(&installation)?;
     installation.finish()
 }
 
@@ -117,8 +118,8 @@ fn reservation_keeps_gpus_from_a_standalone_machine(installation: &Installation)
     wait_for_text("The machine is running", || run("node logs own -p ml"))?;
     run("reservation delete rack")?;
     wait_for_text("Available", || run("node list -p pools"))?;
-    run("node release held -p pools --wait")?;
-    run("node release own -p ml --wait")?;
+    run("node release held -p pools --wait --yes")?;
+    run("node release own -p ml --wait --yes")?;
     ensure!(installation.json("gpus gb200")?[0]["available"] == 72);
     Ok(())
 }
@@ -128,5 +129,37 @@ fn token_creates_a_claim_that_waits_for_its_machine(installation: &Installation)
     ensure!(command.lines().count() == 1 && command.contains("hanse node join"));
     wait_for_text("WaitingForNode", || installation.hanse("node get mine -p pools"))?;
     ensure!(installation.json("node get mine -p pools")?["spec"]["taints"][0]["key"] == "gpu");
-    installation.hanse("node release mine -p pools --wait").map(drop)
+    installation.hanse("node release mine -p pools --wait --yes").map(drop)
+}
+
+fn running_job_is_lost_only_with_a_confirmation(installation: &Installation) -> Result<()> {
+    let job = crate::deploy::read("deploy/examples/gpu-job.yaml");
+    installation.apply(TRAIN, job.replace("gpu-job", "long").replace("20s", "2h"))?;
+    wait_for_text("Running", || installation.kubectl(TRAIN, "get pods -l job-name=long"))?;
+    installation.write("other.yaml", "sleep: {auto: {afterInactivity: 9h}}")?;
+    for (command, loss) in [
+        ("sleep train", "1 machine: train-workers-"),
+        ("update train -f other.yaml", "1 pod: default/long-"),
+        ("delete train --purge", "1 unfinished Job: default/long"),
+    ] {
+        ensure_fails(installation.hanse(command), loss)?;
+    }
+    ensure_fails(
+        installation.management("annotate vci train sleepmode.loft.sh/force=true"),
+        "hanse.dev/confirm-loss=",
+    )?;
+    ensure!(
+        installation
+            .hanse("update train -f other.yaml --dry-run")?
+            .contains("dry run")
+    );
+    installation.hanse("auto-sleep train --after 1s")?;
+    wait_for_text("while it has 1 unfinished Job: default/long", || {
+        installation.hanse("get train")
+    })?;
+    ensure!(installation.json("get train")?["spec"]["templateRef"]["name"] == "gpu");
+
+    installation.hanse("auto-sleep train --off")?;
+    installation.hanse("update train --template standard --yes")?;
+    installation.hanse("sleep train --yes").map(drop)
 }

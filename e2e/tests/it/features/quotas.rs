@@ -83,7 +83,7 @@ fn compute_quota_behaves_like_a_resource_quota_and_notices_a_restore() -> Result
     println!("{table}");
 
     let backup = installation.scratch_path("backup").display().to_string();
-    installation.hanse(&["backup", &backup, "--tenant", "dev"])?;
+    installation.hanse(&["backup", &backup, "--tenant", "dev", "--yes"])?;
     installation.kubectl(context, "delete pod web --force")?;
     wait_for_usage(&installation, "requests.cpu", "0")?;
     installation.hanse(&["restore", &backup, "--tenant", "dev"])?;

@@ -14,7 +14,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
     let token = installation.kubectl(&context, "create token robot")?;
 
     let work = uid(&installation, "work")?;
-    let notes = installation.run("hanse delete work -p undelete --wait 2>&1 >/dev/null")?;
+    let notes = installation.run("hanse delete work -p undelete --wait --yes 2>&1 >/dev/null")?;
     ensure!(
         notes.contains("kept until") && notes.contains("hanse undelete work"),
         "{notes}"
@@ -60,7 +60,7 @@ fn deleted_tenant_is_restored_with_its_data_and_certificates_until_it_is_purged(
         installation.url()
     ))?;
 
-    installation.hanse("delete again --purge")?;
+    installation.hanse("delete again --purge --yes")?;
     ensure!(installation.hanse("undelete --list -o json")?.trim() == "[]");
     ensure!(installation.hanse("undelete again").is_err());
     installation.finish()

@@ -97,7 +97,7 @@ fn event_survives_a_receiver_outage_and_the_loss_of_the_server_that_sends_it() -
     wait_for_status(&installation, |status| {
         status.pending > 0 && status.consecutive_failures > 0
     })?;
-    installation.hanse("delete web --wait")?;
+    installation.hanse("delete web --wait --yes")?;
 
     // The server dies after the receiver has seen the event, but before it is acknowledged.
     installation.write("response", "none")?;

@@ -60,7 +60,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     let processes = shop.tenant_processes("eu")?;
     let values = json!({ "snapshots": { "auto": { "schedule": LEAP_DAY, "retention": { "maxSnapshots": 1 } } } });
     ann.write("auto.yaml", values)?;
-    ann.hanse("update dev -f auto.yaml")?;
+    ann.hanse("update dev -f auto.yaml --yes")?;
     run_schedule(&shop, "SnapshotCompleted")?;
     let running = shop.tenant_processes("eu")?;
     ensure!(
@@ -79,7 +79,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     ensure!(sleep()? == asleep && files(&shop)?.len() == 3);
     limit("manual-snapshots-per-tenant=2")?;
     ensure_fails(ann.hanse("snapshot create dev"), "exceeded quota")?;
-    ann.hanse("snapshot delete dev second")?;
+    ann.hanse("snapshot delete dev second --yes")?;
     limit("snapshot-storage-bytes=1000")?;
     ensure_fails(ann.hanse("snapshot create dev"), "would exceed 1000 bytes")?;
     limit("snapshots=1")?;
@@ -97,7 +97,7 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     bob.write("none.yaml", "{}")?;
     for line in [
         "snapshot create dev",
-        "snapshot delete dev first",
+        "snapshot delete dev first --yes",
         "update dev -f none.yaml",
     ] {
         ensure_fails(bob.hanse(line), "cluster-admin")?;
@@ -119,18 +119,18 @@ fn snapshots_belong_to_those_who_control_their_tenant() -> Result<()> {
     );
 
     // The cluster does not exist, so that no control plane starts.
-    ann.hanse("delete dev --purge")?;
+    ann.hanse("delete dev --purge --yes")?;
     let successor = json!({
         "apiVersion": "management.loft.sh/v1", "kind": "VirtualClusterInstance", "metadata": { "name": "dev" },
         "spec": { "owner": { "user": "bob" }, "clusterRef": { "cluster": "none" } },
     });
     shop.management(&["create", "-f", &shop.write("successor.json", successor)?])?;
     ensure!(bob.hanse("snapshot list")?.is_empty());
-    ensure_fails(bob.hanse("snapshot delete dev first"), "has no snapshot")?;
+    ensure_fails(bob.hanse("snapshot delete dev first --yes"), "has no snapshot")?;
     ensure_fails(bob.hanse("snapshot create dev"), "has not started")?;
     shop.management("wait vcs first --for=jsonpath={.status.expires} --timeout=3m")?;
     ensure!(ann.hanse("snapshot list dev")?.contains("kept until"));
-    ann.hanse("snapshot delete dev first")?;
+    ann.hanse("snapshot delete dev first --yes")?;
     shop.hanse("project delete shop --purge --yes")?;
     ensure!(files(&shop)?.is_empty());
     shop.finish()
