@@ -195,6 +195,32 @@ async fn create_idle_tenants(sim: &Simulation) -> Timestamp {
 }
 
 #[tokio::test]
+async fn unfinished_job_makes_the_inactivity_limit_start_again() {
+    let sim = two_regions().await;
+    running(&sim, "busy", None).await;
+    edit(&sim, "busy", |vci| {
+        vci.status.sleep.last_activity = Some(sim.clock.wall());
+        vci.metadata
+            .annotations
+            .insert(ANNOTATION_DELETE_AFTER.into(), "172800".into());
+    })
+    .await;
+    jump(&sim, 2 * DAY).await;
+    // The Job starts after the final warning.
+    sim.put_job("busy", false).await;
+    jump(&sim, 61 * MINUTE).await;
+    let vci = sim.vci("busy").await.unwrap();
+    assert!(message(&vci, AUTO_DELETION_BLOCKED).contains("default/train"));
+
+    sim.put_job("busy", true).await;
+    jump(&sim, DAY).await;
+    assert_eq!(sim.vci("busy").await.unwrap().status.deletion.scheduled_at, None);
+    jump(&sim, DAY).await;
+    jump(&sim, 61 * MINUTE).await;
+    assert!(sim.vci("busy").await.is_none());
+}
+
+#[tokio::test]
 async fn tenant_is_deleted_once_it_has_been_idle_for_its_limit() {
     let sim = two_regions().await;
     let start = create_idle_tenants(&sim).await;

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 use hanse_api::kinds::{
     ANNOTATION_REQUESTED_REGION, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
     NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS,
-    VIRTUAL_CLUSTER_INSTANCES,
+    VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::resources::{NodeClaim, NodeType};
@@ -465,4 +465,28 @@ async fn calls_of_an_earlier_host_and_oversized_reports_are_rejected() {
     ));
     // The tenant has used up its rate.
     assert!(calls.report(&current, b"{").now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn rollout_does_not_remove_a_pool_that_has_machines() {
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    let template = ObjectRef::cluster_scoped("gpu");
+    let set = |values: &'static str| {
+        move |object: &mut Value| object["spec"] = json!({ "template": { "helmRelease": { "values": values } } })
+    };
+    world.edit(VIRTUAL_CLUSTER_TEMPLATES, &template, set(VALUES)).await;
+    let follow = |vci: &mut Value| vci["spec"]["templateRef"] = json!({ "name": "gpu", "version": "x.x.x" });
+    world.edit(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("eu"), follow).await;
+    world.advance(5).await;
+    world.tenant("eu").pods = 1;
+    world.until_running(1).await;
+
+    world.edit(VIRTUAL_CLUSTER_TEMPLATES, &template, set("{}")).await;
+    world.advance(20).await;
+    let conditions = world.sim.vci("eu").await.unwrap().status.conditions;
+    assert!(
+        conditions.iter().any(|c| c.reason == "ConfirmationRequired"),
+        "{conditions:#?}"
+    );
+    assert_eq!(world.claims().await[0].status.phase, "Available");
 }

@@ -34,7 +34,7 @@ const MAX_NAMES: usize = 5;
 pub enum Operation<'a> {
     /// A sleep that a user asks for.
     Sleep,
-    /// A sleep or a deletion that a timer starts. Its setting accepts the loss of machines and volumes, not of work.
+    /// A sleep or a deletion that a timer starts. Its setting accepts only the loss of what can be replaced.
     Automatic,
     /// A change of host.
     Move,
@@ -68,6 +68,8 @@ pub struct Workloads {
     pub jobs: Vec<String>,
     /// Volume claims.
     pub volumes: Vec<String>,
+    /// Nodes that have local persistent volumes.
+    pub nodes_with_volumes: Vec<String>,
     /// True if a part could not be read.
     pub is_incomplete: bool,
 }
@@ -167,6 +169,12 @@ pub fn assess(
         }
     };
     let only_if = |condition: bool, names: &[String]| if condition { names.to_vec() } else { Vec::new() };
+    let mut volumes = only_if(loses_volumes, &workloads.volumes);
+    let local = workloads
+        .nodes_with_volumes
+        .iter()
+        .filter(|node| nodes.contains(*node) && !matches!(operation, Restore));
+    volumes.extend(local.map(|node| format!("local storage of {node}")));
     Loss {
         pods: workloads
             .pods
@@ -176,7 +184,7 @@ pub fn assess(
             .collect(),
         machines: nodes.into_iter().filter(|_| releases).collect(),
         jobs: only_if(stops_some && !is_update, &workloads.jobs),
-        volumes: only_if(loses_volumes, &workloads.volumes),
+        volumes,
         is_incomplete: workloads.is_incomplete && (stops_some || loses_volumes),
     }
 }

@@ -34,7 +34,7 @@ fn lost(vci: &VirtualClusterInstance, operation: Operation<'_>, claims: &[NodeCl
         pods: vec![pod("web", "m1"), pod("bare", "m1"), pod("protected", "own")],
         jobs: vec!["job".into()],
         volumes: vec!["data".into()],
-        is_incomplete: false,
+        ..Workloads::default()
     };
     let loss = assess(vci, operation, claims, &workloads);
     [loss.machines, loss.jobs, loss.pods, loss.volumes].concat().join(" ")
@@ -98,4 +98,15 @@ fn code_confirms_one_operation_in_one_state() {
     loss.require_confirmation(&woken, Sleep, code).unwrap_err();
     larger.machines.push("m2".into());
     larger.require_confirmation(&vci, Sleep, code).unwrap_err();
+}
+
+#[test]
+fn timer_releases_an_idle_machine_unless_it_has_volumes() {
+    let (vci, mut workloads) = (VirtualClusterInstance::default(), Workloads::default());
+    assert!(assess(&vci, Automatic, &claims(), &workloads).is_empty());
+    workloads.nodes_with_volumes = vec!["m1".into(), "own".into()];
+    assert_eq!(
+        assess(&vci, Automatic, &claims(), &workloads).volumes,
+        ["local storage of m1"]
+    );
 }

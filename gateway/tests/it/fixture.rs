@@ -232,13 +232,13 @@ impl Fixture {
     ) -> Self {
         let (supervisor, clock, rng) = (Supervisor::default(), SystemClock::shared(), SystemRng::shared());
         let writer = LogWriter::start(Arc::new(MemoryEngine::new()), WriterOptions::default()).unwrap();
-        let deps = LocalStoreDeps {
-            writer,
+        let deps = || LocalStoreDeps {
+            writer: writer.clone(),
             clock: clock.clone(),
             rng: rng.clone(),
             supervisor: supervisor.clone(),
         };
-        let objects = Objects::new(LocalStore::open(GroupId(0), deps).unwrap());
+        let objects = Objects::new(LocalStore::open(GroupId(0), deps()).unwrap());
         prepare(&objects).await;
         let pki = TestPki::new(clock.wall()).unwrap();
         let spec = LeafSpec {
@@ -264,7 +264,7 @@ impl Fixture {
         let mut deps = GatewayDeps {
             server: "eu-1".into(),
             region: "eu".into(),
-            tenants: objects.store().clone(),
+            tenants: LocalStore::open(GroupId::TENANTS, deps()).unwrap(),
             objects: objects.clone(),
             hub: hub.clone(),
             outbound: hanse_runtime::http_client::Guard::new(Default::default(), clock.clone()),

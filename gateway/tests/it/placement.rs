@@ -10,8 +10,8 @@ use hanse_api::resources::Server;
 use hanse_gateway::{ClusterStatus, GatewayDeps, MembershipError};
 use hanse_runtime::clock::{Clock as _, SystemClock};
 use hanse_runtime::metrics;
-use hanse_state::StoreError;
 use hanse_state::objects::{ObjectKey, Objects, Op};
+use hanse_state::{Access, StoreError, pb};
 use hanse_testkit::eventually;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
@@ -349,4 +349,42 @@ async fn requests_to_the_previous_host_are_ended() {
         !write.headers.contains_key("retry-after"),
         "clients would repeat the write"
     );
+}
+
+#[tokio::test]
+async fn move_that_loses_a_volume_needs_a_confirmation() {
+    let mut tenants = None;
+    let fixture = start(|deps| tenants = Some(Arc::clone(&deps.tenants))).await;
+    let helm = json!({ "helm": { "backingStore": "Platform" } });
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |vci| {
+        vci["status"] = helm.clone()
+    })
+    .await;
+    let put = pb::PutRequest {
+        key: "/registry/persistentvolumeclaims/shop/data".into(),
+        ..Default::default()
+    };
+    let request = Some(pb::request_op::Request::RequestPut(put));
+    let txn = pb::TxnRequest {
+        success: vec![pb::RequestOp { request }],
+        ..Default::default()
+    };
+    tenants.unwrap().txn(&Access::tenant("uid-demo"), txn).await.unwrap();
+
+    let (bob, path) = (fixture.bob(), format!("{TENANTS}/demo/move"));
+    let refusal = bob.post(&path, &json!({ "cluster": "us" })).await.fails(400);
+    let causes = &refusal["details"]["causes"];
+    assert_eq!(causes[0]["message"], "1 volume: shop/data");
+    bob.post(&path, &json!({ "cluster": "us", "confirmLoss": causes[1]["message"] }))
+        .await
+        .ok();
+    assert_eq!(
+        bob.get(&format!("{TENANTS}/demo")).await.ok()["status"]["placement"]["lossConfirmed"],
+        true
+    );
+
+    let plan = format!("{TENANTS}/demo/deletionplan");
+    assert_eq!(bob.get(&plan).await.ok()["losses"], json!(["1 volume: shop/data"]));
+    fixture.add_viewer("bob").await;
+    bob.wait_for_code(&plan, 403).await;
 }

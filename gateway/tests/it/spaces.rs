@@ -227,3 +227,35 @@ async fn member_reaches_a_space_only_when_it_is_shared() {
         .await
         .fails(403);
 }
+
+#[tokio::test]
+async fn sleep_that_loses_a_pod_needs_a_confirmation_each_time() {
+    let (fixture, pat) = start(json!({})).await;
+    create_initialized(&fixture, &pat).await;
+    let force = async |value: &str, code: &str| {
+        let annotations = json!({ "sleepmode.loft.sh/force": value, "hanse.dev/confirm-loss": code });
+        pat.merge(
+            &format!("{SPACES}/dev"),
+            &json!({ "metadata": { "annotations": annotations } }),
+        )
+        .await
+    };
+    assert_fails(&force("true", "").await, 400, "cannot be listed");
+    let pods = r#"{"items": [
+        {"metadata": {"namespace": "n", "name": "bare"}},
+        {"metadata": {"name": "done"}, "status": {"phase": "Succeeded"}},
+        {"metadata": {"name": "web", "ownerReferences": [{"kind": "ReplicaSet"}]}, "spec": {"restartPolicy": "Always"}}
+    ]}"#;
+    fixture
+        .agent
+        .respond(move |head, _| match head.path_and_query.path().ends_with("/pods") {
+            true => plain(200, pods),
+            false => plain(200, r#"{"items": []}"#),
+        });
+    let causes = force("true", "true").await.fails(400)["details"]["causes"].take();
+    assert_eq!(causes[0]["message"], "1 pod: n/bare");
+    let code = causes[1]["message"].as_str().unwrap();
+    assert!(!force("true", code).await.ok().to_string().contains(code));
+    force("false", code).await.ok();
+    assert_fails(&force("true", code).await, 400, "n/bare");
+}

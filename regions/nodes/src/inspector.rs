@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hanse_api::access::{GROUP_AUTHENTICATED, GROUP_TENANT_ROLE_PREFIX, Principal};
-use hanse_api::kinds::NODE_CLAIMS;
+use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS};
 use hanse_api::loss::{self, Loss, Operation, Workloads, assess};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
 use hanse_api::nodes::report::NodeObservation;
@@ -18,7 +18,7 @@ use hanse_api::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
 use hanse_api::space;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
-use hanse_state::objects::{ObjectError, Objects};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use hanse_state::{Access, Store, keys, pb};
 use hanse_tunnel::Target;
 use prost::Message;
@@ -129,9 +129,13 @@ impl Inspector {
             &meta.name,
         );
         if let Some(stored) = self.objects.get_local(&key).await? {
-            let report: NodeObservation = serde_json::from_slice(&stored.value)?;
-            let nodes = report.spec.nodes.into_iter().filter(|node| node.has_local_volumes);
-            into.nodes_with_volumes = nodes.map(|node| node.name).collect();
+            let report: serde_json::Value = serde_json::from_slice(&stored.value)?;
+            let nodes = report["spec"]["nodes"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|node| node["hasLocalVolumes"] == true);
+            into.nodes_with_volumes = nodes.filter_map(|node| node["name"].as_str()).map(printable).collect();
         }
         let is_stored = InstanceKind::of(instance) == InstanceKind::Tenant && !status.has_state_in_cluster();
         let has_run = !status.kubernetes_version.is_empty() || space::has_condition(instance, space::INITIALIZED);

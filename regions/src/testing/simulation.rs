@@ -21,8 +21,8 @@ use hanse_runtime::rng::{SeededRng, SharedRng};
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::shutdown::Phase;
 use hanse_runtime::supervisor::Supervisor;
-use hanse_state::Store;
 use hanse_state::objects::{ObjectKey, Objects, Op};
+use hanse_state::{Access, Store, pb};
 use hanse_tunnel::testing::LoopbackHub;
 use hanse_tunnel::{AgentEvents, Body, RequestHead, UpgradeOutcome, empty_body};
 use parking_lot::Mutex;
@@ -554,6 +554,26 @@ impl Simulation {
     pub(crate) async fn disable_failover(&self) {
         self.set_project_policy(json!({ "failover": { "enabled": false } }))
             .await;
+    }
+
+    /// Stores the Job `default/train` in a tenant cluster, as kube-apiserver would.
+    pub(crate) async fn put_job(&self, tenant: &str, is_complete: bool) {
+        let value: &'static [u8] = match is_complete {
+            true => b"k8s\0\x12\x14\x1a\x12\x0a\x10\x0a\x08Complete\x12\x04True",
+            false => b"k8s\0",
+        };
+        let put = pb::PutRequest {
+            key: "/registry/jobs/default/train".into(),
+            value: value.into(),
+            ..Default::default()
+        };
+        let request = Some(pb::request_op::Request::RequestPut(put));
+        let txn = pb::TxnRequest {
+            success: vec![pb::RequestOp { request }],
+            ..Default::default()
+        };
+        let access = Access::tenant(&self.vci(tenant).await.unwrap().metadata.uid);
+        self.tenant_store().txn(&access, txn).await.unwrap();
     }
 
     pub(crate) fn clock_now(&self) -> Duration {

@@ -385,3 +385,26 @@ async fn volume_claims_keep_a_release_on_its_host_unless_the_policy_discards_the
     advance(&sim, 10).await;
     assert_eq!(host(&sim).await, "ap 3");
 }
+
+#[tokio::test]
+async fn only_a_confirmed_move_interrupts_the_job_of_a_release() {
+    let (sim, _) = tenant_in("ap").await;
+    edit_tenant(&sim, |vci| vci["status"]["helm"] = json!({ "release": "demo" })).await;
+    sim.put_job("demo", false).await;
+    advance(&sim, 5).await;
+    request_move(&sim, "eu").await;
+    advance(&sim, 5).await;
+    assert_eq!(refusal_reason(&sim).await, "MoveRejected");
+    set_drain(&sim, "ap", true).await;
+    advance(&sim, 10).await;
+    assert_eq!(refusal_reason(&sim).await, "WorkInProgress");
+
+    edit_tenant(&sim, |vci| {
+        vci["status"]["placement"]["requestedCluster"] = "eu".into();
+        vci["status"]["placement"]["lossConfirmed"] = true.into();
+    })
+    .await;
+    advance(&sim, 10).await;
+    assert_eq!(host(&sim).await, "eu 2");
+    assert!(!status(&sim).await.placement.loss_confirmed);
+}

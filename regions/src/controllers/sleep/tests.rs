@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use hanse_api::kinds::{EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VirtualClusterInstance};
-use hanse_api::sleep::annotations::{FORCE, SLEEP_AFTER, WAKEUP_SCHEDULE, apply_commands};
-use hanse_api::sleep::{Client, SleepTransition, SleepType, WakeCause};
+use hanse_api::sleep::annotations::{FORCE, SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE, apply_commands};
+use hanse_api::sleep::{AUTO_SLEEP_BLOCKED, Client, SleepTransition, SleepType, WakeCause};
 use hanse_controller::encode;
 use hanse_runtime::clock::Clock as _;
 use hanse_state::objects::{ObjectKey, Op};
@@ -171,4 +171,24 @@ async fn scheduled_wake_beyond_the_quota_is_skipped_with_an_event() {
     assert!(has_event(&sim, "wakeskipped").await);
     let next = sim.vci("dev").await.unwrap().status.sleep.scheduled_wakeup;
     assert!(next > Some(sim.clock.wall()), "{next:?}");
+}
+
+#[tokio::test]
+async fn automatic_sleep_waits_for_an_unfinished_job() {
+    for (setting, value) in [(SLEEP_AFTER, "20"), (SLEEP_SCHEDULE, "15 22 * * *")] {
+        let sim = ready_tenant().await;
+        let blocker = async || {
+            let mut conditions = sim.vci("dev").await.unwrap().status.conditions.into_iter();
+            conditions.find(|c| c.kind == AUTO_SLEEP_BLOCKED).map(|c| c.message)
+        };
+        sim.put_job("dev", false).await;
+        annotate(&sim, setting, value).await;
+        sim.advance(Duration::from_secs(110)).await;
+        assert!(is_in_intent(&sim));
+        assert!(blocker().await.unwrap().contains("1 unfinished Job: default/train"));
+        sim.put_job("dev", true).await;
+        sim.advance(Duration::from_secs(65)).await;
+        assert!(!is_in_intent(&sim));
+        assert_eq!(blocker().await, None);
+    }
 }
