@@ -18,7 +18,8 @@
 //! - [`readiness`] decides when a started server may receive traffic. [`status`] reports the live status of all
 //!   servers.
 //! - [`backup`] takes online backups. [`restore`] creates a data directory from one. [`restore_staging`] stages uploads
-//!   for an online restore.
+//!   for an online restore, and `restore_secrets` encrypts their Secrets with the current key.
+//! - `sealed_objects` chooses the management objects that are stored sealed.
 //! - [`storage`] opens the directory or bucket for snapshots, to which `scheduled_backups` also writes.
 //! - `snapshots` connects the controllers of tenant snapshots to the store and the storage.
 //! - [`founding`] lets the first server bootstrap the cluster exactly once. `systemd` reports that a server is ready.
@@ -68,6 +69,7 @@ mod recovery;
 pub mod restore;
 pub mod restore_staging;
 mod scheduled_backups;
+mod sealed_objects;
 mod secrets;
 mod shared_settings;
 mod signals;

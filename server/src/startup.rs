@@ -299,8 +299,8 @@ async fn serve(
     gateway_listener: TcpListener,
 ) -> Result<(), ServerError> {
     let (credentials, signer) = credentials_and_signer(&secrets)?;
-    let author = server_author(&config.name, &context.clock, &context.rng);
-    let objects = Objects::new(node.management()).with_author(author);
+    let store = crate::sealed_objects::open(node, &secrets.sealer, &context.clock, &context.rng, &context.supervisor);
+    let objects = Objects::new(store).with_author(server_author(&config.name, &context.clock, &context.rng));
     open_admin_etcd(config, context, &secrets, (node, &objects)).await?;
     let (backups, storage) = start_backups(config, context, &secrets, (node, engine)).await?;
     let handlers = tunnel_handlers(config, context, &secrets, (node, &objects))?;
@@ -367,7 +367,7 @@ fn tunnel_handlers(
 ) -> Result<Arc<TunnelHandlers>, ServerError> {
     let regions = Arc::new(OnceLock::new());
     Ok(Arc::new(TunnelHandlers {
-        etcd: instrumented_etcd(config, context, node, Arc::clone(&regions)),
+        etcd: instrumented_etcd(config, context, (node, objects), Arc::clone(&regions)),
         tenants: node.tenants(),
         objects: objects.clone(),
         authority: agent_authority(config, secrets),
@@ -571,11 +571,11 @@ async fn start_backups(
 fn instrumented_etcd(
     config: &ServerConfig,
     context: &ProcessContext,
-    node: &Node,
+    (node, objects): (&Node, &Objects),
     regions: Arc<OnceLock<Regions>>,
 ) -> hanse_etcd::Services {
     let directory: hanse_quota::Directory = Box::new(move |tenant: &str| regions.get()?.hosts().quota_subject(tenant));
-    let (objects, clock) = (Objects::new(node.management()), Arc::clone(&context.clock));
+    let (objects, clock) = (Objects::new(Arc::clone(objects.store())), Arc::clone(&context.clock));
     let store = hanse_quota::QuotaStore::new(node.tenants(), objects, directory, clock, &context.metrics);
     let (services, calls) = hanse_etcd::services_with_metrics(Arc::new(store));
     let (metrics_node, data_dir) = (node.clone(), config.data_dir.clone());

@@ -3,6 +3,7 @@
 //!
 //! - [`store`]: the [`Store`] trait that all higher layers use.
 //! - [`objects`]: the registry of management objects, built on a store.
+//! - [`sealed`]: a view of a store that seals the objects of some kinds.
 //! - [`mvcc`]: the deterministic MVCC state machine that applies commands.
 //! - [`watch`]: ordered streams of changes, starting at any revision.
 //! - [`engine`]: local storage, and the thread that makes writes durable.
@@ -26,6 +27,7 @@ pub mod mvcc;
 pub mod objects;
 pub mod pb;
 mod request_limits;
+pub mod sealed;
 pub mod store;
 pub mod watch;
 

@@ -24,6 +24,13 @@ const SECRET_RESOURCES: &[(&str, &str)] = &[
     (STORAGE_GROUP, "accesskeys"),
     (HANSE_GROUP, "enrolmenttokens"),
     (HANSE_GROUP, "oidckeys"),
+    // These have password parameters, and what was rendered from them.
+    (LOFT_GROUP, "spaceinstances"),
+    (LOFT_GROUP, "virtualclusterinstances"),
+    (STORAGE_GROUP, "spaceinstances"),
+    (STORAGE_GROUP, "virtualclusterinstances"),
+    (HANSE_GROUP, "deletedvirtualclusters"),
+    (HANSE_GROUP, "virtualclustersnapshots"),
 ];
 /// Subresources of any kind whose bodies are never recorded.
 const SECRET_SUBRESOURCES: &[&str] = &[
@@ -513,6 +520,7 @@ mod tests {
         );
         for secret in [
             format!("{api}/namespaces/p-a/projectsecrets"),
+            format!("{api}/namespaces/p-a/virtualclusterinstances"),
             format!("{api}/namespaces/x/sharedsecrets"),
             format!("{api}/ownedaccesskeys"),
             format!("{api}/namespaces/p-a/virtualclusterinstances/v/kubeconfig"),
