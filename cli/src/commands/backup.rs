@@ -23,7 +23,7 @@ use hanse_server::{ServerError, restore};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Write};
+use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -43,11 +43,8 @@ pub(crate) struct BackupArgs {
     /// Limit the transfer rate, in MiB per second, to reduce the impact on tenants
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub(crate) rate: Option<u32>,
-    /// Encrypt the backup with a passphrase from --passphrase-file or a prompt
-    #[arg(long)]
-    pub(crate) encrypt: bool,
     #[command(flatten)]
-    pub(crate) passphrase: PassphraseArgs,
+    pub(crate) encryption: EncryptionArgs,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
 }
@@ -60,15 +57,40 @@ pub(crate) struct PassphraseArgs {
     pub(crate) passphrase_file: Option<PathBuf>,
 }
 
+/// Encryption of a new backup file.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct EncryptionArgs {
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+    /// Encrypt the file with a passphrase from --passphrase-file or a prompt (the default)
+    #[arg(long, overrides_with = "no_encrypt")]
+    encrypt: bool,
+    /// Write the file without a passphrase; everything but Secrets and sealed objects is then readable
+    #[arg(long, conflicts_with = "passphrase_file")]
+    no_encrypt: bool,
+}
+
+impl EncryptionArgs {
+    /// Returns the passphrase, or `None` if the caller has opted out.
+    pub(super) fn passphrase(&self) -> Result<Option<Passphrase>> {
+        if self.no_encrypt {
+            return Ok(None);
+        }
+        if !self.encrypt && self.passphrase.passphrase_file.is_none() && !io::stdin().is_terminal() {
+            return Err(
+                Error::usage("a backup is encrypted, but there is no terminal to ask for its passphrase")
+                    .with_hint("pass --passphrase-file FILE, or --no-encrypt for an unencrypted file"),
+            );
+        }
+        read_passphrase(&self.passphrase, true).map(Some)
+    }
+}
+
 /// Runs `hanse backup`.
 pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     check_new_file(&args.file)?;
     let tenants = tenant_names(app, args).await?;
-    let passphrase = if args.encrypt || args.passphrase.passphrase_file.is_some() {
-        Some(read_passphrase(&args.passphrase, true)?)
-    } else {
-        None
-    };
+    let passphrase = args.encryption.passphrase()?;
     let mut partial = PartialFile::create(&args.file)?;
     let sink = partial.sink(passphrase.as_ref())?;
     download(app, args, sink).await?;
@@ -79,12 +101,6 @@ pub(crate) async fn backup(app: &App, args: &BackupArgs) -> Result<()> {
     step.set_status(&format!("hash {:016x}", summary.hash()));
     partial.persist(&args.file)?;
     step.done("read back from disk and complete");
-    if passphrase.is_none() {
-        app.output.note(&format!(
-            "{} is not encrypted and contains Secrets in readable form: protect it, or use --encrypt",
-            args.file.display()
-        ));
-    }
     print_summary(&app.output, args.output.output, &args.file, &summary, &tenants)
 }
 

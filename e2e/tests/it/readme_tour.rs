@@ -22,7 +22,7 @@ fn member_creates_tenants(installation: &Installation) -> Result<()> {
 
 /// A tenant cluster that is being deleted is neither created again nor restored, and both commands say why.
 fn terminating_tenant_is_reported(installation: &Installation) -> Result<()> {
-    let script = r#"hanse backup all.backup
+    let script = r#"hanse backup all.backup --no-encrypt
         hanse connect --management
         kubectl -n p-default patch vci team-a --type=json \
             -p '[{"op":"add","path":"/metadata/finalizers/-","value":"example.com/hold"}]'

@@ -272,7 +272,7 @@ fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() ->
     site.init()?;
     site.hanse("connect --management")?;
     site.create_secret(1, "old")?;
-    site.hanse("backup ~/old.backup")?;
+    site.hanse("backup ~/old.backup --no-encrypt")?;
     site.join_server(2)?;
     site.join_server(3)?;
     site.kill("s3")?;
@@ -284,7 +284,7 @@ fn new_encryption_key_reaches_members_and_restores_but_not_a_removed_server() ->
     site.create_secret(2, "new")?;
     site.check_secrets(1)?;
     site.check_secrets(2)?;
-    site.hanse("backup ~/new.backup")?;
+    site.hanse("backup ~/new.backup --no-encrypt")?;
     let exported = site.hanse("keyring export --config ~/s2/server.toml")?;
     site.rejects(
         "restore ~/new.backup --config ~/s3/server.toml",

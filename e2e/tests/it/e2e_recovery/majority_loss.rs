@@ -219,7 +219,7 @@ fn backup_restores_an_installation_that_was_created_by_init_and_join() -> Result
     grow(&mut machines, 2, 1)?;
     machines.run("user create kept")?;
     let save = "cp s1/admin.key .; for s in s1 s2; do tar -C $s --exclude ./data -czf $s.tar.gz .; done";
-    machines.command(save, "backup all.backup").run()?;
+    machines.command(save, "backup all.backup --no-encrypt").run()?;
     for (n, other) in [(1, 2), (2, 1)] {
         machines.kill("s1")?;
         machines.kill("s2")?;

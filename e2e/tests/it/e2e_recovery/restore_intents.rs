@@ -66,7 +66,7 @@ fn restored_state_wins_over_the_agents_intent_after_each_restore() -> Result<()>
     write(&installation, &a, "backed-up")?;
     let expected = hosted(&installation)?;
     let backup = installation.scratch_path("all.backup").display().to_string();
-    installation.hanse(&["backup", &backup])?;
+    installation.hanse(&["backup", "--no-encrypt", &backup])?;
     for round in 0..2 {
         installation.hanse("delete a --wait --yes")?;
         installation.hanse("create b --region us --simulated-nodes 0")?;

@@ -79,7 +79,7 @@ fn no_second_installation_takes_the_place_of_the_first() -> Result<()> {
     machines.fails(&elsewhere, "other settings")?;
 
     machines.run("team create kept")?;
-    machines.run("backup saved")?;
+    machines.run("backup saved --no-encrypt")?;
     machines.kill("s1")?;
     fs::rename(machines.path("s1/server.toml"), machines.path("server.toml"))?;
     machines.fails(&init, "but no server.toml")?;

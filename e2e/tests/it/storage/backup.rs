@@ -65,10 +65,11 @@ fn lose_and_restore(installation: &Installation, backup: &Value) -> Result<()> {
 /// Checks that a tenant backup contains only that tenant, and that errors for a missing tenant or directory include the
 /// remedy.
 fn check_tenant_backup(installation: &Installation) -> Result<()> {
-    let part = installation.json("backup work --tenant work")?;
+    let part = installation.json("backup work --tenant work --no-encrypt")?;
     let spaces = part["spaces"].as_array().context("the output has no `spaces` array")?;
     ensure!(spaces.len() == 1 && spaces[0]["tenant"] == "default/work", "{part}");
     for (line, expected) in [
+        ("backup unasked", "--no-encrypt"),
         ("backup none --tenant nope", "the tenant clusters are: work"),
         ("backup no/such/folder --tenant work", "create the directory first"),
     ] {
@@ -80,7 +81,7 @@ fn check_tenant_backup(installation: &Installation) -> Result<()> {
 /// Checks that a project's administrator cannot take a backup and is left with no file.
 fn check_admin_only(installation: &Installation) -> Result<()> {
     let ann = installation.add_user("ann", "admin")?;
-    let error = ensure_fails(ann.hanse("backup ann.backup"), "cannot get path")?;
+    let error = ensure_fails(ann.hanse("backup ann.backup --no-encrypt"), "cannot get path")?;
     ensure!(error.starts_with("exit status: 4"), "{error}");
     ensure!(!ann.run("ls -A")?.contains("ann.backup"), "a file was left");
     Ok(())
@@ -140,9 +141,9 @@ async fn lost_installation_is_restored_from_a_backup_taken_under_load() -> Resul
     let backup = installation.json("backup encrypted.backup --passphrase-file phrase")?;
     writes.wait_for_acks(ACKS_PER_PHASE).await?;
     let last = writes.stop().await?.pop().context("no write was recorded")?;
-    installation.hanse("backup plain.backup")?;
+    installation.hanse("backup plain.backup --no-encrypt")?;
     ensure!(
-        installation.hanse("backup plain.backup").is_err(),
+        installation.hanse("backup plain.backup --no-encrypt").is_err(),
         "a backup overwrote an existing file"
     );
     check_tenant_backup(&installation)?;
