@@ -436,6 +436,7 @@ impl Agent {
                     cluster: cluster.clone(),
                     version: version.clone(),
                     can_upgrade: host.self_upgrade.is_enabled(),
+                    encrypts_secrets: true,
                     upgrade_error: host.self_upgrade.error(),
                     runtime: chart_version.as_ref().map_or(Runtime::Process, |_| Runtime::Helm),
                     default_chart_version: chart_version.clone().unwrap_or_default(),

@@ -70,6 +70,7 @@ mod tests {
         let (clock, targets) = (SystemClock::shared(), Targets::default());
         let pair = Ca::generate("t1", 1, clock.wall()).unwrap().key_pair();
         let pki = TenantPki {
+            encryption: Default::default(),
             ca: pair.clone(),
             admin: pair.clone(),
             controller_manager: pair.clone(),

@@ -6,6 +6,7 @@ mod registration;
 mod space;
 
 use crate::access::PolicyRule;
+use crate::encryption::EncryptionKeys;
 use crate::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -109,12 +110,30 @@ pub struct TenantIntent {
     /// The vCluster of an external tenant cluster. The agent then only connects to it and binds the roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<Box<ExternalRelease>>,
+    /// [`EncryptionKeys::generation`] when the intent was compiled. It is never sent with older keys.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub key_generation: u64,
     /// Keys and certificates. They are added when the intent is sent and are never stored in plain text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pki: Option<TenantPki>,
 }
 
 impl TenantIntent {
+    /// Returns the keys for the tenant's Secrets.
+    pub fn encryption_keys(&self) -> EncryptionKeys {
+        self.pki.as_ref().map(|pki| pki.encryption.clone()).unwrap_or_default()
+    }
+
+    /// Returns the report that those keys are in effect. Keys that are ahead of this intent are not confirmed, because
+    /// the next intent may come with earlier ones.
+    pub fn confirm_encryption_keys(&self) -> Option<ApplyResult> {
+        let keys = &self.pki.as_ref()?.encryption;
+        (!keys.is_empty() && keys.generation == self.key_generation).then(|| ApplyResult {
+            digest: keys.version(),
+            ..ApplyResult::default()
+        })
+    }
+
     /// Returns a short digest of the version and the settings of the control plane. Reports refer to them by it.
     pub fn config_digest(&self) -> String {
         match &self.helm {
@@ -192,6 +211,9 @@ pub struct TenantPki {
     pub kubelet_client: KeyPair,
     /// Signs service account tokens (PKCS#8 PEM private key in `key`, PEM public key in `cert`).
     pub service_account: KeyPair,
+    /// Keys with which kube-apiserver encrypts Secrets.
+    #[serde(default, skip_serializing_if = "EncryptionKeys::is_empty")]
+    pub encryption: EncryptionKeys,
 }
 
 /// An agent's complete observed state. It is sent on every change and at least every few seconds.
@@ -205,6 +227,9 @@ pub struct AgentReport {
     /// True if the agent upgrades itself on request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub can_upgrade: bool,
+    /// True if the agent can run tenant clusters whose Secrets are encrypted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
@@ -238,7 +263,11 @@ impl AgentReport {
     /// Cuts the texts that a tenant or a space can influence, so that none of them can make the report too large.
     pub fn truncate_messages(&mut self) {
         let tenants = self.tenants.iter_mut().flat_map(|tenant| {
-            let results = tenant.objects.iter_mut().chain(&mut tenant.failed_config);
+            let results = tenant
+                .objects
+                .iter_mut()
+                .chain(&mut tenant.failed_config)
+                .chain(&mut tenant.encryption);
             results
                 .flat_map(|result| [&mut result.error, &mut result.retained])
                 .chain([&mut tenant.message, &mut tenant.kubernetes_version])
@@ -311,6 +340,9 @@ pub struct TenantReport {
     /// requests, a component other than the API server keeps failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_config: Option<ApplyResult>,
+    /// [`EncryptionKeys::version`] of the desired keys once every API server has them, or else the obstacle.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<ApplyResult>,
     /// Result of the last attempt to apply the objects of [`TenantIntent::objects_digest`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<ApplyResult>,

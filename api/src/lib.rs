@@ -20,6 +20,7 @@
 //! - [`quota`], [`quantity`]: project quotas, and the Kubernetes quantities that they use.
 //! - [`cost`]: the report on usage and cost.
 //! - [`keyring`]: the status and the steps of a rotation of the CA or the encryption key.
+//! - [`encryption`]: the keys with which tenant clusters encrypt their Secrets.
 //! - [`quorum`]: whether the installation can do without a region.
 //! - [`nodes`]: node pools, and what servers and agents exchange about them.
 //! - [`apps`]: the validation of apps, and what servers and agents exchange about them.
@@ -32,6 +33,7 @@ pub mod apps;
 pub mod cost;
 pub mod deletion;
 mod duration;
+pub mod encryption;
 pub mod external;
 pub mod intent;
 pub mod json;

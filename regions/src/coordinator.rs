@@ -31,6 +31,7 @@ use hanse_runtime::seal::Sealer;
 use crate::cache::ManagementCache;
 use crate::controllers::agent_upgrades::AgentUpgrades;
 use crate::controllers::apps::Apps;
+use crate::controllers::encryption::Encryption;
 use crate::controllers::sleep::Sleep;
 use crate::controllers::spaces::Spaces;
 use crate::controllers::{

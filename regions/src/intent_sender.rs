@@ -174,6 +174,7 @@ fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent>
         .map(|tenant| {
             cache
                 .host_of(&tenant.tenant)
+                .filter(|store| store.object.spec.key_generation() >= tenant.key_generation)
                 .map(|store| store.object.spec.sealed_pki.clone())
                 // The release of a deleted tenant is only kept, which needs no keys.
                 .or_else(|| tenant.is_sleeping().then(String::new))

@@ -20,7 +20,6 @@
 //! - [`intent_records`]: the stored form of intents. `intent_limits` bounds the part of each tenant.
 //! - [`intent_sender`]: delivery of intents to agents. [`key_audit`] first records the keys that they carry.
 //! - [`tenant_hosts`]: authorization of agents' access to key spaces. [`host_epochs`] renews it after a recovery.
-//! - [`tenant_pki`]: keys and certificates of tenant control planes.
 //! - [`agent_enrolment`], [`server_join`], [`bootstrap`]: agent certificates, registration of new servers, and the
 //!   initial objects.
 //! - [`metrics`]: metrics of tenant clusters, connected clusters and controllers.
@@ -55,7 +54,6 @@ mod tenant_conditions;
 mod tenant_events;
 mod tenant_helm;
 pub mod tenant_hosts;
-pub mod tenant_pki;
 mod tenant_placement;
 mod tenant_restore;
 mod tenant_settings;
@@ -78,5 +76,6 @@ mod testing;
 pub use agent_enrolment::enrol;
 pub use agent_reports::Reports;
 pub use coordinator::ControllerStatus;
+pub use hanse_controller::tenant_pki;
 pub use service::{Regions, RegionsDeps};
 pub use tenant_hosts::{HostCheckError, Hosts};

@@ -3,6 +3,8 @@
 //! Gauges are read at scrape time, so none outlives its object or its lease.
 
 use hanse_api::Timestamp;
+use hanse_api::external::is_external;
+use hanse_api::name::project_of_namespace;
 use hanse_api::resources::VciStatus;
 use hanse_api::resources::virtual_cluster_instance::Phase;
 use hanse_controller::{ControllerStats, Scope};
@@ -10,6 +12,8 @@ use hanse_runtime::metrics::{self, Histogram, MetricFamily, counter_value, gauge
 
 use crate::cache::ManagementCache;
 
+/// Number of tenant clusters for which the expiry of the CA is exported.
+const MAX_EXPORTED_CAS: usize = 20;
 /// Upper bounds of the buckets for the start of a control plane, in seconds.
 const START_BUCKETS: [f64; 14] = [
     1.0, 2.0, 3.0, 5.0, 7.5, 10.0, 15.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0, 600.0,
@@ -78,6 +82,7 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
             .set(matches.map(i64::from).sum());
     }
     let mut families = metrics::collect(&[&tenants]);
+    families.extend(key_families(cache));
     for (key, cluster) in cache.clusters.iter() {
         let (name, status) = (&key.name, &cluster.object.status);
         if status.phase.is_empty() || cache.is_revoked(name) {
@@ -98,6 +103,44 @@ pub(crate) fn fleet_families(cache: &ManagementCache) -> Vec<MetricFamily> {
         families.extend(gauges.map(|gauge| with_label(gauge, "agent", name)));
     }
     families
+}
+
+/// Returns the gauges of the tenants' CAs and encryption keys.
+fn key_families(cache: &ManagementCache) -> Vec<MetricFamily> {
+    let expiry = metrics::gauge_vec(
+        "hanse_tenant_ca_expiry_timestamp_seconds",
+        "Unix time at which the CA of a tenant cluster expires, for those that expire first.",
+        &["project", "tenant"],
+    );
+    let encryption = metrics::gauge_vec(
+        "hanse_tenant_encryption",
+        "Number of tenant clusters with their state in the store, by the phase of their newest encryption key.",
+        &["phase"],
+    );
+    let mut authorities = Vec::new();
+    for (key, _) in cache.stores.iter() {
+        // An external tenant cluster has its own CA.
+        let Some((tenant, store)) = cache.placed(key).filter(|(tenant, _)| !is_external(&tenant.object)) else {
+            continue;
+        };
+        authorities.extend(store.spec.ca_expires.map(|at| (at.as_millis() / 1000, key)));
+        if !tenant.object.status.has_state_in_cluster() {
+            let phase = store
+                .spec
+                .encryption
+                .as_ref()
+                .map(|state| format!("{:?}", state.status.phase));
+            encryption
+                .with_label_values(&[phase.as_deref().unwrap_or("None")])
+                .inc();
+        }
+    }
+    authorities.sort_unstable();
+    for (seconds, key) in authorities.into_iter().take(MAX_EXPORTED_CAS) {
+        let project = project_of_namespace(&key.namespace).unwrap_or_default();
+        expiry.with_label_values(&[project, key.name.as_str()]).set(seconds);
+    }
+    metrics::collect(&[&expiry, &encryption])
 }
 
 /// Returns the metrics of a controller that runs on this server.

@@ -42,6 +42,9 @@ pub struct ObservationSpec {
     /// True if the agent upgrades itself on request.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub can_upgrade: bool,
+    /// True if the agent can run tenant clusters whose Secrets are encrypted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
     /// Reason why the requested upgrade has failed, if it has.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub upgrade_error: String,
@@ -86,6 +89,7 @@ impl ObservationSpec {
         Self {
             version: truncate(&report.version, MAX_MESSAGE_BYTES),
             can_upgrade: report.can_upgrade,
+            encrypts_secrets: report.encrypts_secrets,
             upgrade_error: truncate(&report.upgrade_error, MAX_MESSAGE_BYTES),
             runtime: (!versions.is_empty()).then_some(report.runtime),
             default_chart_version: chart.cloned().unwrap_or_default(),

@@ -155,6 +155,7 @@ pub(crate) fn intent(
             .to_owned(),
         name: key.name.clone(),
         epoch: store.spec.epoch,
+        key_generation: store.spec.key_generation(),
         roles: custom_roles(tenant),
         objects_digest: cache.config(key).objects_digest.clone(),
         helm: Some(Box::new(release)),

@@ -107,6 +107,7 @@ pub(crate) fn is_same_apart_from_config(written: &TenantIntent, desired: &Tenant
                 control_plane: written.control_plane.clone(),
                 previous: written.previous.clone(),
                 helm: written.helm.clone(),
+                key_generation: written.key_generation,
                 objects_digest: written.objects_digest.clone(),
                 ..desired.clone()
             }

@@ -14,7 +14,8 @@ use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-const VERSION: u8 = 1;
+/// First byte of a sealed value.
+pub const VERSION: u8 = 1;
 /// Length of a key in bytes.
 pub const KEY_LEN: usize = 32;
 /// Length of a [`key_id`].

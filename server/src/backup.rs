@@ -110,9 +110,12 @@ impl Backups for LiveBackups {
 
     async fn stage_restore(&self, tenant: &str, file: BackupStream) -> Result<Box<dyn PreparedRestore>, BackupError> {
         let received = self.staging.receive(tenant, file, &self.clock).await?;
-        Ok(Box::new(
-            received.into_store(self.node.tenants(), Arc::clone(&self.clock)),
-        ))
+        Ok(Box::new(received.into_store(
+            &self.node,
+            tenant,
+            self.keyring.sealer(),
+            Arc::clone(&self.clock),
+        )))
     }
 }
 

@@ -67,6 +67,7 @@ pub mod public_certificate;
 pub mod readiness;
 mod recovery;
 pub mod restore;
+mod restore_secrets;
 pub mod restore_staging;
 mod scheduled_backups;
 mod sealed_objects;

@@ -3,13 +3,17 @@
 
 use crate::error::ServerError;
 use crate::files::{self, LOW_FREE_SPACE};
+use crate::restore_secrets::SecretConversion;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt as _;
+use hanse_consensus::Node;
 use hanse_gateway::{BackupStream, PreparedRestore, ProgressFn};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
+use hanse_runtime::seal::Sealer;
 use hanse_state::backup::{BackupError, RestoredSpace, ValidatedBackup};
+use hanse_state::objects::Objects;
 use hanse_state::{Store, StoreError};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -146,17 +150,25 @@ fn write(mut file: File, dir: &Path, mut chunks: mpsc::Receiver<Bytes>) -> Resul
 }
 
 impl VerifiedUpload {
-    /// Prepares the restore of this upload into `store`.
-    pub(crate) fn into_store(self, store: Arc<dyn Store>, clock: SharedClock) -> impl PreparedRestore {
+    /// Prepares the restore of this upload into the key space of `tenant`.
+    pub(crate) fn into_store(
+        self,
+        node: &Node,
+        tenant: &str,
+        sealer: Sealer,
+        clock: SharedClock,
+    ) -> impl PreparedRestore + use<> {
         StagedRestore {
+            secrets: SecretConversion::new(tenant, Objects::new(node.management()), sealer, Arc::clone(&self.rng)),
             upload: self,
-            store,
+            store: node.tenants(),
             clock,
         }
     }
 }
 
 struct StagedRestore {
+    secrets: SecretConversion,
     upload: VerifiedUpload,
     store: Arc<dyn Store>,
     clock: SharedClock,
@@ -164,14 +176,14 @@ struct StagedRestore {
 
 #[async_trait]
 impl PreparedRestore for StagedRestore {
-    async fn run(self: Box<Self>, on_progress: ProgressFn) -> Result<RestoredSpace, BackupError> {
+    async fn run(mut self: Box<Self>, on_progress: ProgressFn) -> Result<RestoredSpace, BackupError> {
         let mut id = [0; 8];
         self.upload.rng.fill(&mut id);
         let id = u64::from_le_bytes(id).max(1);
         let (store, clock) = (self.store.as_ref(), self.clock.as_ref());
         self.upload
             .checked
-            .restore(store, clock, id, on_progress.as_ref())
+            .restore(store, clock, id, &mut self.secrets, on_progress.as_ref())
             .await
     }
 }

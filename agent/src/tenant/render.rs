@@ -197,6 +197,7 @@ impl RenderContext<'_> {
         let store_socket = self.host_info.layout.socket(&self.intent.tenant);
         files.insert(self.egress_config_path(), egress::selector_config(&store_socket));
         files.extend(settings::admission_file(&self.intent.control_plane, &self.dir));
+        files.extend(settings::encryption_file(self.intent, &self.dir));
         if self.host_info.tools.kwok.is_some() {
             files.insert(self.kwok_config_path(), self.kwok_config());
             files.insert(self.pod_log_path(), pod_log());
@@ -208,7 +209,7 @@ impl RenderContext<'_> {
     /// processes.
     fn inputs(&self, files: &BTreeMap<PathBuf, String>, name: &str) -> String {
         let reads: &[&str] = match Component::from_name(name) {
-            Some(Component::ApiServer) => &["ca.crt", "kubelet-client.key", "sa.pub", "sa.key"],
+            Some(Component::ApiServer) => &["ca.crt", "kubelet-client.key", "sa.pub", "sa.key", "encryption.json"],
             Some(Component::ControllerManager) => &["ca.crt", "ca.key", "sa.key", "controller-manager.key"],
             Some(Component::Scheduler) => &["ca.crt", "scheduler.key"],
             Some(Component::Kwok) | None => &["ca.crt", "ca.key", "kwok.yaml"],
@@ -382,7 +383,7 @@ impl RenderContext<'_> {
         if self.intent.private_nodes {
             args.push("--enable-bootstrap-token-auth=true".to_owned());
         }
-        args.extend(settings::api_server_args(config, &self.dir));
+        args.extend(settings::api_server_args(self.intent, &self.dir));
         self.spec(
             Component::ApiServer,
             &self.host_info.tools.apiserver,
@@ -555,6 +556,7 @@ mod tests {
             epoch: 3,
             simulated_nodes: 2,
             pki: Some(TenantPki {
+                encryption: Default::default(),
                 ca: pair("ca"),
                 admin: pair("admin"),
                 controller_manager: pair("cm"),

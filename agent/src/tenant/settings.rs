@@ -2,7 +2,8 @@
 
 use crate::egress::ClusterRanges;
 use crate::paths::TenantDir;
-use hanse_api::intent::ControlPlaneConfig;
+use hanse_api::encryption::PROVIDER_CONFIG_FLAG;
+use hanse_api::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_runtime::pki::sha256_hex;
 use ipnet::{IpNet, Ipv4Net};
 use serde_json::json;
@@ -56,9 +57,23 @@ pub(super) fn admission_file(config: &ControlPlaneConfig, dir: &TenantDir) -> Op
     Some((dir.conf().join(format!("admission-{digest}.json")), content))
 }
 
+/// Returns the path and content of the API server's encryption configuration, if the tenant has keys.
+pub(super) fn encryption_file(intent: &TenantIntent, dir: &TenantDir) -> Option<(PathBuf, String)> {
+    Some((
+        dir.conf().join("encryption.json"),
+        intent.encryption_keys().configuration()?,
+    ))
+}
+
 /// Returns the arguments that follow the agent's own. Kubernetes merges repeated lists, such as `--feature-gates`.
-pub(super) fn api_server_args(config: &ControlPlaneConfig, dir: &TenantDir) -> Vec<String> {
+pub(super) fn api_server_args(intent: &TenantIntent, dir: &TenantDir) -> Vec<String> {
+    let config = &intent.control_plane;
+    let encryption = encryption_file(intent, dir).map(|(path, _)| format!("{PROVIDER_CONFIG_FLAG}={}", path.display()));
     let admission = admission_file(config, dir);
     let admission = admission.map(|(path, _)| format!("--admission-control-config-file={}", path.display()));
-    admission.into_iter().chain(config.api_server_args.clone()).collect()
+    admission
+        .into_iter()
+        .chain(config.api_server_args.clone())
+        .chain(encryption)
+        .collect()
 }

@@ -37,7 +37,9 @@ pub async fn apply(
     let certs = |current| secrets::pki_files(current, pki, namespace, release, now).map_err(AgentError::keys(&owner));
     Box::pin(secrets::ensure(&api, &format!("{release}-certs"), certs)).await?;
     if let Some(grant) = grant {
-        let store = |current| secrets::store_files(current, grant, now);
+        let store = |current| {
+            secrets::store_files(current, grant, now).map(|files| secrets::with_encryption(files, &pki.encryption))
+        };
         Box::pin(secrets::ensure(&api, &store_secret(release), store)).await?;
     }
     StateValues::new(release, intent, grant)

@@ -5,6 +5,7 @@ use crate::store_service::StoreGrant;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
+use hanse_api::encryption::EncryptionKeys;
 use hanse_api::intent::{KeyPair, TenantPki};
 use hanse_runtime::pki::{Ca, LeafSpec, PkiError};
 use k8s_openapi::api::core::v1::Secret;
@@ -16,6 +17,8 @@ use std::net::Ipv4Addr;
 
 /// Lifetime of the certificates, in days. vCluster renews them itself, but restarts to do so.
 const CERTIFICATE_DAYS: u32 = 3650;
+/// Number of generations that one rotation of the encryption key takes.
+const ROTATION_GENERATIONS: u64 = 3;
 
 /// The content of a Secret.
 pub(super) type Files = BTreeMap<String, String>;
@@ -58,6 +61,21 @@ pub(super) fn store_files(current: Files, grant: &StoreGrant, now: Timestamp) ->
     let mut files = Files::from([("ca.crt".into(), grant.ca_certificate().to_owned())]);
     add_pair(&mut files, "tls", grant.issue(now)?);
     Ok(files)
+}
+
+/// Returns the name of the encryption configuration. It has the generation, so that a pod fails rather than starts with
+/// older keys if its kubelet has a stale copy of the Secret.
+pub(super) fn encryption_file(generation: u64) -> String {
+    format!("encryption-{generation}.json")
+}
+
+/// Returns `files` with the encryption configuration. It also has the previous names, for pods that restart meanwhile.
+pub(super) fn with_encryption(mut files: Files, keys: &EncryptionKeys) -> Files {
+    files.retain(|name, _| !name.starts_with("encryption-"));
+    for generation in keys.generation.saturating_sub(ROTATION_GENERATIONS)..=keys.generation {
+        files.extend(keys.configuration().map(|config| (encryption_file(generation), config)));
+    }
+    files
 }
 
 /// Returns vCluster's PKI directory, which has the layout of kubeadm's. The certificates in `current` are kept if they

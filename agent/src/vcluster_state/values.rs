@@ -1,8 +1,10 @@
 //! The helm values that connect a vCluster to its Secrets and to the store Service.
 
+use super::secrets::encryption_file;
 use super::{keys, store_secret};
 use crate::error::AgentError;
 use crate::store_service::StoreGrant;
+use hanse_api::encryption::PROVIDER_CONFIG_FLAG;
 use hanse_api::intent::TenantIntent;
 use hanse_runtime::pki::sha256_hex;
 use serde_json::{Map, Value, json};
@@ -10,6 +12,8 @@ use std::net::SocketAddr;
 
 /// Annotation of the control plane's pods. It replaces them when a Secret changes, which they read only at startup.
 const CREDENTIALS_ANNOTATION: &str = "hanse.dev/credentials";
+/// The same for the version of the encryption keys.
+const KEYS_ANNOTATION: &str = "hanse.dev/encryption-keys";
 /// Name and mount path of the volume with the credentials for the store.
 const VOLUME: &str = "hanse-store";
 const MOUNT_PATH: &str = "/run/hanse-store";
@@ -20,6 +24,16 @@ pub struct StateValues {
     credentials_digest: String,
     /// Address of the store Service, and name of the Secret for it.
     store: Option<(SocketAddr, String)>,
+    encryption: Option<Encryption>,
+}
+
+/// The tenant's keys for Secrets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Encryption {
+    file: String,
+    version: String,
+    /// True if a key encrypts, so that the stored Secrets may need it.
+    is_active: bool,
 }
 
 impl StateValues {
@@ -35,11 +49,23 @@ impl StateValues {
         Ok(Self {
             credentials_digest: sha256_hex(credentials.to_string().as_bytes()),
             store: grant.map(|grant| (grant.address(), store_secret(release))),
+            encryption: (grant.is_some() && !pki.encryption.is_empty()).then(|| Encryption {
+                file: encryption_file(pki.encryption.generation),
+                version: pki.encryption.version(),
+                is_active: pki.encryption.active.is_some(),
+            }),
         })
+    }
+
+    /// Returns true if the keys are left out, because `values` have configured encryption before Hanse could.
+    pub fn yields_to(&self, values: &Value) -> bool {
+        let args = &values["controlPlane"]["distro"]["k8s"]["apiServer"]["extraArgs"];
+        self.encryption.as_ref().is_some_and(|keys| !keys.is_active) && args.to_string().contains(PROVIDER_CONFIG_FLAG)
     }
 
     /// Adds these values to `values`. Lists are extended, where helm would replace them.
     pub fn add_to(&self, values: &mut Value) {
+        let encryption = self.encryption.as_ref().filter(|_| !self.yields_to(values));
         let plane = entry(values, &["controlPlane"]);
         *entry(plane, &["statefulSet", "pods", "annotations", CREDENTIALS_ANNOTATION]) = json!(self.credentials_digest);
         let Some((address, secret)) = &self.store else { return };
@@ -49,6 +75,11 @@ impl StateValues {
             "endpoint": address.to_string(),
             "tls": { "caFile": file("ca.crt"), "certFile": file("tls.crt"), "keyFile": file("tls.key") },
         } } });
+        if let Some(keys) = encryption {
+            *entry(plane, &["statefulSet", "pods", "annotations", KEYS_ANNOTATION]) = json!(keys.version);
+            let flag = format!("{PROVIDER_CONFIG_FLAG}={MOUNT_PATH}/{}", keys.file);
+            append(entry(plane, &["distro", "k8s", "apiServer", "extraArgs"]), json!(flag));
+        }
         let persistence = entry(plane, &["statefulSet", "persistence"]);
         let volume = json!({ "name": VOLUME, "secret": { "secretName": secret } });
         append(entry(persistence, &["addVolumes"]), volume);
@@ -91,6 +122,11 @@ mod tests {
         let state = StateValues {
             credentials_digest: "digest".into(),
             store: Some(("[fd00::1]:8443".parse().unwrap(), "shop-store".into())),
+            encryption: Some(Encryption {
+                file: encryption_file(1),
+                version: "1:a".into(),
+                is_active: false,
+            }),
         };
         let mut values = json!({ "controlPlane": own });
         state.add_to(&mut values);
@@ -115,5 +151,19 @@ mod tests {
         let args = |own| control_plane(&own)["distro"]["k8s"]["controllerManager"]["extraArgs"].clone();
         assert_eq!(args(json!({})), json!(["--leader-elect=false"]));
         assert!(args(json!({ "statefulSet": { "highAvailability": { "replicas": 3 } } })).is_null());
+    }
+
+    #[test]
+    fn first_key_does_not_replace_an_existing_encryption_configuration() {
+        let args = |own| control_plane(&own)["distro"]["k8s"]["apiServer"]["extraArgs"].clone();
+        assert_eq!(
+            args(json!({})),
+            json!(["--encryption-provider-config=/run/hanse-store/encryption-1.json"])
+        );
+        let own = json!(["--encryption-provider-config=/own"]);
+        assert_eq!(
+            args(json!({ "distro": { "k8s": { "apiServer": { "extraArgs": own } } } })),
+            own
+        );
     }
 }

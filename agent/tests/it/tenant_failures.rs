@@ -65,6 +65,7 @@ impl Fixture {
         };
         let any = ca.issue(&spec, now).unwrap();
         let pki = TenantPki {
+            encryption: Default::default(),
             ca: ca.key_pair(),
             admin: ca.issue(&spec, now).unwrap(),
             controller_manager: any.clone(),

@@ -82,6 +82,9 @@ pub fn record(
     if let Some(helm) = &status.helm {
         kept["helm"] = json!(helm);
     }
+    if let Some(encryption) = &status.encryption {
+        kept["encryption"] = json!(encryption);
+    }
     if !status.service_cidr.is_empty() {
         kept["serviceCIDR"] = status.service_cidr.as_str().into();
     }

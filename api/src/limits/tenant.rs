@@ -16,6 +16,7 @@ const RESERVED_PREFIX: &str = "hanse.dev/";
 /// [`Setting`], so that a new annotation is protected from the start.
 const FREE_ANNOTATIONS: &[&str] = &[
     crate::access::grantors::ANNOTATION_GRANTORS,
+    crate::encryption::ANNOTATION_ROTATE,
     crate::kinds::ANNOTATION_CHART_VERSION,
     crate::kinds::ANNOTATION_IGNORE_WATCHERS,
     crate::kinds::ANNOTATION_KUBERNETES_VERSION,
@@ -183,5 +184,11 @@ mod tests {
         assert!(check(&project, Some(&nodes("100")), &nodes("101")).is_err());
         // Without the annotation, a tenant cluster has three nodes.
         assert!(check(&project, Some(&nodes("1")), &StringMap::new()).is_err());
+    }
+
+    #[test]
+    fn owner_can_request_a_new_encryption_key() {
+        let request = map(&[(crate::encryption::ANNOTATION_ROTATE, "1")]);
+        assert_eq!(check(&project_with(&[]), Some(&StringMap::new()), &request), Ok(()));
     }
 }

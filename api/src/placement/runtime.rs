@@ -25,6 +25,9 @@ pub fn runtime_problem(
         let reason = "the tenant cluster cannot move, because its state is stored in its host (backingStore: Cluster)";
         return Some((reason, RECREATE));
     }
+    if tenant.status.encryption.is_some() && cluster.status.runtime.is_some() && !cluster.status.encrypts_secrets {
+        return Some(("its agent is too old to read encrypted Secrets", "upgrade the agent"));
+    }
     match (
         tenant.status.fixed_runtime(),
         cluster.status.runtime.unwrap_or_default(),

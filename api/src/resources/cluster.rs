@@ -69,6 +69,9 @@ pub struct ClusterStatus {
     /// Version of the vCluster chart for new tenant clusters that request none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub default_chart_version: String,
+    /// True if the agent can run tenant clusters whose Secrets are encrypted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub encrypts_secrets: bool,
     /// Kubernetes versions that tenant clusters can run here, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub kubernetes_versions: Vec<String>,

@@ -26,6 +26,12 @@ pub struct TenantStoreSpec {
     pub limits: StoreLimits,
     /// PKI of the tenant ([`crate::intent::TenantPki`] as JSON), sealed, in base64.
     pub sealed_pki: String,
+    /// Expiry of the CA in it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca_expires: Option<Timestamp>,
+    /// State of the encryption keys in it, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Box<crate::encryption::EncryptionState>>,
     /// True if the tenant is being deleted without waiting for its host to stop it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub force_deletion: bool,
@@ -45,6 +51,11 @@ pub struct StagingSpace {
 }
 
 impl TenantStoreSpec {
+    /// Returns the generation of the encryption keys, or 0 if there are none.
+    pub fn key_generation(&self) -> u64 {
+        self.encryption.as_ref().map_or(0, |state| state.generation)
+    }
+
     /// Returns the ID of the staging key space, if a restore is copying the tenant's data from it.
     pub fn committed_staging(&self) -> Option<&str> {
         let staging = self.staging.as_ref().filter(|staging| staging.committed)?;

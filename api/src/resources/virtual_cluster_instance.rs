@@ -163,6 +163,9 @@ pub struct VciStatus {
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore: Option<Box<super::restore::RestoreStatus>>,
+    /// Encryption of its Secrets. Absent if Hanse does not encrypt them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Box<crate::encryption::EncryptionStatus>>,
     /// Sleep state and last activity.
     pub sleep: SleepStatus,
     /// State of the schedule in `snapshots.auto`.

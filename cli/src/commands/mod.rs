@@ -17,6 +17,7 @@ mod doctor;
 mod down;
 mod drain;
 mod drill;
+mod encryption;
 mod gpus;
 mod key;
 mod keyring;
@@ -142,6 +143,9 @@ pub(crate) enum Command {
     /// Take, list, restore and delete snapshots of tenant clusters
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Show or rotate the key with which a tenant cluster encrypts its Secrets
+    #[command(subcommand)]
+    Encryption(encryption::EncryptionCommand),
     /// Manage spaces, which are namespaces in connected clusters
     #[command(subcommand)]
     Space(space::SpaceCommand),
@@ -275,6 +279,7 @@ pub(crate) fn run(cli: Cli) -> Result<()> {
         Command::Delete(args) => block_on(delete::delete(app, &args)),
         Command::Template(command) => block_on(template::template(app, &command)),
         Command::Snapshot(command) => block_on(snapshot::snapshot(app, &command)),
+        Command::Encryption(command) => block_on(encryption::run(app, &command)),
         Command::Undelete(args) => block_on(undelete::undelete(app, &args)),
         Command::Webhook(command) => block_on(webhook::run(app, &command)),
         Command::App(command) => block_on(apps::run(app, &command)),

@@ -42,6 +42,9 @@ pub enum StepError {
     /// A tenant's keys could not be sealed or unsealed.
     #[error("cannot seal or unseal the tenant's keys; check that all servers have the same seal key")]
     Seal(#[from] SealError),
+    /// A tenant's key space has a value that its API server cannot have written.
+    #[error("{0}; restore a snapshot, or ask an administrator to delete it with etcdctl")]
+    TenantData(String),
     /// An object could not be encoded or decoded as JSON.
     #[error("cannot encode or decode {what} as JSON")]
     Json {
@@ -67,7 +70,12 @@ impl StepError {
             Self::Conflict(_) | Self::Rejected(_) | Self::Timeout(_) | Self::OverBudget(_) => true,
             Self::Management(error) => error.retryable(),
             Self::TenantStore(error) => error.retryable(),
-            Self::Fenced(_) | Self::Panicked | Self::Pki(_) | Self::Seal(_) | Self::Json { .. } => false,
+            Self::Fenced(_)
+            | Self::Panicked
+            | Self::Pki(_)
+            | Self::Seal(_)
+            | Self::TenantData(_)
+            | Self::Json { .. } => false,
         }
     }
 }

@@ -8,6 +8,7 @@
 //! - [`lease`]: leader election. The holder of the lease of a [`scope`] runs that scope's controllers.
 //! - [`limits`]: reads the limits of a project.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
+//! - [`tenant_pki`], [`secret_cipher`]: the keys of a tenant, and the format of its encrypted Secrets.
 
 pub mod cache;
 pub mod controller;
@@ -18,6 +19,8 @@ pub mod object_ref;
 pub mod reconciler;
 pub mod reflector;
 pub mod scope;
+pub mod secret_cipher;
+pub mod tenant_pki;
 
 pub use cache::{Cache, CachedObject, KindCache, NoCache, RawObject, SharedCache};
 pub use controller::{Controller, ControllerStats, ExitReason, SharedStats};

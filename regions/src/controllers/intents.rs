@@ -332,6 +332,7 @@ pub(crate) fn tenant_intent(
             .to_owned(),
         name: object_ref.name.clone(),
         epoch: store.spec.epoch,
+        key_generation: store.spec.key_generation(),
         simulated_nodes: fixed_nodes(&tenant.metadata, config.private_nodes.is_some()),
         simulated_gpus: simulated_gpus(&tenant.metadata).unwrap_or(0),
         roles: hanse_api::resources::virtual_cluster_instance::custom_roles(tenant),

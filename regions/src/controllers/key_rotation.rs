@@ -4,7 +4,7 @@
 //! and `hanse server rotate-keys` marks them all. An annotation of the `TenantStore` records how many were marked when
 //! its key was generated. If there are more now, one commit replaces the key and the annotation. The `intents`
 //! controller then writes a new intent, and the agent restarts the API server and the controller manager with the new
-//! key.
+//! key. The same commit asks the `encryption` controller for a new encryption key.
 //!
 //! **Guarantees.** A removal alone replaces no key. A key is replaced at most once per marked `RevokedKey`, and the
 //! gateway rejects a tenant's tokens from the marking until then.
@@ -85,6 +85,9 @@ impl Reconciler for KeyRotation {
         };
         let mut store = cached.object.as_ref().clone();
         set_key_version(&mut store.metadata, required);
+        if let Some(encryption) = &mut store.spec.encryption {
+            encryption.exposed = true;
+        }
         let step = Step {
             object_ref: key.clone(),
             store,

@@ -4,6 +4,7 @@ pub mod agent_health;
 pub mod agent_upgrades;
 pub mod apps;
 pub mod auto_deletion;
+pub mod encryption;
 pub mod expiry;
 pub mod failover;
 pub mod garbage_collector;

@@ -360,6 +360,9 @@ fn plan_assignment(
     let restored = restored.filter(|store| store.tenant == hosted.metadata.uid);
     let epoch = restored.map_or(FIRST_EPOCH, |store| store.epoch);
     tenant_placement::set_host(cache, &mut hosted.status, cluster, epoch);
+    if hosted.status.deletion.restores == 0 {
+        hosted.status.encryption = super::encryption::can_encrypt(cache, &hosted, cluster).then(Box::default);
+    }
     conditions::clear(&mut hosted.status.conditions, RECONCILED);
     let placed = ObservedCondition::yes(SCHEDULED, "ClusterChosen", format!("placed on cluster {cluster}"));
     conditions::update_status(&mut hosted.status, &hosted.metadata, now, vec![placed], false);
@@ -416,6 +419,9 @@ async fn assign_store(
         let version = read_key_version(ctx).await?;
         let mut store = tenant_store(ctx, object_ref, id, cluster)?;
         set_key_version(&mut store.metadata, version);
+        if tenant.status.encryption.is_some() {
+            Box::pin(super::encryption::first_key(ctx, &tenant.metadata, &mut store.spec)).await?;
+        }
         return Ok(Op::Create {
             key,
             value: encode(&store)?,
@@ -452,6 +458,8 @@ fn tenant_store(ctx: &StepCtx, object_ref: &ObjectRef, id: &str, cluster: &str) 
             limits: StoreLimits::default(),
             force_deletion: false,
             staging: None,
+            ca_expires: Some(tenant_pki::ca_expiry(&pki)?),
+            encryption: None,
             tenant: id.to_owned(),
             cluster: cluster.to_owned(),
             epoch: FIRST_EPOCH,

@@ -355,6 +355,7 @@ fn compute_status(
     let failed = has_no_data || !host.exists || host.online && report.is_some_and(|r| r.state == TenantState::Failed);
     conditions::clear(&mut tenant.status.conditions, RECONCILED);
     conditions::update_status(&mut tenant.status, &tenant.metadata, now, observed, failed);
+    tenant.status.encryption = super::encryption::status(cache, spec);
     crate::tenant_placement::observe(cache, spec, now, &mut tenant.status);
 }
 

@@ -201,8 +201,7 @@ impl Fixture {
             epoch: 1,
             sealed_pki: "sealed".into(),
             limits: hanse_api::resources::virtual_cluster_instance::DEFAULT_STORE_LIMITS,
-            force_deletion: false,
-            staging: None,
+            ..TenantStoreSpec::default()
         };
         let store: Object<TenantStoreSpec, ()> = object(TENANT_STORES, meta(name), spec);
         self.put(TENANT_STORES, &tenant_ref(name), &store);

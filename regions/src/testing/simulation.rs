@@ -66,6 +66,8 @@ pub(crate) enum AgentBehaviour {
     FailsObjects,
     /// Has the `helm` runtime.
     Helm,
+    /// Is of a version that does not encrypt Secrets.
+    CannotEncrypt,
 }
 
 /// Fake agent that keeps the newest intent and reports according to its behaviour.
@@ -128,6 +130,9 @@ impl Agent {
         let tenants = running.iter().map(|(tenant, epoch)| TenantReport {
             config_digest: desired(tenant).map(|t| t.config_digest()).unwrap_or_default(),
             objects: objects(tenant),
+            encryption: desired(tenant)
+                .filter(|_| behaviour == AgentBehaviour::Normal)
+                .and_then(|t| t.confirm_encryption_keys()),
             tenant: tenant.clone(),
             epoch: *epoch,
             state: desired(tenant)
@@ -142,6 +147,7 @@ impl Agent {
             runtime: if is_helm { Runtime::Helm } else { Runtime::Process },
             default_chart_version: if is_helm { "0.36.1" } else { "" }.into(),
             version: "test".into(),
+            encrypts_secrets: behaviour != AgentBehaviour::CannotEncrypt,
             kubernetes_versions: vec!["1.36.3".into()],
             intent_epoch: intent.epoch,
             intent_revision: intent.revision,

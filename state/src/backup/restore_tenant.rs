@@ -9,6 +9,7 @@ use super::{BackupError, SpaceSummary};
 use crate::error::StoreError;
 use crate::mvcc::hash::Fnv;
 use crate::mvcc::index::{Version, stored_bytes};
+use crate::pb::KeyValue;
 use crate::pb::backup::Rows;
 use crate::pb::command::restore_space::Action;
 use crate::pb::command::{LeaseGrant, RestoreBegin, RestoreEnd, RestoreRows, RestoreSpace};
@@ -50,6 +51,37 @@ pub struct RestoredSpace {
     /// First revision at which the restored key space can be read.
     pub revision: i64,
 }
+
+/// Changes the rows of a backup while they are restored. `()` changes nothing.
+///
+/// The file is converted twice: as a check before anything is deleted, and again while the key space is closed.
+#[async_trait::async_trait]
+pub trait Conversion: Send {
+    /// Prepares a pass over the file.
+    ///
+    /// # Errors
+    ///
+    /// An error ends the restore.
+    async fn start(&mut self) -> Result<(), BackupError> {
+        Ok(())
+    }
+
+    /// Returns the replacement of the next rows. The keys of a pass must stay in ascending order.
+    ///
+    /// # Errors
+    ///
+    /// An error ends the restore.
+    fn convert(&mut self, rows: Vec<KeyValue>) -> Result<Vec<KeyValue>, BackupError> {
+        Ok(rows)
+    }
+
+    /// Returns the rows that follow those of the file.
+    fn finish(&mut self) -> Vec<KeyValue> {
+        Vec::new()
+    }
+}
+
+impl Conversion for () {}
 
 fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
     File::open(path).map(BufReader::new).map_err(BackupError::Io)
@@ -125,28 +157,41 @@ impl ValidatedBackup {
         store: &dyn Store,
         clock: &dyn Clock,
         id: u64,
+        conversion: &mut dyn Conversion,
         on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<RestoredSpace, BackupError> {
         self.check_compatible(store)?;
+        conversion.start().await?;
+        let mut rows = FileRows::open(&self.path)?;
+        while let Some(chunk) = rows.next().await? {
+            conversion.convert(chunk.keys)?;
+        }
         let mut steps = StepRunner::new(store, clock, Access::tenant(&*self.tenant), id);
         steps.execute(Action::Begin(RestoreBegin {})).await?;
-        // Leases come last in the file but must exist before their keys, so the file is read twice.
+        // Leases come last in the file but must exist before their keys, so they have their own pass.
         let mut rows = FileRows::open(&self.path)?;
         while let Some(chunk) = rows.next().await? {
             if !chunk.leases.is_empty() {
                 steps.execute(lease_step(chunk)).await?;
             }
         }
-        let (mut hasher, mut bytes) = (Fnv::new(), 0);
+        let (mut hasher, mut bytes, mut keys, mut has_more) = (Fnv::new(), 0, 0, true);
+        conversion.start().await?;
         let mut rows = FileRows::open(&self.path)?;
-        while let Some(chunk) = rows.next().await? {
-            if chunk.keys.is_empty() {
+        while has_more {
+            let chunk = rows.next().await?;
+            has_more = chunk.is_some();
+            let converted = match chunk {
+                Some(chunk) => conversion.convert(chunk.keys)?,
+                None => conversion.finish(),
+            };
+            if converted.is_empty() {
                 continue;
             }
-            let keys = chunk.keys.clone();
-            let leases = Vec::new();
+            keys += converted.len() as u64;
+            let (keys, leases) = (converted.clone(), Vec::new());
             let revision = steps.execute(Action::Rows(RestoreRows { keys, leases })).await?;
-            for kv in &chunk.keys {
+            for kv in &converted {
                 bytes += (kv.key.len() + kv.value.len()) as u64;
                 let modified = revision;
                 hasher.add_version(
@@ -161,7 +206,6 @@ impl ValidatedBackup {
             on_progress(bytes);
         }
         self.verify_hash(store, hasher.value()).await?;
-        let keys = self.space.keys;
         let revision = steps.execute(Action::End(RestoreEnd { keys })).await?;
         Ok(RestoredSpace {
             keys,

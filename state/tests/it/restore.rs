@@ -67,7 +67,9 @@ impl TestEnv {
     async fn restore(&self, path: &Path, tenant: &str, id: u64) -> Result<RestoredSpace, BackupError> {
         let backup = ValidatedBackup::new(path.to_owned(), tenant)?;
         let clock = SystemClock::new();
-        backup.restore(self.fixture.store.as_ref(), &clock, id, &|_| {}).await
+        backup
+            .restore(self.fixture.store.as_ref(), &clock, id, &mut (), &|_| {})
+            .await
     }
 
     async fn all(&self, access: &Access) -> pb::RangeResponse {

@@ -34,6 +34,8 @@ pub(super) struct Rendered {
     pub(super) values: String,
     /// Hash of the chart reference and the values. Control plane pods carry it in an annotation.
     pub(super) fingerprint: String,
+    /// True if the values have their own encryption configuration instead of the tenant's keys.
+    pub(super) has_own_encryption: bool,
 }
 
 impl Config {
@@ -53,6 +55,7 @@ impl Config {
         Rendered {
             chart: self.chart.clone(),
             values: values.to_string(),
+            has_own_encryption: state.yields_to(&self.values),
             fingerprint,
         }
     }

@@ -9,6 +9,7 @@ use crate::paths::{Slot, TenantDir};
 use crate::runtime::KubernetesVersions;
 use crate::runtime::failure::Failure;
 use hanse_api::Timestamp;
+use hanse_api::encryption::EncryptionKeys;
 use hanse_api::intent::{ControlPlaneConfig, TenantIntent};
 use hanse_api::kubernetes_version::{Version, choose};
 use serde::{Deserialize, Serialize};
@@ -20,15 +21,20 @@ pub(super) struct Config {
     pub(super) digest: String,
     pub(super) version: Version,
     pub(super) control_plane: ControlPlaneConfig,
+    /// Keys for Secrets. The digest does not cover them.
+    #[serde(default)]
+    pub(super) keys: EncryptionKeys,
 }
 
 impl Config {
     /// Returns `intent` with the settings of this configuration.
     pub(super) fn apply_to(&self, intent: &TenantIntent) -> TenantIntent {
-        TenantIntent {
-            control_plane: self.control_plane.clone(),
-            ..intent.clone()
+        let mut intent = intent.clone();
+        intent.control_plane.clone_from(&self.control_plane);
+        if let Some(pki) = &mut intent.pki {
+            pki.encryption.clone_from(&self.keys);
         }
+        intent
     }
 
     fn resolve(
@@ -47,6 +53,7 @@ impl Config {
             digest: intent.config_digest(),
             version,
             control_plane: intent.control_plane.clone(),
+            keys: intent.encryption_keys(),
         })
     }
 }
@@ -60,6 +67,8 @@ pub(super) struct Configs {
     /// True if the active configuration has worked. Otherwise there is nothing to preserve, and it is simply replaced.
     pub(super) proven: bool,
     pub(super) failure: Option<Failure>,
+    /// Failure of the active configuration with new keys.
+    pub(super) key_failure: Option<Failure>,
 }
 
 impl Configs {
@@ -69,6 +78,7 @@ impl Configs {
             let previous = TenantIntent {
                 kubernetes_version: previous.kubernetes_version.clone(),
                 control_plane: previous.control_plane.clone(),
+                pki: intent.pki.clone(),
                 ..TenantIntent::default()
             };
             Config::resolve(&previous, None, versions).ok()
@@ -79,6 +89,7 @@ impl Configs {
             active: previous.map_or_else(|| Config::resolve(intent, None, versions), Ok)?,
             proven,
             failure: None,
+            key_failure: None,
         })
     }
 
@@ -89,6 +100,26 @@ impl Configs {
         versions: &KubernetesVersions,
         now: Timestamp,
     ) -> Option<Config> {
+        let keys = intent.encryption_keys();
+        if !keys.is_compatible(&self.active.keys) {
+            // This host has missed a step of a rotation, so its API server must stop at once.
+            self.active.keys.clone_from(&keys);
+        }
+        let has_keys = self.active.keys == keys;
+        self.key_failure.take_if(|_| has_keys);
+        let is_due = !has_keys && self.key_failure.as_ref().is_none_or(|failure| now >= failure.retry_at);
+        // Settings that were rolled back do not hold up a rotation.
+        let upgrade = self.upgrade(intent, versions, now);
+        upgrade.or_else(|| {
+            is_due.then(|| Config {
+                keys,
+                ..self.active.clone()
+            })
+        })
+    }
+
+    /// Returns the configuration to try because the version or the settings have changed, if any.
+    fn upgrade(&mut self, intent: &TenantIntent, versions: &KubernetesVersions, now: Timestamp) -> Option<Config> {
         let digest = intent.config_digest();
         self.failure.take_if(|failure| failure.digest != digest);
         if self.active.digest == digest || self.failure.as_ref().is_some_and(|failure| now < failure.retry_at) {
@@ -96,7 +127,7 @@ impl Configs {
         }
         match Config::resolve(intent, Some(self.active.version), versions) {
             Ok(same) if same.version == self.active.version && same.control_plane == self.active.control_plane => {
-                (self.active, self.failure) = (same, None);
+                (self.active.digest, self.failure) = (same.digest, None);
                 None
             }
             Ok(other) => Some(other),
@@ -109,16 +140,22 @@ impl Configs {
 
     /// Records that the configuration with `digest` did not become ready.
     pub(super) fn fail(&mut self, digest: &str, error: String, now: Timestamp) {
-        self.failure = Some(Failure::after(self.failure.as_ref(), digest, error, now));
+        let failure = if digest == self.active.digest {
+            &mut self.key_failure
+        } else {
+            &mut self.failure
+        };
+        *failure = Some(Failure::after(failure.as_ref(), digest, error, now));
     }
 
     /// Returns the configurations after `candidate` has taken over.
     pub(super) fn promoted(&self, candidate: Config) -> Self {
         Self {
             slot: self.slot.other(),
+            failure: self.failure.clone().filter(|_| candidate.digest == self.active.digest),
             active: candidate,
             proven: true,
-            failure: None,
+            key_failure: None,
         }
     }
 
@@ -223,5 +260,25 @@ mod tests {
         }
         let error = Configs::initial(&intent("1.30"), &versions()).unwrap_err().to_string();
         assert!(error.contains("1.35.0, 1.34.3, 1.33.4"), "{error}");
+    }
+
+    #[test]
+    fn new_keys_are_tried_beside_the_old_ones_unless_a_step_was_missed() {
+        let mut configs = Configs::initial(&intent("1.33"), &versions()).unwrap();
+        // The version is rejected, which must not hold up the keys.
+        let mut desired = intent("1.35");
+        desired.pki.get_or_insert_default().encryption.add("a", &[1; 32]);
+        let candidate = configs.candidate(&desired, &versions(), NOW).unwrap();
+        assert!(configs.active.keys.is_empty() && candidate.keys == desired.encryption_keys());
+        configs.fail(&candidate.digest, "no memory".into(), NOW);
+        assert_eq!(configs.candidate(&desired, &versions(), NOW), None);
+        assert_eq!(
+            configs.candidate(&desired, &versions(), NOW.plus(RETRY_MIN)),
+            Some(candidate)
+        );
+
+        desired.pki.get_or_insert_default().encryption.activate("a");
+        assert_eq!(configs.candidate(&desired, &versions(), NOW), None);
+        assert_eq!(configs.active.keys, desired.encryption_keys());
     }
 }

@@ -133,6 +133,7 @@ pub(crate) fn tenant_pki() -> TenantPki {
         ca.issue(&spec, now).unwrap()
     };
     TenantPki {
+        encryption: Default::default(),
         ca: ca.key_pair(),
         admin: leaf("hanse:proxy", &["system:masters"]),
         controller_manager: leaf("system:kube-controller-manager", &[]),

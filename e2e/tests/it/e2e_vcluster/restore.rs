@@ -18,6 +18,7 @@ fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<(
     admin.run(&format!(
         "hanse create app -p restores --cluster {CLUSTER} --timeout 10m; hanse connect app -p restores
          kubectl create configmap settings --from-literal STATE=old
+         kubectl create secret generic login --from-literal value=c4n4ry
          kubectl create service clusterip web --tcp 80
          kubectl run web --image {BUSYBOX} --overrides '{pod}'"
     ))?;
@@ -25,6 +26,7 @@ fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<(
     let has_old_state = |name: &str| {
         admin.wait_for(&format!(
             "hanse connect {name} -p restores; kubectl exec web -- env | grep STATE=old
+             kubectl get secret login -o jsonpath={{.data.value}} | base64 -d | grep c4n4ry
              address=$({host} get service web-x-default-x-{name} -o jsonpath={{.spec.clusterIP}})
              kubectl get service web | grep -F \" $address \"
              test -z \"$({host} get service later-x-default-x-{name} --ignore-not-found)\"",
@@ -42,6 +44,11 @@ fn restored_and_cloned_vclusters_run_the_workloads_of_the_snapshot() -> Result<(
         host("app")
     ))?;
 
+    admin.run(
+        "hanse backup plain --tenant app -p restores --no-encrypt
+         grep -q /registry/secrets/default/login plain && ! grep -q c4n4ry plain",
+    )?;
+    admin.run("hanse encryption rotate app -p restores --timeout 10m")?;
     admin.run("hanse snapshot restore app -p restores --yes --timeout 10m")?;
     has_old_state("app")?;
     admin.run("hanse snapshot restore app -p restores --into copy --timeout 10m")?;

@@ -15,8 +15,10 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     let names = || inside("get secrets -o=jsonpath={.items[*].metadata.name}");
     installation.create_tenant("work", "eu")?;
     ensure_fails(run("snapshot restore work --yes"), "no completed")?;
-    inside("create secret generic old")?;
+    inside("create secret generic old --from-literal=value=c4n4ry-in-a-tenant")?;
     let snapshot = installation.json("snapshot create work")?;
+    run("backup plain --tenant work --no-encrypt")?;
+    installation.run("grep -q /registry/secrets/default/old plain && ! grep -q c4n4ry plain")?;
     inside("delete secret old")?;
     inside("create secret generic new")?;
     ensure_fails(run("snapshot restore work"), "--yes")?;
@@ -49,6 +51,9 @@ fn only_an_intact_snapshot_replaces_the_data_and_the_restore_can_be_undone() -> 
     let safety = restored["restore"]["safetySnapshot"]
         .as_str()
         .context("there is no safety snapshot")?;
+    // The snapshot's key is gone afterwards.
+    run("encryption rotate work")?;
+    ensure!(status(&installation, "work")?["encryption"]["key"] != restored["encryption"]["key"]);
     run(&format!("snapshot restore work {safety} --yes"))?;
     ensure!(status(&installation, "work")?["phase"] == "Sleeping");
     ensure!(control_plane(&uid(&installation, "work")?).is_empty());

@@ -10,6 +10,7 @@ use crate::admission::{AuthzContext, KindHooks};
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::{Action, Principal, Target, decide};
+use hanse_api::encryption::{self, ANNOTATION_ROTATE, MAX_REQUEST_BYTES};
 use hanse_api::external;
 use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
@@ -177,6 +178,7 @@ impl Kind for VirtualClusterInstances {
                 external::validate_change(&old, &new),
                 config_rules::validate(Some(&old), &new),
                 validate_placement(&old, &new),
+                validate_rotation(Some(&old), &new),
             ]
             .concat(),
             // An undecodable stored object must remain repairable.
@@ -284,8 +286,29 @@ fn validate_new(new: &VirtualClusterInstance) -> Vec<Cause> {
         rules::validate(new),
         external::validate(new),
         config_rules::validate(None, new),
+        validate_rotation(None, new),
     ]
     .concat()
+}
+
+/// Rejects a new request to rotate the encryption key that would have no effect.
+fn validate_rotation(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstance) -> Vec<Cause> {
+    let request = new.metadata.annotations.get(ANNOTATION_ROTATE);
+    if request.is_none() || request == old.and_then(|old| old.metadata.annotations.get(ANNOTATION_ROTATE)) {
+        return Vec::new();
+    }
+    let message = if encryption::request(&new.metadata).is_none() {
+        format!("Invalid value: must have 1 to {MAX_REQUEST_BYTES} bytes")
+    } else if new.status.has_state_in_cluster() || external::is_external(new) {
+        "Invalid value: the tenant cluster has no key, because its state is not in Hanse's store".to_owned()
+    } else {
+        return Vec::new();
+    };
+    vec![Cause {
+        reason: "FieldValueInvalid".into(),
+        message,
+        field: format!("metadata.annotations[{ANNOTATION_ROTATE}]"),
+    }]
 }
 
 /// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.

@@ -5,7 +5,9 @@ use super::external::detach;
 use super::rules::{MACHINE_PREFIXES, Treatment, treatment};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
-use hanse_controller::StepCtx;
+use hanse_api::resources::TenantStoreSpec;
+use hanse_controller::secret_cipher::SecretCipher;
+use hanse_controller::{StepCtx, StepError};
 use hanse_state::backup::format::BackupEntry;
 use hanse_state::backup::restore_tenant::StepRunner;
 use hanse_state::backup::{BackupError, BackupReader};
@@ -97,13 +99,18 @@ fn read_file(file: impl Read, chunks: &mpsc::Sender<Vec<KeyValue>>) -> Result<()
 }
 
 /// Fills `staging` with what `tenant` gets of `file`. The key space opens only if the whole file is intact.
+///
+/// Secrets are converted from the keys that the tenant with the UID `origin` had to the active one in `store`.
 pub(super) async fn stage(
     ctx: &StepCtx,
     file: impl Stream<Item = Result<Bytes, String>> + Send + Unpin + 'static,
     (staging, tenant): (&Access, &Access),
+    (origin, store): (&str, &TenantStoreSpec),
     is_clone: bool,
     progress: &Progress,
 ) -> Result<(), Failure> {
+    let (cipher, key_copies) = SecretCipher::of(&ctx.sealer, ctx.rng.as_ref(), store)?;
+    let mut source = SecretCipher::default();
     let mut writer = Writer::begin(ctx, staging).await?;
     let progress = Arc::clone(progress);
     let file = SyncIoBridge::new(StreamReader::new(file.map(move |chunk| {
@@ -120,17 +127,29 @@ pub(super) async fn stage(
                 .filter_map(|stored| detach(stored, ctx.rng.as_ref()))
                 .collect();
         }
-        for mut stored in chunk {
+        for stored in chunk {
+            let read = source.read(&ctx.sealer, origin, stored);
+            let Some(mut stored) = read.map_err(|error| Failure::Fatal(error.to_string()))? else {
+                continue;
+            };
             match treatment(&stored, is_clone) {
                 Treatment::Restore => {}
                 Treatment::Skip => continue,
                 Treatment::KeepOr(empty) => stored.value = get(ctx, tenant, &stored.key).await?.unwrap_or(empty),
             }
-            writer.push(stored).await?;
+            writer
+                .push(cipher.encrypt(ctx.rng.as_ref(), stored).map_err(StepError::Seal)?)
+                .await?;
         }
     }
     match reading.await.map_err(|_| StoreError::Stopped)? {
-        Ok(()) => Ok(writer.finish().await?),
+        Ok(()) => {
+            writer.finish().await?;
+            for copy in key_copies {
+                put(ctx, staging, copy.key, copy.value).await?;
+            }
+            Ok(())
+        }
         Err(BackupError::Io(error)) => Err(Failure::Fatal(error.to_string())),
         Err(error) => Err(Failure::Fatal(error.to_string())),
     }

@@ -151,7 +151,8 @@ impl Job<'_> {
         let file = self.restores.files.read(&snapshot).await;
         let file = file.map_err(|error| Failure::Fatal(crate::transfers::message(&error)))?;
         let (file, progress) = (file.map_err(|error| error.to_string()), Progress::default());
-        let work = copy::stage(ctx, file, (&staging, &self.target), restore.is_clone(), &progress);
+        let keys = (snapshot.spec.tenant_uid.as_str(), &store.spec);
+        let work = copy::stage(ctx, file, (&staging, &self.target), keys, restore.is_clone(), &progress);
         self.with_progress(Box::pin(work), &progress, snapshot.status.bytes)
             .await??;
         // This early check saves the tenant a restart. The one that counts is in `commit`.

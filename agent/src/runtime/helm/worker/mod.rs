@@ -18,7 +18,7 @@ use crate::tenant::health::Origin;
 use crate::vcluster_state::StateValues;
 use futures::future::OptionFuture;
 use futures::stream::{BoxStream, StreamExt};
-use hanse_api::intent::{BackingStore, HelmIntent, TenantIntent};
+use hanse_api::intent::{ApplyResult, BackingStore, HelmIntent, TenantIntent};
 use hanse_runtime::backoff::Backoff;
 use std::time::Duration;
 use tokio::sync::{SemaphorePermit, watch};
@@ -62,6 +62,8 @@ struct Attempt {
     error: Option<(Error, Duration)>,
     /// Time at which the Secrets of the release are checked again.
     prepare_at: Duration,
+    /// The report on the encryption keys of the target configuration.
+    encryption: Option<ApplyResult>,
 }
 
 /// Reconciler of one tenant.
@@ -308,6 +310,7 @@ impl<'a> Worker<'a> {
         if self.pending.is_none() && candidate.is_none() {
             self.upgrade_permit = None;
         }
+        self.attempt.encryption = self.encryption(intent, target);
         self.read_last_exit(cluster).await;
         let step = plan::run(&self.progress(&active, candidate.as_ref()), &self.observed);
         let next = self.take(cluster, step, intent, target).await?;

@@ -4,6 +4,7 @@ use super::{Goal, Worker};
 use crate::runtime::helm::cluster::Cluster;
 use crate::runtime::helm::error::{Error, with_remedy};
 use crate::runtime::helm::observed::{NamespaceState, Problem};
+use crate::runtime::helm::values::Rendered;
 use crate::store_service::StoreGrant;
 use hanse_api::intent::{ApplyResult, TenantIntent, TenantReport, TenantState, UpgradeStage};
 
@@ -39,8 +40,27 @@ impl Worker<'_> {
             config_digest: working.map(|config| config.digest.clone()).unwrap_or_default(),
             upgrade: self.upgrade_stage().filter(|_| self.attempt.goal == Goal::Run),
             failed_config: rolled_back.or(start_failure),
+            encryption: self.attempt.encryption.clone(),
             ..TenantReport::default()
         });
+    }
+
+    /// Confirms the keys of `intent` once no pod with other keys is left, not even one that is terminating.
+    pub(super) fn encryption(&self, intent: &TenantIntent, target: &Rendered) -> Option<ApplyResult> {
+        if target.has_own_encryption {
+            return Some(ApplyResult {
+                error: "its values set --encryption-provider-config, so Hanse's key is not used".to_owned(),
+                ..ApplyResult::default()
+            });
+        }
+        let is_alone = self
+            .observed
+            .pods
+            .iter()
+            .all(|pod| pod.instance.fingerprint == target.fingerprint);
+        intent
+            .confirm_encryption_keys()
+            .filter(|_| is_alone && self.attempt.has_succeeded)
     }
 
     fn upgrade_stage(&self) -> Option<UpgradeStage> {

@@ -85,6 +85,8 @@ pub(super) struct Worker {
     saved_configs: Option<Configs>,
     /// True if a configuration other than the active one should be tried.
     has_candidate: bool,
+    /// Digest of the spec of the API server of the active configuration.
+    api_spec: Option<String>,
     standby: Option<StandbyProcess>,
     /// True from the switch to a new API server until the other components have settled.
     verifying: bool,
@@ -128,6 +130,7 @@ impl Worker {
             configs: None,
             saved_configs: None,
             has_candidate: false,
+            api_spec: None,
             standby: None,
             verifying: false,
             crashes: BTreeMap::new(),
@@ -236,10 +239,10 @@ impl Worker {
     /// Returns the time of the next check of something that announces no change.
     fn next_check(&self) -> Duration {
         let (now, wall) = (self.host.clock.mono(), self.host.clock.wall());
-        let failure = self.configs.as_ref().and_then(|configs| configs.failure.as_ref());
-        let retry = failure.map(|failure| failure.retry_at.since(wall));
+        let failures = self.configs.iter().flat_map(|c| c.failure.iter().chain(&c.key_failure));
+        let retry = failures.map(|failure| failure.retry_at.since(wall));
         let checks = [
-            retry.filter(|retry| !retry.is_zero()),
+            retry.filter(|retry| !retry.is_zero()).min(),
             self.upgrade_stage().map(|_| upgrade::POLL_INTERVAL),
             self.failing_component().map(|_| STABLE_UPTIME),
         ];

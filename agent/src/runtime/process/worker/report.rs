@@ -49,8 +49,25 @@ impl Worker {
             config_digest: config_digest.unwrap_or_default(),
             upgrade: desired.and_then(|_| self.upgrade_stage()),
             failed_config: self.failed_config().or(start_failure),
+            encryption: desired.and_then(|intent| self.encryption(intent)),
             ..TenantReport::default()
         });
+    }
+
+    /// Confirms the keys of `intent` once the only API server has them.
+    fn encryption(&self, intent: &TenantIntent) -> Option<ApplyResult> {
+        let configs = self.configs.as_ref()?;
+        if let Some(failure) = &configs.key_failure {
+            return Some(ApplyResult {
+                error: format!("retrying at {}: {}", failure.retry_at, failure.error),
+                ..ApplyResult::default()
+            });
+        }
+        let is_active = self.api_spec.as_ref() == Some(&self.running.get(&Component::ApiServer)?.record.spec);
+        let has_keys = is_active && configs.active.keys == intent.encryption_keys();
+        intent
+            .confirm_encryption_keys()
+            .filter(|_| has_keys && self.was_ready && self.standby.is_none())
     }
 
     fn failed_config(&self) -> Option<ApplyResult> {

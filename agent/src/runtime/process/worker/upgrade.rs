@@ -105,6 +105,8 @@ impl Worker {
         let active = self.render_in(&intent, configs.active.version, configs.slot);
         let is_installed = releases.get(configs.active.version).is_some();
         self.configs = Some(configs);
+        let specs = active.as_ref().ok().map(|active| &active.desired.components);
+        self.api_spec = specs.and_then(|specs| specs.get(&Component::ApiServer)).cloned();
         let mut active = active?;
         if !is_installed {
             // The programs are gone, so nothing can be started. What is still running must keep serving.

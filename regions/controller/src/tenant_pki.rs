@@ -1,14 +1,14 @@
 //! Keys and certificates of a tenant's control plane.
 //!
 //! They are generated at placement, and stored sealed in the management group. Any region can therefore host the
-//! tenant without copying files. Only the service account key is replaced later, when an administrator asks.
+//! tenant without copying files. Only the service account key and the encryption keys are replaced later.
 
+use crate::error::StepError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::Timestamp;
 use hanse_api::intent::TenantPki;
-use hanse_controller::StepError;
-use hanse_runtime::pki::{Ca, LeafSpec, generate_key_pair};
+use hanse_runtime::pki::{Ca, LeafSpec, cert_expiry, generate_key_pair, load_certs};
 use hanse_runtime::rng::Rng;
 use hanse_runtime::seal::{SealError, Sealer};
 
@@ -40,7 +40,18 @@ pub fn generate(tenant: &str, now: Timestamp) -> Result<TenantPki, StepError> {
         kubelet_client: client("kube-apiserver-kubelet-client", Some("system:masters"))?,
         service_account: generate_key_pair()?,
         ca: ca.key_pair(),
+        encryption: Default::default(),
     })
+}
+
+/// Returns the time at which the CA in `pki` expires.
+///
+/// # Errors
+///
+/// Returns an error if its certificate cannot be parsed.
+pub fn ca_expiry(pki: &TenantPki) -> Result<Timestamp, StepError> {
+    let expiry = load_certs(&pki.ca.cert)?.first().map(cert_expiry).transpose()?;
+    Ok(expiry.unwrap_or_default())
 }
 
 /// Seals `pki` so that it can be opened only for the key space `tenant`.
