@@ -523,6 +523,13 @@ async fn open_host(
         app_tasks: watch::Sender::default(),
         spaces: watch::Sender::default(),
         cluster_access: tokio::sync::SetOnce::new(),
+        limits: config
+            .kubernetes
+            .clone()
+            .map(|access| access.limits)
+            .unwrap_or_default(),
+        applied_policy: tokio::sync::Mutex::default(),
+        limit_failures: crate::metrics::limit_failures(registry),
         self_upgrade: SelfUpgrade::from_env(&deps.version)?,
         clock: deps.clock.clone(),
         rng: deps.rng.clone(),

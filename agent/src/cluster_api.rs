@@ -235,6 +235,7 @@ mod tests {
         std::fs::write(&kubeconfig, text).unwrap();
         let config = KubernetesConfig {
             store_service: None,
+            limits: crate::config::LimitsConfig::default(),
             kubeconfig: Some(kubeconfig),
             in_cluster: false,
             context: None,

@@ -2,8 +2,10 @@
 //! together.
 
 mod helm;
+mod limits;
 
 pub use helm::HelmConfig;
+pub use limits::{AllowList, Feature, LimitsConfig};
 
 use crate::egress::EgressConfig;
 use crate::paths::{ISOLATION_DIR_MAX, Layout, SOCKET_PATH_MAX};
@@ -101,6 +103,9 @@ pub struct KubernetesConfig {
     /// Service in the agent's namespace that leads to port 8443 of its pod. vClusters reach their store through it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store_service: Option<String>,
+    /// Limits of every vCluster and space.
+    #[serde(default, skip_serializing_if = "hanse_api::meta::is_default")]
+    pub limits: LimitsConfig,
 }
 
 impl KubernetesConfig {

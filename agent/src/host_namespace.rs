@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 const LABEL_KIND: &str = "hanse.dev/owner-kind";
 const LABEL_UID: &str = "hanse.dev/owner-uid";
-const LABEL_CLUSTER: &str = "hanse.dev/owner-cluster";
+pub(crate) const LABEL_CLUSTER: &str = "hanse.dev/owner-cluster";
 const LABEL_POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 /// The Pod Security Standard that forbids host paths, host namespaces and privileged containers.
 const BASELINE: &str = "baseline";
@@ -68,7 +68,7 @@ impl Owner<'_> {
     }
 }
 
-fn cluster_label(cluster: &str) -> String {
+pub(crate) fn cluster_label(cluster: &str) -> String {
     match cluster.len() {
         0..=MAX_LABEL_BYTES => cluster.to_owned(),
         _ => crate::paths::short_hash(cluster),

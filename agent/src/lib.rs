@@ -18,7 +18,8 @@
 //! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
 //! - `kube_client`: creates every Kubernetes client, with limits on its responses.
 //! - [`host_namespace`]: the namespaces that the agent owns in the connected cluster.
-//! - `spaces`: the roles, quotas, sleep and contents of the namespaces of spaces.
+//! - `host_limits`: the quotas and the admission policy of those namespaces.
+//! - `spaces`: the roles, sleep and contents of the namespaces of spaces.
 //! - [`node_relay`]: connections between a tenant's API server and its real nodes.
 //! - `simulated_pods`: the HTTP stub behind `kubectl port-forward` to simulated pods.
 //! - [`metrics`]: what the agent exports to Prometheus.
@@ -35,6 +36,7 @@ pub mod executor;
 pub mod external;
 pub mod files;
 pub mod helm;
+mod host_limits;
 pub mod host_namespace;
 pub mod identity;
 pub mod intent_store;

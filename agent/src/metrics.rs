@@ -43,6 +43,12 @@ impl RequestMetrics {
     }
 }
 
+/// Registers the counter of failures to maintain the limits of a namespace.
+pub(crate) fn limit_failures(registry: &Registry) -> IntCounter {
+    let help = "Failed attempts to maintain the quota or the admission policy of a vCluster or a space.";
+    register(registry, metrics::counter("hanse_agent_limit_failures_total", help))
+}
+
 /// Returns the value of the label `target`.
 pub(crate) const fn target_label(target: &Target) -> &'static str {
     match target {

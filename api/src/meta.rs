@@ -95,6 +95,7 @@ pub(crate) const fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+/// Returns true if a field has its default value, so that it need not be serialized.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -3,14 +3,18 @@
 //!
 //! - `names`: the names that a quota may limit.
 //! - `check`: whether a change fits.
+//! - [`host`]: what a vCluster or a space may use in its host cluster.
 //! - `status`: usage, as a project's status shows it.
 
 mod check;
+pub mod host;
 mod names;
 mod status;
 
-pub use check::{Exceeded, Holder, Holding, Scope, check, check_tenant};
-pub use names::{COUNTED_RESOURCES, CountedResource, format_amount, gpu_limit_name, instance_amounts, node_amounts};
+pub use check::{Exceeded, Holder, Holding, Scope, available, check, check_tenant};
+pub use names::{
+    COUNTED_RESOURCES, CountedResource, base_name, format_amount, gpu_limit_name, instance_amounts, node_amounts,
+};
 pub use status::{OwnerUsage, ProjectQuotaStatus, QuotaStatus, Usage, UserQuotaStatus};
 
 use crate::access::Owner;
@@ -197,7 +201,15 @@ pub fn growth(before: &Amounts, after: &Amounts) -> Amounts {
     grown.map(|(name, grown)| (name.clone(), grown)).collect()
 }
 
-fn amount(amounts: &Amounts, name: &str) -> Quantity {
+/// Raises each of `amounts` to at least its value in `floor`.
+pub fn raise(amounts: &mut Amounts, floor: &Amounts) {
+    for (name, least) in floor {
+        amounts.insert(name.clone(), amount(amounts, name).max(*least));
+    }
+}
+
+/// Returns the amount of `name`, or zero.
+pub fn amount(amounts: &Amounts, name: &str) -> Quantity {
     amounts.get(name).copied().unwrap_or_default()
 }
 
@@ -222,6 +234,9 @@ pub struct Account {
     /// Time of the oldest reservation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reserved_since: Option<Timestamp>,
+    /// What a vCluster holds in its host cluster.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    pub host: host::HostShare,
 }
 
 impl Account {
@@ -230,10 +245,17 @@ impl Account {
         names.iter().all(|name| self.counted.contains_key(name))
     }
 
-    /// Returns the owner, and what is used or reserved.
-    pub fn holding(&self) -> Holding {
+    /// Returns what is used or reserved in the key space.
+    pub fn admitted(&self) -> Amounts {
         let mut amounts = self.counted.clone();
         add(&mut amounts, &self.reserved);
+        amounts
+    }
+
+    /// Returns the owner, and the larger of what is admitted and what is held in the host cluster.
+    pub fn holding(&self) -> Holding {
+        let mut amounts = self.admitted();
+        raise(&mut amounts, &self.host.held);
         let owner = self.owner.clone();
         Holding { owner, amounts }
     }

@@ -145,6 +145,7 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: {name: pvc-$uid}
 spec:
+  storageClassName: local
   accessModes: [ReadWriteOnce]
   capacity: {storage: $size}
   claimRef: {namespace: $namespace, name: $name, uid: $uid}
@@ -179,6 +180,12 @@ close_network
 route_loopback_from_pods
 start_node
 spawn publish_services
+kubectl create --validate=false --filename - <<EOF
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
+provisioner: kubernetes.io/no-provisioner
+EOF
 spawn provision_volumes
 spawn provision_load_balancers
 wait_for kubectl get serviceaccount default

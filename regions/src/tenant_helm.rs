@@ -49,8 +49,14 @@ pub(crate) fn kept_release(cache: &ManagementCache, cluster: &str, old: &TenantI
         return None;
     }
     let mut kept = old.clone();
+    // Its record is missing, which is no reason to give up its volumes.
+    if old.name.is_empty() && is_helm_host(cache, cluster) {
+        return Some(kept);
+    }
     let release = kept.helm.as_mut()?;
     (release.sleeping, release.config, release.previous) = (true, HelmConfig::default(), None);
+    // It has no account any more. Its namespace keeps the limits that it had.
+    release.has_quota = false;
     Some(kept)
 }
 
@@ -140,7 +146,12 @@ pub(crate) fn intent(
             .or_else(|| status.applied.clone()),
     };
     let is_replaced = |applied: &HelmConfig| config.as_ref().is_some_and(|config| config != applied);
+    let project =
+        hanse_api::name::project_of_namespace(&key.namespace).and_then(|name| cache.projects.get_by_name(name));
+    let has_own_quota = !cache.config(key).resource_quota.is_empty() && !tenant.status.has_state_in_cluster();
     let release = HelmIntent {
+        has_quota: has_own_quota
+            || project.is_none_or(|project| !project.object.spec.quotas.compute_limits().is_empty()),
         namespace: status.namespace.clone(),
         release: status.release.clone(),
         backing_store: status.backing_store,

@@ -11,9 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const MAX_REQUEST_BYTES_PER_AGENT: usize = 512 << 20;
 /// Maximum number of secret streams per tenant. An agent needs one, and a few more while it reconnects.
 const MAX_SECRET_STREAMS_PER_TENANT: usize = 4;
-/// Maximum number of concurrent calls about the nodes of one tenant, for each of the two calls. An agent needs one, and
+/// Maximum number of concurrent calls about the nodes or the quota of one tenant, per path. An agent needs one, and
 /// a few more while it reconnects.
-const MAX_NODE_CALLS_PER_TENANT: usize = 4;
+const MAX_CALLS_PER_TENANT: usize = 4;
 /// Maximum number of concurrent calls of one agent for the objects of its tenants.
 const MAX_OBJECT_CALLS_PER_AGENT: usize = 16;
 /// Size of the header of a gRPC message: a compression flag and the length.
@@ -42,7 +42,7 @@ pub(crate) struct AgentBudgets {
     request_bytes: Semaphores,
     secret_streams: Semaphores,
     object_calls: Semaphores,
-    node_calls: Semaphores,
+    tenant_calls: Semaphores,
 }
 
 impl AgentBudgets {
@@ -60,11 +60,9 @@ impl AgentBudgets {
         calls.try_acquire_owned().ok()
     }
 
-    /// Reserves a call to `path` about the nodes of `tenant`. Returns `None` if it has too many.
-    pub(crate) fn node_call(&self, tenant: &str, path: &str) -> Option<OwnedSemaphorePermit> {
-        let calls = self
-            .node_calls
-            .get(&format!("{tenant}{path}"), MAX_NODE_CALLS_PER_TENANT);
+    /// Reserves a call to `path` about the nodes or the quota of `tenant`. Returns `None` if it has too many.
+    pub(crate) fn tenant_call(&self, tenant: &str, path: &str) -> Option<OwnedSemaphorePermit> {
+        let calls = self.tenant_calls.get(&format!("{tenant}{path}"), MAX_CALLS_PER_TENANT);
         calls.try_acquire_owned().ok()
     }
 

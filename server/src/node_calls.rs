@@ -20,7 +20,7 @@ pub(crate) fn handles(path: &str) -> bool {
 
 /// Answers a call. The caller has checked that it comes from the tenant's host.
 pub(crate) async fn serve(regions: &Regions, budgets: &AgentBudgets, head: StoreHead, body: Body) -> Response<Body> {
-    let Some(permit) = budgets.node_call(&head.tenant, &head.path) else {
+    let Some(permit) = budgets.tenant_call(&head.tenant, &head.path) else {
         return respond(StatusCode::TOO_MANY_REQUESTS, "the tenant has too many open calls");
     };
     let Some((namespace, name)) = regions.hosts().namespaced_name(&head.tenant) else {

@@ -1,12 +1,13 @@
 //! Maintains the spaces of the intent in the connected cluster (docs/design/0057-spaces.md).
 //!
-//! Each space has a worker. Two watches, which all spaces share, tell it when its namespace or its roles have changed.
+//! Each space has a worker. Shared watches tell it when its namespace, roles or NetworkPolicies have changed.
 //! Its objects and secrets are synced by the same tasks as those of a tenant.
 
 mod namespace;
 
 use self::namespace::{SPACE_LABEL, Unfinished};
-use crate::host_namespace::{self, OwnerKind};
+use crate::host_limits::NamespaceLimits;
+use crate::host_namespace::{self, Owner, OwnerKind};
 use crate::tenant::Host;
 use crate::tenant::health::Health;
 use crate::tenant::objects::ObjectSyncer;
@@ -19,8 +20,9 @@ use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::rbac::v1::RoleBinding;
-use kube::api::PostParams;
+use kube::api::{PartialObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt as _};
 use kube_runtime::{WatchStreamExt as _, watcher};
 use std::collections::BTreeMap;
@@ -79,7 +81,7 @@ pub(crate) fn start(cluster: &str, host: &Arc<Host>) {
     });
 }
 
-/// Watches the objects that match `selector`, and yields the UID of the space of each one that changes.
+/// Watches the objects that match `selector`, and yields what identifies the space of each one that changes.
 fn changes<K>(client: Client, selector: String, space: fn(&K) -> Option<&str>) -> impl Stream<Item = String> + Send
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
@@ -96,6 +98,10 @@ where
 
 fn space_of_binding(binding: &RoleBinding) -> Option<&str> {
     binding.labels().get(SPACE_LABEL).map(String::as_str)
+}
+
+fn namespace_of_policy(policy: &PartialObjectMeta<NetworkPolicy>) -> Option<&str> {
+    policy.metadata.namespace.as_deref()
 }
 
 impl Shared {
@@ -131,6 +137,7 @@ impl Shared {
         let namespaces = changes(self.client.clone(), namespaces, host_namespace::owner_uid).boxed();
         let bindings = changes(self.client.clone(), SPACE_LABEL.to_owned(), space_of_binding).boxed();
         let mut changed = futures::stream::select(namespaces, bindings);
+        let mut policies = changes(self.client.clone(), String::new(), namespace_of_policy).boxed();
         let (mut intents, mut workers) = (self.host.spaces.subscribe(), BTreeMap::new());
         intents.mark_changed();
         loop {
@@ -139,6 +146,10 @@ impl Shared {
                 Some(space) = changed.next() => if let Some(worker) = workers.get(&space) {
                     worker.drifted.notify_one();
                 },
+                Some(namespace) = policies.next() => {
+                    let affected = workers.values().filter(|worker| worker.desired.borrow().namespace == namespace);
+                    affected.for_each(|worker| worker.drifted.notify_one());
+                }
                 else => return,
             }
         }
@@ -179,12 +190,26 @@ impl Shared {
     }
 
     /// Keeps one space in its desired state.
-    async fn maintain(self: Arc<Self>, mut desired: watch::Receiver<SpaceIntent>, drifted: Arc<Notify>) {
+    async fn maintain(self: Arc<Self>, desired: watch::Receiver<SpaceIntent>, drifted: Arc<Notify>) {
+        let uid = desired.borrow().space.clone();
+        let owner = Owner {
+            kind: OwnerKind::Space,
+            uid: &uid,
+            cluster: &self.cluster,
+        };
+        let limits = NamespaceLimits::new(&self.host, owner);
+        tokio::select! {
+            never = limits.maintain(desired.clone(), |intent| Some(namespace::desired_limits(intent))) => match never {},
+            () = self.follow(&limits, desired, &drifted) => {}
+        }
+    }
+
+    async fn follow(&self, limits: &NamespaceLimits<'_>, mut desired: watch::Receiver<SpaceIntent>, drifted: &Notify) {
         let (clock, mut backoff) = (&self.host.clock, Backoff::new(RETRY_MIN, RETRY_MAX));
         let (contents, mut syncers) = (watch::Sender::new(None), None);
         loop {
             let intent = desired.borrow_and_update().clone();
-            let result = self.pass(&intent).await;
+            let result = self.pass(limits, &intent).await;
             self.report(&intent, result.as_ref().err());
             // The syncers know their owner only by its ID and the digest of its objects.
             contents.send_modify(|owner| {
@@ -217,9 +242,9 @@ impl Shared {
         }
     }
 
-    async fn pass(&self, intent: &SpaceIntent) -> Result<(), Unfinished> {
+    async fn pass(&self, limits: &NamespaceLimits<'_>, intent: &SpaceIntent) -> Result<(), Unfinished> {
         let _permit = self.passes.acquire().await;
-        let pass = namespace::reconcile(&self.client, &self.host.clock, &self.cluster, intent);
+        let pass = namespace::reconcile(&self.client, &self.host.clock, &self.cluster, limits, intent);
         let result = timeout(&*self.host.clock, PASS_TIMEOUT, Box::pin(pass)).await;
         result.unwrap_or_else(|_elapsed| {
             Err(Unfinished::Failed(

@@ -1,18 +1,21 @@
-//! One idempotent pass over the namespace of a space: its metadata, quota, sleep and roles.
+//! One idempotent pass over the namespace of a space: its metadata, limits, sleep, network and roles.
 //!
 //! A space sleeps under a ResourceQuota that allows no pods. Its workloads keep their replicas, so there is no state to
 //! restore, and no autoscaler, operator or user can start a pod meanwhile.
 
-use crate::host_namespace::{self, NamespaceError, Owner, OwnerKind};
+use crate::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
+use crate::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
 use crate::tenant::objects::api::{ApiError, TenantApi, optional};
 use hanse_api::access::TENANT_ROLES;
 use hanse_api::intent::SpaceIntent;
+use hanse_api::quantity::Quantity;
 use hanse_api::space::{RESERVED_NAME_PREFIX, role_group};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Client;
 use serde_json::{Value, json};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 /// Label of the role bindings of a space. Its value is the UID of the space.
@@ -29,10 +32,10 @@ const WORKLOADS: [(&str, &str); 5] = [
 ];
 /// Maximum number of workloads per resource that are annotated. The others start when their controller's backoff ends.
 const MAX_WORKLOADS: usize = 250;
+/// Name of the ResourceQuota of a sleeping space.
+const SLEEP_QUOTA: &str = "hanse-space-sleep";
 /// Time for a changed quota to reach the admission caches of the API servers.
 const QUOTA_PROPAGATION: Duration = Duration::from_millis(250);
-/// Query that selects the pods that have not terminated.
-const ACTIVE_PODS: &str = "fieldSelector=status.phase!%3DSucceeded,status.phase!%3DFailed";
 
 /// The reason why a space is not in its desired state, with a message for its users.
 #[derive(Debug)]
@@ -67,11 +70,30 @@ impl From<ApiError> for Unfinished {
     }
 }
 
+impl From<LimitsError> for Unfinished {
+    fn from(error: LimitsError) -> Self {
+        match error {
+            LimitsError::Pending(_) | LimitsError::Grant(_) => Self::Waiting(error.to_string()),
+            LimitsError::Api(_) | LimitsError::Unsupported => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+pub(super) fn desired_limits(intent: &SpaceIntent) -> Desired {
+    Desired {
+        namespace: intent.namespace.clone(),
+        epoch: 0,
+        has_quota: !intent.quota.is_empty(),
+        sleeping: intent.sleeping,
+    }
+}
+
 /// Brings the namespace of a space closer to `intent`. Succeeds if nothing is left to do.
 pub(super) async fn reconcile(
     client: &Client,
     clock: &SharedClock,
     cluster: &str,
+    limits: &NamespaceLimits<'_>,
     intent: &SpaceIntent,
 ) -> Result<(), Unfinished> {
     let owner = Owner {
@@ -102,17 +124,14 @@ pub(super) async fn reconcile(
     }
     let namespace = host_namespace::ensure(client, name, owner).await?;
     space.apply_metadata(&namespace).await?;
-    if intent.quota.is_empty() {
-        space.api.delete_with(&space.quota_path("quota"), &json!({})).await?;
-    } else {
-        space.enforce_quota("quota", json!(intent.quota)).await?;
-    }
+    limits.ensure(&desired_limits(intent)).await?;
     // Users can change the role bindings, so nothing that restricts users may depend on them.
     if intent.sleeping {
         space.sleep().await?;
     } else {
         space.wake().await?;
     }
+    space.isolate().await?;
     for role in TENANT_ROLES {
         space.bind(role).await?;
     }
@@ -140,30 +159,45 @@ impl Space<'_> {
         self.api.apply(&self.path, &body).await.map(drop)
     }
 
-    fn quota_path(&self, purpose: &str) -> String {
-        format!("{}/resourcequotas/{RESERVED_NAME_PREFIX}{purpose}", self.path)
+    /// Keeps other spaces and vClusters from connecting to the space, unless it has its own policy for all of its pods.
+    /// NetworkPolicies add up, so this one would then allow what that one denies.
+    async fn isolate(&self) -> Result<(), ApiError> {
+        let policies = format!(
+            "/apis/networking.k8s.io/v1/namespaces/{}/networkpolicies",
+            self.intent.namespace
+        );
+        let name = format!("{RESERVED_NAME_PREFIX}isolation");
+        let (path, mut has_own) = (format!("{policies}/{name}"), false);
+        let find = |policy: Value| {
+            let spec = &policy["spec"];
+            let mut types = spec["policyTypes"].as_array().into_iter().flatten();
+            has_own |=
+                policy["metadata"]["name"] != name && spec["podSelector"] == json!({}) && types.any(|t| t == "Ingress");
+            ControlFlow::Continue(())
+        };
+        self.api.for_each(&policies, find).await?;
+        if has_own {
+            return self.api.delete_with(&path, &json!({})).await;
+        }
+        let unmanaged = json!({"matchExpressions": [{"key": LABEL_CLUSTER, "operator": "DoesNotExist"}]});
+        let peers = json!([{"podSelector": {}}, {"namespaceSelector": unmanaged}]);
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name},
+            "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": peers}]},
+        });
+        self.api.apply(&path, &policy).await.map(drop)
     }
 
-    /// Applies a ResourceQuota. Succeeds once its status has the limits, because admission reads them there.
-    async fn enforce_quota(&self, purpose: &str, hard: Value) -> Result<(), Unfinished> {
-        let body = json!({
-            "apiVersion": "v1", "kind": "ResourceQuota",
-            "metadata": { "name": format!("{RESERVED_NAME_PREFIX}{purpose}") }, "spec": { "hard": hard },
-        });
-        self.api.apply(&self.quota_path(purpose), &body).await?;
-        let quota: Value = self.api.get(&self.quota_path(purpose)).await?;
-        if quota["status"]["hard"] != quota["spec"]["hard"] {
-            return Err(Unfinished::Waiting(
-                "waiting for the cluster to apply a ResourceQuota".to_owned(),
-            ));
-        }
-        Ok(())
+    /// Makes the quota of a sleeping space allow none of `names`.
+    async fn forbid(&self, names: &[&str]) -> Result<(), LimitsError> {
+        let hard = names.iter().map(|name| ((*name).to_owned(), Quantity::ZERO)).collect();
+        let quota = ResourceQuota::get(&self.api, &self.intent.namespace, SLEEP_QUOTA).await?;
+        quota.enforce(&self.api, &hard, Value::Null).await.map(drop)
     }
 
     async fn sleep(&self) -> Result<(), Unfinished> {
         // Without the limit on jobs, CronJobs would pile them up.
-        self.enforce_quota("sleep", json!({ "pods": "0", "count/jobs.batch": "0" }))
-            .await?;
+        self.forbid(&["pods", "count/jobs.batch"]).await?;
         self.clock.sleep(QUOTA_PROPAGATION).await;
         let pods = format!("{}/pods?{ACTIVE_PODS}", self.path);
         if self.api.list(&pods, 1).await?.is_empty() {
@@ -175,11 +209,11 @@ impl Space<'_> {
 
     /// Ends a sleep. The quota is emptied first and deleted last, so that an interrupted wake is repeated.
     async fn wake(&self) -> Result<(), Unfinished> {
-        let quota = self.quota_path("sleep");
+        let quota = format!("{}/resourcequotas/{SLEEP_QUOTA}", self.path);
         if optional(self.api.get::<Value>(&quota).await)?.is_none() {
             return Ok(());
         }
-        self.enforce_quota("sleep", json!({})).await?;
+        self.forbid(&[]).await?;
         self.clock.sleep(QUOTA_PROPAGATION).await;
         for (prefix, resource) in WORKLOADS {
             let collection = format!("{prefix}/namespaces/{}/{resource}", self.intent.namespace);

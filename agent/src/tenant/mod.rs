@@ -4,7 +4,7 @@ pub(crate) mod api_tasks;
 mod bootstrap;
 pub(crate) mod certificates;
 pub mod health;
-mod lines;
+pub(crate) mod lines;
 pub(crate) mod network;
 mod nodes;
 pub(crate) mod objects;
@@ -71,6 +71,12 @@ pub struct Host {
     pub cluster_access: tokio::sync::SetOnce<(kube::Client, Arc<ApiTarget>)>,
     /// The spaces of the latest intent.
     pub spaces: watch::Sender<Vec<SpaceIntent>>,
+    /// Limits of every vCluster and space.
+    pub(crate) limits: crate::config::LimitsConfig,
+    /// The time at which their admission policy is applied again, and the PriorityClasses that it does not allow.
+    pub(crate) applied_policy: tokio::sync::Mutex<(Duration, Vec<String>)>,
+    /// Number of failed attempts to maintain those limits.
+    pub(crate) limit_failures: hanse_runtime::metrics::IntCounter,
     /// The upgrade of the agent itself.
     pub self_upgrade: SelfUpgrade,
     /// Random number generator.

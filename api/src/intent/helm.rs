@@ -49,6 +49,9 @@ pub struct HelmIntent {
     /// True if the release is scaled to zero. `config` is then empty, and nothing is installed or upgraded.
     #[serde(skip_serializing_if = "is_default")]
     pub sleeping: bool,
+    /// True if a compute quota applies. The agent then asks a server for the limits of the namespace.
+    #[serde(skip_serializing_if = "is_default")]
+    pub has_quota: bool,
     /// Desired chart and values.
     #[serde(skip_serializing_if = "is_default")]
     pub config: HelmConfig,

@@ -113,6 +113,25 @@ pub fn check<'a>(
     Ok(())
 }
 
+/// Returns the most of `name` that an instance of `owner` can have beside the `others` in its project.
+pub fn available(limits: &Limits, others: &[Holding], owner: &Owner, name: &str) -> Quantity {
+    let left = |limits: &Amounts, holder: Option<Holder>| {
+        let counts = |other: &&Holding| {
+            holder
+                .as_ref()
+                .is_none_or(|holder| Holder::of(&other.owner).contains(holder))
+        };
+        let used = others.iter().filter(counts).map(|other| amount(&other.amounts, name));
+        limits
+            .get(name)
+            .map_or(Quantity::MAX, |limit| used.fold(*limit, Quantity::minus))
+    };
+    let owned = Holder::of(owner)
+        .into_iter()
+        .map(|holder| left(&limits.user, Some(holder)));
+    owned.fold(left(&limits.project, None), Quantity::min)
+}
+
 /// Checks a change against a tenant cluster's own limits.
 ///
 /// # Errors

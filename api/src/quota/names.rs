@@ -81,7 +81,7 @@ impl CountedResource {
 }
 
 /// Returns a name without `requests.` or `limits.`.
-fn base_name(name: &str) -> &str {
+pub fn base_name(name: &str) -> &str {
     let base = name.strip_prefix("requests.").or_else(|| name.strip_prefix("limits."));
     base.unwrap_or(name)
 }

@@ -148,6 +148,10 @@ pub struct VciStatus {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(skip)]
     pub reserved_quota: crate::quota::Amounts,
+    /// What a space holds in its host cluster.
+    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    #[schemars(skip)]
+    pub host_quota: crate::quota::host::HostShare,
     /// Template from which the definition was rendered. Absent until the template is resolved for the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_template: Option<AppliedTemplate>,

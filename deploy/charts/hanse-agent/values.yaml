@@ -30,6 +30,9 @@ rbac:
 # Rejects objects with which a tenant cluster or a space could harm others, such as Services with external IPs. It needs
 # Kubernetes 1.30, and has no effect without rbac.workloads.
 admissionPolicy: true
+# The section kubernetes.limits of agent.toml, which widens that policy, as in {allow: {features: [LoadBalancer]}}. See
+# docs/guides/connected-clusters.md.
+limits: {}
 
 # Defaults for tenant clusters. An empty value selects the default of the agent.
 vcluster:

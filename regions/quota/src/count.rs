@@ -171,14 +171,20 @@ pub(crate) async fn count(
     let mut account = fence_and_measure(tenants, spec.tenant, access, &names, &before).await?;
     // Reservations may have changed the account meanwhile. They are void, unless they belong to a later count.
     let stored = objects.get(&key).await?;
-    let stored_fence = stored.as_ref().map_or(0, |stored| decode_account(&stored.value).fence);
+    let latest = stored
+        .as_ref()
+        .map(|stored| decode_account(&stored.value))
+        .unwrap_or_default();
+    if latest.tenant == account.tenant && !quotas.compute_limits().is_empty() {
+        account.host = latest.host;
+    }
     let (policy, same_owner) = TenantPolicy::load(objects, namespace, name).await?;
     account.owner = policy.owner;
     ops.extend([
         same_owner,
         put_account(key, &account, stored.map(|stored| stored.revision)),
     ]);
-    if stored_fence != before.fence && stored_fence > account.fence {
+    if latest.fence != before.fence && latest.fence > account.fence {
         ops.clear();
     }
     let obsolete_fence = None;

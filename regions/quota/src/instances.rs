@@ -169,10 +169,10 @@ async fn check_spaces(
         let (others, before) = (ledger.others(""), change.before.clone().unwrap_or_default());
         check(&change.limits(limits), others.iter(), &before, &change.after)
             .map_err(|exceeded| change.forbidden(&exceeded))?;
-        let (cluster, holding) = (String::new(), change.after.clone());
+        let (cluster, holding, held) = (String::new(), change.after.clone(), BTreeMap::new());
         ledger
             .spaces
-            .insert(change.key.name.clone(), Instance { cluster, holding });
+            .insert(change.key.name.clone(), Instance { cluster, holding, held });
     }
     Ok(ledger.guards.to_vec())
 }

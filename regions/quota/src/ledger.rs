@@ -3,7 +3,10 @@
 use hanse_api::access::{ObjectAccess, Owner};
 use hanse_api::kinds::{KindName, PROJECTS, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
-use hanse_api::quota::{Account, Amounts, Holding, QuotaAccount, Quotas, instance_amounts, parse_compute_limits};
+use hanse_api::quota::host::HostShare;
+use hanse_api::quota::{
+    Account, Amounts, Holding, QuotaAccount, Quotas, instance_amounts, parse_compute_limits, raise,
+};
 use hanse_api::resources::virtual_cluster_instance::SleepStatus;
 use hanse_api::resources::{ClusterRef, InstanceKind, TemplateRef, TenantStore, VciStatus, VirtualClusterInstance};
 use hanse_api::tenant_config::TenantConfig;
@@ -100,6 +103,8 @@ struct InstanceStatusFields {
     placement: PlacementFields,
     #[serde(rename = "reservedQuota")]
     reserved_quota: Amounts,
+    #[serde(rename = "hostQuota")]
+    host_quota: HostShare,
 }
 
 #[derive(Default, Deserialize)]
@@ -112,6 +117,8 @@ struct PlacementFields {
 pub(crate) struct Instance {
     pub(crate) cluster: String,
     pub(crate) holding: Holding,
+    /// What a space holds in its host cluster.
+    pub(crate) held: Amounts,
 }
 
 impl Instance {
@@ -119,6 +126,8 @@ impl Instance {
     pub(crate) fn decode(value: &[u8]) -> Self {
         let InstanceFields { kind, spec, status } = serde_json::from_slice(value).unwrap_or_default();
         let (resource, mut amounts) = (InstanceKind::named(&kind).instances().plural, status.reserved_quota);
+        let held = status.host_quota.held;
+        raise(&mut amounts, &held);
         let placed = Some(status.placement.cluster).filter(|cluster| !cluster.is_empty());
         let status = VciStatus {
             sleep: status.sleep,
@@ -135,7 +144,14 @@ impl Instance {
             amounts,
         };
         let cluster = placed.unwrap_or(spec.cluster_ref.cluster);
-        Self { cluster, holding }
+        Self { cluster, holding, held }
+    }
+
+    /// Returns what a space can use in its host cluster. Before its first grant, that is its reservation.
+    pub(crate) fn on_host(&self) -> Holding {
+        let mut holding = self.holding.clone();
+        holding.amounts.extend(self.held.clone());
+        holding
     }
 
     /// Returns the instances of `kind` in a namespace, by name.

@@ -4,6 +4,7 @@
 //! - `store`: the [`QuotaStore`], through which tenants write. It admits growth only with a reservation.
 //! - `reserve`: makes reservations in the management group.
 //! - `count`: counts a tenant's usage in its key space, and voids its reservations.
+//! - `hosts`: grants the limits that host clusters enforce for vClusters and spaces.
 //! - `restore`: checks the objects of a snapshot before they replace those of a tenant.
 //! - `controller`: decides when to count, from the watches in `changes`.
 //! - `ledger`: reads quotas and accounts; `usage`: what a stored pod, claim or service counts for.
@@ -13,6 +14,7 @@
 mod changes;
 mod controller;
 mod count;
+mod hosts;
 mod instances;
 mod ledger;
 mod requests;
@@ -26,6 +28,7 @@ mod tests;
 mod usage;
 
 pub use controller::{QuotaCache, QuotaController, follow};
+pub use hosts::Hosted;
 pub use instances::{InstanceQuotas, admit, commit, guarded_project};
 pub use requests::PodRequests;
 pub use restore::admit_staged;

@@ -256,14 +256,13 @@ fn charge(
 ) -> Verdict {
     let mut growth = growth.clone();
     growth.retain(|name, _| account.counted.contains_key(name));
-    let before = account.holding();
-    let mut after = before.clone();
-    add(&mut after.amounts, &growth);
-    check_tenant(own_limits, &before.amounts, &after.amounts)
-        .and_then(|()| check(limits, others.iter(), &before, &after))
+    let mut after = account.clone();
+    add(&mut after.reserved, &growth);
+    check_tenant(own_limits, &account.admitted(), &after.admitted())
+        .and_then(|()| check(limits, others.iter(), &account.holding(), &after.holding()))
         .map_err(|exceeded| Denial::Exceeded(exceeded.to_string()))?;
     if !growth.is_empty() {
-        add(&mut account.reserved, &growth);
+        *account = after;
         account.reserved_since.get_or_insert(now);
     }
     Ok(account.fence)

@@ -47,6 +47,7 @@ pub async fn admit_staged(
         owner: policy.owner,
         fence: UNFENCED,
         counted,
+        host: before.host.clone(),
         ..Account::default()
     };
     let (before, after) = (before.holding(), account.holding());

@@ -83,8 +83,15 @@ impl Reconciler for IntentCompiler {
             Change::Cluster(cluster) | Change::Intent(cluster) => vec![cluster.clone()],
             Change::App(change) => change.clusters(),
             Change::Space { cluster, .. } => Vec::from_iter((!cluster.is_empty()).then(|| cluster.clone())),
-            // The quotas of a space depend on those of its project.
-            Change::Project(project) => cache.spaces.hosts_of_project(project),
+            // The quotas of spaces and vClusters depend on those of their project.
+            Change::Project(project) => {
+                let stores = cache
+                    .stores
+                    .iter()
+                    .filter(|(key, _)| project_of_namespace(&key.namespace) == Some(project));
+                let hosts = stores.map(|(_, store)| store.object.spec.cluster.clone());
+                Vec::from_iter(BTreeSet::from_iter(hosts.chain(cache.spaces.hosts_of_project(project))))
+            }
             Change::Store(_, clusters) => clusters.clone(),
             Change::Tenant(object_ref) => cache
                 .stores

@@ -3,6 +3,7 @@
 use super::cluster::{INSTALLER_GROUP, REQUEST_TIMEOUT};
 use crate::error::AgentError;
 use crate::helm::HelmError;
+use crate::host_limits::LimitsError;
 use crate::host_namespace::NamespaceError;
 use hanse_runtime::supervisor::error_chain;
 
@@ -23,6 +24,8 @@ pub(super) enum Error {
     Agent(AgentError),
     #[error(transparent)]
     Namespace(NamespaceError),
+    #[error(transparent)]
+    Limits(#[from] LimitsError),
     #[error("the connected cluster failed a request: {0}; the agent retries, so check its API server if this lasts")]
     Api(String),
     #[error("the connected cluster refused a request: {0}; ask its administrator to allow the request")]
@@ -87,7 +90,7 @@ impl Error {
             Self::Helm(error) => error.retryable(),
             Self::Agent(error) => error.retryable(),
             Self::Namespace(error) => error.retryable(),
-            Self::Api(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod => true,
+            Self::Api(_) | Self::Limits(_) | Self::Timeout(_) | Self::NoEffect | Self::NoPod => true,
             Self::Check(_) | Self::Refused(_) | Self::Version(..) => false,
             Self::NotVcluster | Self::NoStoreService | Self::WrongRuntime => false,
         }

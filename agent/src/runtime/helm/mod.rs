@@ -28,6 +28,8 @@ use super::{KubernetesVersions, TenantRuntime, log_request};
 use crate::api_proxy::{tenant_display_name, unavailable};
 use crate::config::{AgentConfig, HelmConfig};
 use crate::error::AgentError;
+use crate::host_limits::{Desired, NamespaceLimits};
+use crate::host_namespace::{Owner, OwnerKind};
 use crate::plan::Component;
 use crate::store_service::StoreService;
 use crate::tenant::Host;
@@ -117,6 +119,17 @@ impl HelmRuntime {
     }
 }
 
+fn desired_limits(intent: &TenantIntent) -> Option<Desired> {
+    // A deleted tenant sleeps without a quota, and must not gain from that while it stops.
+    let helm = intent.helm.as_ref().filter(|helm| helm.has_quota || !helm.sleeping);
+    helm.map(|helm| Desired {
+        namespace: helm.namespace.clone(),
+        epoch: intent.epoch,
+        has_quota: helm.has_quota,
+        sleeping: helm.sleeping,
+    })
+}
+
 #[async_trait]
 impl TenantRuntime for HelmRuntime {
     fn versions(&self) -> Option<&KubernetesVersions> {
@@ -133,10 +146,17 @@ impl TenantRuntime for HelmRuntime {
 
     async fn run(&self, tenant: &str, desired: watch::Receiver<Option<TenantIntent>>) {
         let shutdown = self.host.supervisor.shutdown_token();
+        let owner = Owner {
+            kind: OwnerKind::Tenant,
+            uid: tenant,
+            cluster: &self.cluster,
+        };
+        let limits = NamespaceLimits::new(&self.host, owner);
         // Any step may be interrupted. The next agent continues from the record.
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = Box::pin(Worker::new(self, tenant, desired).run()) => {}
+            never = limits.maintain(desired.clone(), |intent| desired_limits(intent.as_ref()?)) => match never {},
+            () = Box::pin(Worker::new(self, tenant, &limits, desired).run()) => {}
         }
     }
 

@@ -7,6 +7,7 @@ use super::error::Error;
 use super::observed::ANNOTATION_FINGERPRINT;
 use crate::error::AgentError;
 use crate::helm::{ChartSource, RemoteChart};
+use crate::host_limits::CONTROL_PLANE_CLASS;
 use crate::paths::short_hash;
 use crate::runtime::KubernetesVersions;
 use crate::vcluster_state::StateValues;
@@ -130,6 +131,12 @@ impl Defaults {
         let k8s = json!({"version": "", "image": {"tag": format!("v{version}")}});
         merge(&mut values, json!({"controlPlane": {"distro": {"k8s": k8s}}}));
         disable_leader_election(&mut values);
+        // The quota of the namespace would count a control plane without a class.
+        let class = values.pointer("/controlPlane/statefulSet/scheduling/priorityClassName");
+        if class.and_then(Value::as_str).is_none_or(str::is_empty) {
+            let scheduling = json!({"scheduling": {"priorityClassName": CONTROL_PLANE_CLASS}});
+            merge(&mut values, json!({"controlPlane": {"statefulSet": scheduling}}));
+        }
         Ok(Config {
             digest: desired.digest(),
             chart: desired.chart.clone(),

@@ -204,7 +204,7 @@ impl Confinement {
 #[derive(Clone)]
 pub(crate) struct TenantApi {
     client: Client,
-    pub(super) clock: SharedClock,
+    pub(crate) clock: SharedClock,
     confinement: Option<Arc<Confinement>>,
 }
 

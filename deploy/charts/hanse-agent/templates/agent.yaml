@@ -10,7 +10,8 @@
 {{- with $vcluster.chart.version }}{{ $_ := set $helm "chart_version" . }}{{ end }}
 {{- with $vcluster.kubernetesVersions }}{{ $_ := set $helm "kubernetes_versions" . }}{{ end }}
 {{- $_ := set $settings "helm" $helm }}
-{{- $_ := set $settings "kubernetes" (dict "store_service" (print .Release.Name "-store")) }}
+{{- $limits := set (deepCopy (.Values.limits | default dict)) "admission_policy" .Values.admissionPolicy }}
+{{- $_ := set $settings "kubernetes" (dict "store_service" (print .Release.Name "-store") "limits" $limits) }}
 {{- end }}
 {{- if .Values.metrics.enabled }}
 {{- $_ := set $settings "metrics" (include "hanse.metricsConfig" 8448 | fromYaml) }}

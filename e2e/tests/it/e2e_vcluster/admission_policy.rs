@@ -1,84 +1,143 @@
-//! The admission policy of the agent chart, on a real API server.
+//! The agent's admission policy, as the member of a space meets it on a real API server.
 
-use anyhow::Result;
-use hanse_e2e::connected::{BUSYBOX, CLUSTER};
-use hanse_e2e::{Installation, ensure_fails};
-use serde_json::{Value, json};
+use super::spaces::start;
+use anyhow::{Context as _, Result};
+use hanse_e2e::connected::CLUSTER;
+use hanse_e2e::ensure_fails;
 
-const NAMESPACE: &str = "admission-policy";
+/// Each line has a kind, the fields of an object, and a part of the reason for its rejection. A `+` marks those that
+/// [`ALLOW`] admits. `RUN` stands for a container, and `SIZE` for the required fields of a claim.
+const CASES: &str = "
+Pod | spec: {RUN, terminationGracePeriodSeconds: 600} | ok
+Pod | spec: {RUN, terminationGracePeriodSeconds: 601} | at most 600
+Pod | spec: {RUN, nodeName: a} | +only the scheduler
+Pod | spec: {RUN, tolerations: [{operator: Exists}]} | spec.tolerations
+Pod | spec: {RUN, tolerations: [{key: a.io/b, operator: Exists}]} | +spec.tolerations
+Pod | spec: {containers: [{name: a, image: a, resources: {limits: {a.io/b: 1}}}], tolerations: [{key: a.io/b}]} | ok
+Pod | spec: {RUN, priorityClassName: system-node-critical} | spec.priorityClassName
+Pod | spec: {RUN, priorityClassName: hanse-control-plane} | spec.priorityClassName
+Pod | spec: {RUN, affinity: {podAntiAffinity: {REQUIRED: [{topologyKey: a}]}}} | ok
+Pod | spec: {RUN, affinity: {podAntiAffinity: {REQUIRED: [{topologyKey: a, namespaces: [a]}]}}} | other namespaces
+Pod | spec: {RUN, affinity: {podAntiAffinity: {REQUIRED: [{topologyKey: a, namespaceSelector: {}}]}}} | other namespaces
+Pod | spec: {RUN, volumes: [{name: a, nfs: {server: a, path: /}}]} | spec.volumes
+Pod | spec: {RUN, volumes: [{name: a, csi: {driver: a}}]} | +spec.volumes
+Pod | spec: {RUN, resourceClaims: [{name: a, resourceClaimName: a}]} | +dynamically allocated
+Pod | spec: {containers: [{name: a, image: a, livenessProbe: {httpGet: {port: 1}}}]} | ok
+Pod | spec: {containers: [{name: a, image: a, livenessProbe: {httpGet: {port: 1, host: a}}}]} | host
+Pod | spec: {containers: [{name: a, image: a, lifecycle: {postStart: {exec: {command: [a]}}}}]} | postStart hook
+Pod | metadata: {name: a, labels: {app: loft}}, spec: {RUN} | are reserved
+Pod | metadata: {name: a, labels: {app: vcluster-snapshot}}, spec: {RUN} | are reserved
+Service | spec: {ports: [{port: 1}]} | ok
+Service | spec: {ports: [{port: 1}], type: NodePort} | type of Service
+Service | spec: {ports: [{port: 1}], type: LoadBalancer} | +type of Service
+Service | spec: {ports: [{port: 1}], externalIPs: [192.0.2.1]} | +can capture
+Endpoints | subsets: [] | ok
+Endpoints | subsets: [{addresses: [{ip: 192.0.2.1}]}] | +their own addresses
+EndpointSlice | addressType: IPv4 | ok
+EndpointSlice | addressType: IPv4, endpoints: [{addresses: [192.0.2.1]}] | +their own addresses
+Ingress | spec: {rules: [{host: a.own.test}]} | +needs hosts
+Ingress | spec: {rules: [{host: shown.test}]} | needs hosts
+Ingress | spec: {rules: [{host: own.test}], tls: [{hosts: [other.test]}]} | needs hosts
+PersistentVolumeClaim | spec: {SIZE} | ok
+PersistentVolumeClaim | spec: {SIZE, storageClassName: fast} | +one of [local
+PersistentVolumeClaim | spec: {SIZE, storageClassName: \"\"} | one of [local
+PersistentVolumeClaim | metadata: {name: a, annotations: {CLASS: a}}, spec: {SIZE} | one of [local
+PersistentVolumeClaim | spec: {SIZE, volumeName: a} | +existing volume
+PersistentVolumeClaim | spec: {SIZE, selector: {}} | +existing volume
+NetworkPolicy | spec: {ingress: [{from: [{podSelector: {}}]}]} | ok
+NetworkPolicy | spec: {egress: [{}]} | +only pods of this namespace
+NetworkPolicy | spec: {ingress: [{from: [{namespaceSelector: {}}]}]} | +only pods of this namespace
+ConfigMap | metadata: {name: a, labels: {SYNCED: shop, vcluster.loft.sh/snapshot-request: a}} | cannot request
+Secret | metadata: {name: a, labels: {SYNCED: shop, owner: helm, name: web}} | ok
+Secret | metadata: {name: a, labels: {SYNCED: shop, owner: helm, name: shop}} | add a revision
+";
+const ABBREVIATIONS: [(&str, &str); 5] = [
+    ("RUN", "containers: [{name: a, image: a}]"),
+    (
+        "SIZE",
+        "accessModes: [ReadWriteOnce], resources: {requests: {storage: 1}}",
+    ),
+    ("REQUIRED", "requiredDuringSchedulingIgnoredDuringExecution"),
+    ("CLASS", "volume.beta.kubernetes.io/storage-class"),
+    ("SYNCED", "vcluster.loft.sh/managed-by"),
+];
+/// Annotations that widen the allow-list, as Bash expands them.
+const ALLOW: &str = "allow.hanse.dev/{tolerations=a.io/b,csi_drivers=a,storage_classes=fast,ingress_domains=own.test} \
+    allow.hanse.dev/features=NodeName,LoadBalancer,ExternalIPs,Endpoints,VolumeName,ResourceClaims,NetworkPolicies";
+/// Requests for existing objects, and a part of the reason for their rejection.
+const CHANGES: &str = r#"
+delete pod old --wait=false --grace-period 601 | at most 600
+create --raw $POD/eviction -f - <<< '{EVICTION, "deleteOptions": {"gracePeriodSeconds": 601}}' | an eviction cannot
+delete pod old --force --grace-period 0 | cannot be shortened
+create --raw $POD/binding -f - <<< '{"metadata": {"name": "old"}, "target": {"name": "a"}}' | only the scheduler
+patch pod old --type json -p '[{op: add, path: /spec/tolerations/-, value: {operator: Exists}}]' | spec.tolerations
+label pod old app=loft | are reserved
+delete networkpolicy hanse-space-isolation | belongs to the space
+"#;
 
-fn object(kind: &str, spec: &Value) -> Value {
-    json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": "a" }, "spec": spec })
-}
-
-fn pod(mut spec: Value) -> Value {
-    spec["containers"] = json!([{ "name": "a", "image": BUSYBOX }]);
-    object("Pod", &spec)
-}
-
-fn repelling_pod(mut term: Value) -> Value {
-    term["topologyKey"] = json!("kubernetes.io/os");
-    term["labelSelector"] = json!({});
-    pod(json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } }))
-}
-
-/// Returns an object with `labels`, as the vCluster `shop` would copy it to the host.
-fn synced(kind: &str, mut labels: Value) -> Value {
-    labels["vcluster.loft.sh/managed-by"] = json!("shop");
-    let mut object = match kind {
-        "Pod" => pod(json!({})),
-        _ => json!({ "apiVersion": "v1", "kind": kind }),
+/// Returns the command that tries the object of a line of [`CASES`], and the expected result.
+fn case(line: &str) -> Option<(String, &str)> {
+    let (kind, rest) = line.split_once(" | ")?;
+    let (fields, expected) = rest.split_once(" | ")?;
+    let fields = ABBREVIATIONS
+        .iter()
+        .fold(fields.to_owned(), |text, (short, long)| text.replace(short, long));
+    let group = match kind {
+        "EndpointSlice" => "discovery.k8s.io/",
+        "Ingress" | "NetworkPolicy" => "networking.k8s.io/",
+        _ => "",
     };
-    object["metadata"] = json!({ "name": "a", "labels": labels });
-    object
+    let name = if fields.starts_with("metadata") {
+        ""
+    } else {
+        "metadata: {name: a},"
+    };
+    let object = format!("---\n{{apiVersion: {group}v1, kind: {kind}, {name} {fields}}}");
+    Some((
+        format!("kubectl create --validate=false --dry-run=server -f - <<< '{object}'"),
+        expected,
+    ))
 }
 
 #[test]
-fn managed_namespace_rejects_objects_that_harm_others() -> Result<()> {
-    let fixture = Installation::attach()?;
-    let kubectl = format!("kubectl --context {CLUSTER} -n {NAMESPACE}");
-    fixture.defer(&format!("{kubectl} delete namespace {NAMESPACE} --wait=false"));
-    fixture.run(&format!("{kubectl} create namespace {NAMESPACE}"))?;
-    let create = |object: &Value| format!("{kubectl} create --dry-run=server -f - <<< '{object}'");
-    let service = object(
-        "Service",
-        &json!({ "externalIPs": ["192.0.2.1"], "ports": [{ "port": 443 }] }),
-    );
-    // Other namespaces are not affected.
-    fixture.run(&create(&service))?;
-    fixture.run(&format!(
-        "{kubectl} label namespace {NAMESPACE} hanse.dev/owner-kind=space"
+fn managed_namespace_admits_only_what_the_operator_allows() -> Result<()> {
+    let (admin, member) = start("space-policy")?;
+    let namespace = member.run("kubectl config view --minify -o jsonpath={..namespace}")?;
+    let (namespace, host) = (namespace.trim(), format!("kubectl --context {CLUSTER}"));
+    // A vCluster's syncer has more permissions than the role admin.
+    admin.run(&format!(
+        "{host} -n {namespace} create rolebinding all --clusterrole cluster-admin --user hanse:space-user:space-policy
+         {host} -n default create service nodeport unmanaged --tcp 1 --dry-run=server"
     ))?;
-    fixture.wait_for(&format!("! {}", create(&service)))?;
+    let check_all = |is_widened: bool| -> Result<()> {
+        for line in CASES.trim().lines() {
+            let (create, expected) = case(line).context(line)?;
+            match expected == "ok" || is_widened && expected.starts_with('+') {
+                true => drop(member.wait_for(&create).context(line)?),
+                false => drop(ensure_fails(member.run(&create), expected.trim_start_matches('+')).context(line)?),
+            }
+        }
+        Ok(())
+    };
+    check_all(false)?;
 
-    for allowed in [
-        repelling_pod(json!({ "namespaces": [NAMESPACE] })),
-        synced("Pod", json!({ "app": "web" })),
-        synced("Secret", json!({ "owner": "helm", "name": "web" })),
-    ] {
-        fixture.wait_for(&create(&allowed))?;
+    member.run("kubectl run old --image a --image-pull-policy Never")?;
+    let url = format!("/api/v1/namespaces/{namespace}/pods/old");
+    let eviction = r#""apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "old"}"#;
+    member.wait_for("kubectl wait pod/old --for condition=PodScheduled --timeout 0")?;
+    for (change, expected) in CHANGES.lines().filter_map(|line| line.split_once(" | ")) {
+        let script = format!("POD={url}; kubectl {}", change.replace("EVICTION", eviction));
+        ensure_fails(member.run(&script), expected).context(change)?;
     }
-    let nfs = json!({ "name": "a", "nfs": { "server": "127.0.0.1", "path": "/" } });
-    for (rejected, expected) in [
-        (service, "can capture"),
-        (
-            pod(json!({ "priorityClassName": "system-node-critical" })),
-            "system class",
-        ),
-        (repelling_pod(json!({ "namespaceSelector": {} })), "other namespaces"),
-        (repelling_pod(json!({ "namespaces": ["default"] })), "other namespaces"),
-        (pod(json!({ "volumes": [nfs] })), "use a PersistentVolumeClaim"),
-        (
-            synced("ConfigMap", json!({ "vcluster.loft.sh/snapshot-request": "" })),
-            "cannot request",
-        ),
-        (synced("Pod", json!({ "app": "vcluster-snapshot" })), "is reserved"),
-        (
-            synced("Secret", json!({ "owner": "helm", "name": "shop" })),
-            "add a revision",
-        ),
-    ] {
-        ensure_fails(fixture.run(&create(&rejected)), expected)?;
-    }
-    Ok(())
+
+    let objects = format!(
+        "-n {namespace} validatingadmissionpolicy{{,binding}}/hanse-{CLUSTER} resourcequota/hanse-space-quota \
+         networkpolicy/hanse-space-isolation"
+    );
+    admin.run(&format!(
+        "{host} delete --wait=false {objects}; {host} annotate namespace {namespace} {ALLOW}"
+    ))?;
+    admin.wait_for(&format!("{host} get {objects}"))?;
+    member.wait_for("! kubectl create service nodeport a --tcp 1 --dry-run=server")?;
+    check_all(true)
 }

@@ -27,6 +27,24 @@ spec:
             extraRules: [{apiGroups: [""], resources: [limitranges], verbs: [get]}]
 "#;
 
+/// A policy with which a tenant rejects every status of the pod `hidden`, except that it has ended.
+const OBSTRUCTION: &str = r#"
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: obstruct}
+spec:
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], operations: [UPDATE], resources: [pods/status], resourceNames: [hidden]}
+  validations:
+    - expression: object.status.phase == "Succeeded"
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: obstruct}
+spec: {policyName: obstruct, validationActions: [Deny]}
+"#;
+
 /// Values that would give rights on the host, each under its path.
 const HOSTILE_VALUES: [(&str, &str); 14] = [
     (
@@ -162,6 +180,55 @@ fn project_user_gains_no_rights_on_the_host() -> Result<()> {
     let bindings = admin.run(&format!("{host} get clusterrolebindings -o wide"))?;
     ensure!(!bindings.contains("loft-escaper-v-app"), "{bindings}");
     Ok(())
+}
+
+/// Returns a command that creates a pod with these limits. It has a subdomain, so vCluster adds a container to it.
+fn create_pod(name: &str, limits: &serde_json::Value) -> String {
+    let container = json!({ "name": "a", "image": BUSYBOX, "resources": { "limits": limits } });
+    let spec = json!({ "containers": [container], "subdomain": "a", "terminationGracePeriodSeconds": 1 });
+    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name }, "spec": spec });
+    format!("kubectl create -f - <<< '{pod}'")
+}
+
+#[test]
+fn host_enforces_the_quota_when_a_tenant_hides_pods_from_the_store() -> Result<()> {
+    let admin = Installation::attach()?;
+    let user = member(&admin, "hider")?;
+    let host = format!("kubectl --context {CLUSTER} -n loft-hider-v-app");
+    user.run(&format!(
+        "hanse create app -p hider --cluster {CLUSTER}; hanse connect app -p hider"
+    ))?;
+    admin.run("hanse quota set -p hider requests.cpu=150m requests.nvidia.com/gpu=2")?;
+    admin.wait_for(&format!("{host} get resourcequota hanse-pods | grep 'gpu: 0/0'"))?;
+
+    user.wait_for(&create_pod(
+        "slice",
+        &json!({ "cpu": "1m", "nvidia.com/mig-1g.10gb": 1 }),
+    ))?;
+    user.wait_for("kubectl events --for pod/slice | grep 'not this MIG'")?;
+    user.run("kubectl delete pod slice")?;
+    let gpus = json!({ "cpu": "1m", "nvidia.com/gpu": 2 });
+    user.wait_for(&create_pod("hidden", &gpus))?;
+    admin.wait_for(&format!("{host} get pod hidden-x-default-x-app"))?;
+
+    // The tenant keeps its syncer from correcting the status, and declares that the pod has ended.
+    user.run(&format!("kubectl create -f - <<< '{OBSTRUCTION}'"))?;
+    let end = "kubectl patch pod hidden --subresource status --type merge -p";
+    user.wait_for(&format!("! {end} 'status: {{message: probe}}' --dry-run=server"))?;
+    user.run(&format!("{end} 'status: {{phase: Succeeded}}'"))?;
+    admin.wait_for(&format!("{host} get resourcequota hanse-pods | grep 'gpu: 2/0'"))?;
+    let space = "hanse space create s -p hider --quota requests.cpu=0 --quota requests.nvidia.com/gpu=1";
+    ensure_fails(user.run(space), "exceeded quota")?;
+    user.wait_for(&create_pod("second", &gpus))?;
+    user.wait_for("kubectl events --for pod/second | grep 'exceeded quota: hanse-pods'")?;
+    admin.wait_for(&format!("{host} get resourcequota hanse-pods | grep 'gpu: 2/2'"))?;
+    ensure_fails(admin.run(&format!("{host} get pod second-x-default-x-app")), "NotFound")?;
+
+    user.run("kubectl delete validatingadmissionpolicy obstruct; kubectl delete pod hidden second")?;
+    user.wait_for(space)?;
+    // The control plane, which requests more CPU than the project has, does not count.
+    user.run("hanse sleep app -p hider; hanse wake app -p hider; kubectl get pods")
+        .map(drop)
 }
 
 #[test]

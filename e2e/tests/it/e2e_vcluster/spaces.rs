@@ -53,7 +53,7 @@ spec: {data: {key: c2hhcmVk}}
 "#;
 
 /// Creates the project `name`. Returns the administrator, and a member whose current context is their space `dev`.
-fn start(name: &str) -> Result<(Installation, Installation)> {
+pub(super) fn start(name: &str) -> Result<(Installation, Installation)> {
     let admin = Installation::attach()?;
     let objects = format!("user/{name} spacetemplate/{name} sharedsecret/{name} project/{name}");
     admin.defer(&format!(

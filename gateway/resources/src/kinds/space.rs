@@ -76,6 +76,10 @@ impl Kind for SpaceInstances {
             "type": "object", "additionalProperties": { "type": "string" },
             "description": "The part of its project's compute quotas that the space holds.",
         });
+        status["properties"]["hostQuota"] = json!({
+            "type": "object", "x-kubernetes-preserve-unknown-fields": true,
+            "description": "The limits of its namespace (`grant.limits`), and the most that it uses (`held`).",
+        });
         for_spaces(KindSchemas { spec, status })
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the whole crate: several servers over one management store and one tenant store.
 
 mod compute;
+mod hosts;
 mod simulation;
 mod usage;
 

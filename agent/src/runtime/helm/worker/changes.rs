@@ -3,6 +3,7 @@
 use super::{MAX_ATTEMPTS, Next, Worker};
 use crate::helm::{Reach, UpgradeOptions};
 use crate::runtime::helm::cluster::Cluster;
+use crate::runtime::helm::desired_limits;
 use crate::runtime::helm::error::Error;
 use crate::runtime::helm::observed::Workload;
 use crate::runtime::helm::plan::Change;
@@ -73,6 +74,9 @@ impl Worker<'_> {
 
     async fn prepare(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<(), Error> {
         cluster.ensure_namespace().await?;
+        self.limits
+            .ensure(&desired_limits(intent).ok_or(Error::WrongRuntime)?)
+            .await?;
         let (release, grant, now) = (&cluster.release, self.grant.as_ref(), self.host.clock.wall());
         let secrets = vcluster_state::apply(&cluster.client, &release.namespace, &release.name, intent, grant, now);
         self.runtime.bounded("write the tenant's certificates", secrets).await?;

@@ -11,6 +11,7 @@ use super::plan::{self, Change, Progress, Step, Stop};
 use super::record::Record;
 use super::traffic::Traffic;
 use super::values::{Config, Rendered};
+use crate::host_limits::NamespaceLimits;
 use crate::host_namespace::NamespaceError;
 use crate::store_service::StoreGrant;
 use crate::tenant::Host;
@@ -71,6 +72,7 @@ pub(super) struct Worker<'a> {
     runtime: &'a HelmRuntime,
     host: &'a Host,
     tenant: &'a str,
+    limits: &'a NamespaceLimits<'a>,
     desired: watch::Receiver<Option<TenantIntent>>,
     record: Record,
     /// The record as it is on disk.
@@ -98,12 +100,14 @@ impl<'a> Worker<'a> {
     pub(super) fn new(
         runtime: &'a HelmRuntime,
         tenant: &'a str,
+        limits: &'a NamespaceLimits<'a>,
         desired: watch::Receiver<Option<TenantIntent>>,
     ) -> Self {
         Self {
             runtime,
             host: &runtime.host,
             tenant,
+            limits,
             traffic: Traffic::new(&runtime.host, tenant, desired.clone()),
             desired,
             record: Record::default(),

@@ -1,0 +1,79 @@
+//! The `[kubernetes.limits]` section: what vClusters and spaces may do in the connected cluster.
+
+use hanse_api::quantity::Quantity;
+use hanse_api::quota::Amounts;
+use serde::{Deserialize, Serialize};
+use std::num::NonZeroU32;
+
+/// Limits of every vCluster and space.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LimitsConfig {
+    /// Maintains the admission policy, which needs Kubernetes 1.30.
+    pub admission_policy: bool,
+    /// Maximum grace period of a pod, in seconds.
+    pub max_grace_period_seconds: u32,
+    /// Maximum number of pods, Services, Secrets, ConfigMaps and volume claims in a namespace, each.
+    pub max_objects: NonZeroU32,
+    /// The most that the cluster adds to a pod of a vCluster, by resource name.
+    pub pod_overhead: Amounts,
+    /// What the admission policy allows in addition to its defaults.
+    pub allow: AllowList,
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            admission_policy: true,
+            max_grace_period_seconds: 600,
+            max_objects: const { NonZeroU32::new(5000).unwrap() },
+            // vCluster adds an init container of this size to the pods of StatefulSets.
+            pod_overhead: Amounts::from([
+                ("cpu".to_owned(), Quantity::from_millis(30)),
+                ("memory".to_owned(), Quantity::whole(64 << 20)),
+            ]),
+            allow: AllowList::default(),
+        }
+    }
+}
+
+/// Additions to the allow-list of the admission policy.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct AllowList {
+    /// Keys of the taints that pods may tolerate.
+    pub tolerations: Vec<String>,
+    /// Names of PriorityClasses.
+    pub priority_classes: Vec<String>,
+    /// Names of StorageClasses. The empty name stands for volumes without a class.
+    pub storage_classes: Vec<String>,
+    /// Drivers of inline CSI volumes.
+    pub csi_drivers: Vec<String>,
+    /// Domains that Ingresses may serve, with their subdomains. `{namespace}` stands for the host namespace.
+    pub ingress_domains: Vec<String>,
+    /// Features that are otherwise rejected.
+    pub features: Vec<Feature>,
+}
+
+/// A feature of Kubernetes that the admission policy rejects by default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Feature {
+    /// Pods that bypass the scheduler.
+    NodeName,
+    /// Hooks of this kind. The kubelet does not stop a pod while one runs.
+    PostStart,
+    /// Services of this type.
+    NodePort,
+    /// Services of this type.
+    LoadBalancer,
+    /// Services with external IPs.
+    ExternalIPs,
+    /// Endpoints and EndpointSlices that users write.
+    Endpoints,
+    /// Claims that name or select a volume.
+    VolumeName,
+    /// Pods with dynamically allocated devices, which no quota on GPUs counts.
+    ResourceClaims,
+    /// NetworkPolicies of a space's users that allow traffic beyond its namespace.
+    NetworkPolicies,
+}

@@ -1,0 +1,362 @@
+//! The limits of vClusters and spaces in the connected cluster (docs/design/0037-quotas.md#host-clusters).
+//!
+//! The cluster's own API server enforces them, so they hold while the agent or a vCluster's syncer does not work.
+//!
+//! - `policy`: the admission policy, which all namespaces share.
+//! - `quota`: the ResourceQuotas for what the servers have granted to one namespace.
+
+mod policy;
+mod quota;
+
+use crate::config::LimitsConfig;
+use crate::host_namespace::{Owner, OwnerKind};
+use crate::tenant::Host;
+use crate::tenant::lines::Lines;
+use crate::tenant::objects::api::{ApiError, TenantApi, optional};
+use futures::future::OptionFuture;
+use hanse_api::quantity::Quantity;
+use hanse_api::quota::host::{GRANT_PATH, Grant, HostUsage, MAX_CALL_BYTES};
+use hanse_api::quota::{Amounts, add, amount, growth};
+use hanse_runtime::backoff::Backoff;
+use hanse_runtime::clock::timeout;
+use hanse_tunnel::{Body, StoreHead, full_body};
+use k8s_openapi::api::core::v1::Namespace;
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+use std::convert::Infallible;
+use std::ops::ControlFlow;
+use std::time::Duration;
+use tokio::sync::{Mutex, Notify, watch};
+
+/// PriorityClass that tells the pods of control planes from those that count against a quota.
+pub(crate) const CONTROL_PLANE_CLASS: &str = "hanse-control-plane";
+/// Query that selects the pods that have not terminated.
+pub(crate) const ACTIVE_PODS: &str = "fieldSelector=status.phase!%3DSucceeded,status.phase!%3DFailed";
+/// Annotation that tells the admission policy which GPU resources the quota of a namespace limits.
+const LIMITED_GPUS: &str = "hanse.dev/limited-gpus";
+/// Minimum time between two passes over a namespace, and between two checks of a pending change.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of such checks.
+const MAX_CHECKS: u32 = 30;
+/// Bounds of the interval between passes, which grows while nothing changes.
+const RESYNC_MIN: Duration = Duration::from_secs(1);
+const RESYNC_MAX: Duration = Duration::from_secs(30);
+/// Maximum interval while a namespace uses more than it is granted, because its project waits for the difference.
+const EXCESS_INTERVAL: Duration = Duration::from_secs(2);
+/// Time for which the cluster-wide objects are not checked again.
+const POLICY_TTL: Duration = Duration::from_secs(15);
+/// Time within which a server must send a grant.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why the limits of a namespace are not in force. Each is retried.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LimitsError {
+    #[error("cannot set the limits of its namespace: {0}; check the connected cluster's API server and webhooks")]
+    Api(ApiError),
+    #[error("the connected cluster does not enforce the {0} yet; if this lasts, check its control plane")]
+    Pending(String),
+    #[error("the agent cannot get its quota: {0}; if this lasts, run `hanse status`")]
+    Grant(String),
+    #[error(
+        "admission policies need Kubernetes 1.30; upgrade the cluster, or the agent chart with admissionPolicy=false"
+    )]
+    Unsupported,
+}
+
+impl From<ApiError> for LimitsError {
+    fn from(error: ApiError) -> Self {
+        Self::Api(error)
+    }
+}
+
+/// What the intent says about the limits of a namespace.
+pub(crate) struct Desired {
+    pub(crate) namespace: String,
+    /// Host epoch of a vCluster.
+    pub(crate) epoch: u64,
+    pub(crate) has_quota: bool,
+    pub(crate) sleeping: bool,
+}
+
+/// The latest grant that the cluster has enforced, and what its ResourceQuotas had counted then.
+#[derive(Clone, Default, PartialEq)]
+struct Enforced {
+    grant: Grant,
+    used: Amounts,
+}
+
+/// Maintains the limits of one namespace.
+pub(crate) struct NamespaceLimits<'a> {
+    host: &'a Host,
+    owner: Owner<'a>,
+    /// Locked during a pass, so that grants are applied in order.
+    enforced: Mutex<Option<Enforced>>,
+    ensured: Notify,
+}
+
+impl<'a> NamespaceLimits<'a> {
+    pub(crate) fn new(host: &'a Host, owner: Owner<'a>) -> Self {
+        Self {
+            host,
+            owner,
+            enforced: Mutex::default(),
+            ensured: Notify::new(),
+        }
+    }
+
+    fn config(&self) -> &LimitsConfig {
+        &self.host.limits
+    }
+
+    async fn api(&self) -> TenantApi {
+        TenantApi::new(self.host.cluster_client().await, self.host.clock.clone())
+    }
+
+    /// Succeeds once the cluster enforces the limits. Call it before anything can run in the namespace.
+    pub(crate) async fn ensure(&self, desired: &Desired) -> Result<(), LimitsError> {
+        Box::pin(self.pass(desired)).await?;
+        self.ensured.notify_one();
+        if !self.config().admission_policy {
+            return Ok(());
+        }
+        policy::probe(&self.api().await, self.owner.cluster, &path(desired)).await
+    }
+
+    /// Follows the grants, reports the usage and repairs the limits, whenever `select` finds a namespace in the intent.
+    pub(crate) async fn maintain<T>(
+        &self,
+        mut intent: watch::Receiver<T>,
+        select: fn(&T) -> Option<Desired>,
+    ) -> Infallible {
+        let (clock, mut backoff) = (&self.host.clock, Backoff::new(RESYNC_MIN, RESYNC_MAX));
+        loop {
+            let desired = select(&intent.borrow_and_update());
+            let (mut response, before) = (None, self.enforced.lock().await.clone());
+            if let Some(desired) = desired {
+                response = Box::pin(self.pass(&desired)).await.unwrap_or_else(|error| {
+                    self.host.limit_failures.inc();
+                    tracing::warn!(namespace = desired.namespace, %error, "failed to maintain a namespace's limits");
+                    None
+                });
+            }
+            let after = self.enforced.lock().await.clone();
+            if after != before {
+                backoff.reset();
+            }
+            let Enforced { grant, used } = after.unwrap_or_default();
+            let mut delay = backoff.next(&*self.host.rng);
+            if !growth(&grant.limits, &quota::usage(&grant.limits, &used)).is_empty() {
+                delay = delay.min(EXCESS_INTERVAL);
+            }
+            clock.sleep(PAUSE).await;
+            tokio::select! {
+                Ok(()) = intent.changed() => backoff.reset(),
+                () = self.ensured.notified() => backoff.reset(),
+                Some(_ended) = OptionFuture::from(response.as_mut().map(|lines| lines.next())) => backoff.reset(),
+                () = clock.sleep(delay) => {}
+            }
+        }
+    }
+
+    /// Applies the limits if the owner has its namespace. Returns the response that ends when the grant may change.
+    async fn pass(&self, desired: &Desired) -> Result<Option<Lines<Body>>, LimitsError> {
+        let (api, mut enforced) = (self.api().await, self.enforced.lock().await);
+        let namespace: Option<Namespace> = optional(api.get(&path(desired)).await)?;
+        let is_usable = |found: &Namespace| self.owner.owns(found) && found.metadata.deletion_timestamp.is_none();
+        let Some(namespace) = namespace.filter(is_usable) else {
+            *enforced = None;
+            return Ok(None);
+        };
+        let reserved = self.apply_policy(&api).await?;
+        let (mut grant, mut response) = (Grant::default(), None);
+        if desired.has_quota {
+            // This also repairs the quotas while no server is reachable.
+            if let Some(enforced) = enforced.as_mut() {
+                enforced.used = self.enforce(&api, &namespace, &enforced.grant, &reserved).await?;
+            }
+            let usage = self.usage(desired, enforced.as_ref());
+            let called = timeout(&*self.host.clock, CALL_TIMEOUT, self.call(desired, usage)).await;
+            let called = called.unwrap_or_else(|_elapsed| Err("the call timed out".to_owned()));
+            let (granted, lines) = called.map_err(LimitsError::Grant)?;
+            (grant, response) = (granted, Some(lines));
+            if enforced.as_ref().is_some_and(|enforced| enforced.grant == grant) {
+                return Ok(response);
+            }
+        }
+        // If this is interrupted, it is not known which grant is in force.
+        *enforced = None;
+        let used = self.enforce(&api, &namespace, &grant, &reserved).await?;
+        *enforced = Some(Enforced { grant, used });
+        Ok(response)
+    }
+
+    async fn apply_policy(&self, api: &TenantApi) -> Result<Vec<String>, LimitsError> {
+        let mut applied = self.host.applied_policy.lock().await;
+        let (expiry, reserved) = &mut *applied;
+        if self.host.clock.mono() >= *expiry {
+            *reserved = policy::apply(api, self.owner.cluster, self.config()).await?;
+            *expiry = self.host.clock.mono() + POLICY_TTL;
+        }
+        Ok(reserved.clone())
+    }
+
+    fn usage(&self, desired: &Desired, enforced: Option<&Enforced>) -> HostUsage {
+        enforced.map_or_else(HostUsage::default, |Enforced { grant, used }| HostUsage {
+            version: grant.version,
+            used: quota::usage(&grant.limits, used),
+            pods: (!desired.sleeping).then(|| amount(used, "count/pods").in_units_of(Quantity::ONE)),
+            pod_overhead: self.config().pod_overhead.clone(),
+        })
+    }
+
+    async fn call(&self, desired: &Desired, usage: HostUsage) -> Result<(Grant, Lines<Body>), String> {
+        let head = StoreHead {
+            tenant: self.owner.uid.to_owned(),
+            epoch: desired.epoch,
+            path: GRANT_PATH.to_owned(),
+            headers: http::HeaderMap::new(),
+            needs_leader: true,
+        };
+        let response = self
+            .host
+            .uplink
+            .store_call(head, full_body(json!(usage).to_string()))
+            .await;
+        let response = response.map_err(|error| error.to_string())?;
+        let (status, mut lines) = (response.status(), Lines::new(response.into_body(), MAX_CALL_BYTES));
+        let line = lines.next().await.ok().flatten().filter(|_| status.is_success());
+        let grant = line.and_then(|line| serde_json::from_slice(&line).ok());
+        Ok((grant.ok_or_else(|| format!("the server sent none ({status})"))?, lines))
+    }
+
+    /// Makes the cluster enforce `grant`, except for pods of the `reserved` PriorityClasses. Returns what it counts.
+    async fn enforce(
+        &self,
+        api: &TenantApi,
+        namespace: &Namespace,
+        grant: &Grant,
+        reserved: &[String],
+    ) -> Result<Amounts, LimitsError> {
+        let names: &[&str] = match self.owner.kind {
+            OwnerKind::Space => &["hanse-space-quota"],
+            OwnerKind::Tenant => &["hanse-objects", "hanse-pods"],
+        };
+        let (mut quotas, mut used) = (Vec::new(), Amounts::new());
+        for name in names {
+            let quota = ResourceQuota::get(api, &namespace.name_any(), name).await?;
+            used.extend(quota.amounts("status", "used"));
+            quotas.push(quota);
+        }
+        let mut overdue = Amounts::new();
+        if !grant.limits.is_empty() && amount(&used, "count/pods") > amount(&used, "pods") {
+            overdue = self.overdue(api, &namespace.name_any(), &used).await?;
+            add(&mut used, &overdue);
+        }
+        let mut hard = quota::hard(&grant.limits, &used, self.config().max_objects.get());
+        for (name, limit) in &mut hard {
+            *limit = limit.minus(amount(&overdue, name));
+        }
+        let gpus = Some(quota::limited_gpus(&hard)).filter(|names| !names.is_empty());
+        if namespace.annotations().get(LIMITED_GPUS) != gpus.as_ref() {
+            let patch = json!({"metadata": {"annotations": {LIMITED_GPUS: gpus}}});
+            api.merge(&format!("/api/v1/namespaces/{}", namespace.name_any()), &patch)
+                .await?;
+        }
+        let is_scoped = |(name, _): &(String, Quantity)| self.owner.kind == OwnerKind::Tenant && quota::is_scoped(name);
+        let (scoped, others): (Amounts, Amounts) = hard.into_iter().partition(is_scoped);
+        let scope =
+            json!({"matchExpressions": [{"scopeName": "PriorityClass", "operator": "NotIn", "values": reserved}]});
+        used.clear();
+        for (quota, (hard, scope)) in quotas.into_iter().zip([(others, Value::Null), (scoped, scope)]) {
+            used.extend(quota.enforce(api, &hard, scope).await?);
+        }
+        add(&mut used, &overdue);
+        Ok(used)
+    }
+
+    /// Returns what the terminating pods that the quotas no longer count have of each name in `used`.
+    async fn overdue(&self, api: &TenantApi, namespace: &str, used: &Amounts) -> Result<Amounts, ApiError> {
+        let mut overdue: Amounts = used.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
+        let labels = match self.owner.kind {
+            OwnerKind::Space => "",
+            OwnerKind::Tenant => "vcluster.loft.sh/managed-by",
+        };
+        let pods = format!("/api/v1/namespaces/{namespace}/pods?{ACTIVE_PODS}&labelSelector={labels}");
+        let now = self.host.clock.wall();
+        let count = |pod: Value| {
+            quota::add_overdue(&mut overdue, &pod, now);
+            ControlFlow::Continue(())
+        };
+        api.for_each(&pods, count).await?;
+        Ok(overdue)
+    }
+}
+
+fn path(desired: &Desired) -> String {
+    format!("/api/v1/namespaces/{}", desired.namespace)
+}
+
+/// A ResourceQuota that the agent maintains.
+pub(crate) struct ResourceQuota {
+    collection: String,
+    name: String,
+    /// Null if it does not exist.
+    object: Value,
+}
+
+impl ResourceQuota {
+    pub(crate) async fn get(api: &TenantApi, namespace: &str, name: &str) -> Result<Self, ApiError> {
+        let (collection, name) = (
+            format!("/api/v1/namespaces/{namespace}/resourcequotas"),
+            name.to_owned(),
+        );
+        let object = optional(api.get(&format!("{collection}/{name}")).await)?.unwrap_or_default();
+        Ok(Self {
+            collection,
+            name,
+            object,
+        })
+    }
+
+    fn amounts(&self, section: &str, field: &str) -> Amounts {
+        let entries = self.object[section][field].as_object().into_iter().flatten();
+        entries
+            .filter_map(|(name, text)| Some((name.clone(), text.as_str()?.parse().ok()?)))
+            .collect()
+    }
+
+    /// Sets the limits and the scope. Returns the usage once the status has the limits, where admission reads them.
+    pub(crate) async fn enforce(
+        mut self,
+        api: &TenantApi,
+        hard: &Amounts,
+        scope: Value,
+    ) -> Result<Amounts, LimitsError> {
+        let (path, current) = (
+            format!("{}/{}", self.collection, self.name),
+            self.amounts("spec", "hard"),
+        );
+        let mut spec = json!({"hard": hard, "scopeSelector": scope});
+        if self.object.is_null() {
+            api.create(
+                &self.collection,
+                &json!({"metadata": {"name": self.name}, "spec": spec}),
+            )
+            .await?;
+        } else if current != *hard || self.object["spec"]["scopeSelector"] != scope {
+            for name in current.keys().filter(|name| !hard.contains_key(*name)) {
+                spec["hard"][name] = Value::Null;
+            }
+            api.merge(&path, &json!({"spec": spec})).await?;
+            self.object = Value::Null;
+        }
+        for _ in 0..MAX_CHECKS {
+            if !self.object.is_null() && self.amounts("status", "hard") == *hard {
+                return Ok(self.amounts("status", "used"));
+            }
+            api.clock.sleep(PAUSE).await;
+            self.object = api.get(&path).await?;
+        }
+        Err(LimitsError::Pending(format!("ResourceQuota {}", self.name)))
+    }
+}

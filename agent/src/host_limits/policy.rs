@@ -1,0 +1,161 @@
+//! The cluster-wide objects behind the limits: the admission policy, and the PriorityClass of control planes.
+
+use super::{CONTROL_PLANE_CLASS, LimitsError};
+use crate::config::{AllowList, LimitsConfig};
+use crate::host_namespace::{LABEL_CLUSTER, cluster_label};
+use crate::tenant::objects::api::{ApiError, Confinement, TenantApi, optional};
+use crate::tenant::roles::CLUSTER_MARKERS;
+use hanse_api::access::Principal;
+use hanse_api::nodes::gpus::OTHER_DEVICES;
+use serde_json::{Value, json};
+
+/// User as whom the agent writes these objects, and the name of its ClusterRole and binding. The agent grants that role
+/// itself, because an automatic upgrade replaces only its image.
+const MANAGER: &str = "hanse:policy-manager";
+const ADMISSION: &str = "admissionregistration.k8s.io";
+const RBAC: &str = "rbac.authorization.k8s.io";
+const PRIORITY_CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
+/// Priority of control planes. It keeps ordinary pods from preempting them.
+const CONTROL_PLANE_PRIORITY: u32 = 1_000_000;
+/// The taints below `node.kubernetes.io/` that Kubernetes makes every pod, or every pod of a DaemonSet, tolerate.
+const NODE_TAINTS: [&str; 6] = [
+    "not-ready",
+    "unreachable",
+    "disk-pressure",
+    "memory-pressure",
+    "pid-pressure",
+    "unschedulable",
+];
+
+fn policy_name(cluster: &str) -> String {
+    format!("hanse-{}", cluster_label(cluster))
+}
+
+/// Returns the spec of the admission policy for the namespaces of `cluster`.
+fn spec(cluster: &str, max_grace: u32, allow: &AllowList) -> Result<Value, ApiError> {
+    let mut spec: Value = serde_saphyr::from_str(include_str!("policy.yaml")).map_err(|_| ApiError::Malformed)?;
+    let variable = |name: &str, expression: String| json!({"name": name, "expression": expression});
+    let mut variables = vec![
+        variable("max_grace", max_grace.to_string()),
+        variable("other_devices", json!(OTHER_DEVICES).to_string()),
+    ];
+    for (name, list) in json!(allow).as_object().into_iter().flatten() {
+        let annotation = format!("namespaceObject.metadata.?annotations[?'allow.hanse.dev/{name}']");
+        // A namespace cannot add PriorityClasses, because its quota exempts all that are not on the list.
+        let expression = match name.as_str() {
+            "priority_classes" => list.to_string(),
+            _ => format!("{list} + {annotation}.optMap(text, text.split(',')).orValue([])"),
+        };
+        variables.push(variable(name, expression));
+    }
+    variables.extend(spec["variables"].as_array().into_iter().flatten().cloned());
+    spec["variables"] = variables.into();
+    spec["matchConstraints"]["namespaceSelector"] = json!({"matchLabels": {LABEL_CLUSTER: cluster_label(cluster)}});
+    Ok(spec)
+}
+
+/// Grants [`MANAGER`] its role, and returns a client that impersonates it.
+async fn manager(api: &TenantApi) -> Result<TenantApi, ApiError> {
+    // `hanse cluster disconnect` removes everything with this label.
+    let metadata = json!({"name": MANAGER, "labels": {CLUSTER_MARKERS.label: "policy"}});
+    let policies = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
+    let role = json!({
+        "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": metadata,
+        "rules": [
+            {"apiGroups": [ADMISSION], "resources": policies, "verbs": ["get", "create", "patch", "delete"]},
+            {"apiGroups": ["scheduling.k8s.io"], "resources": ["priorityclasses"], "verbs": ["list", "create"]},
+            {"apiGroups": ["storage.k8s.io"], "resources": ["storageclasses"], "verbs": ["list"]},
+        ],
+    });
+    api.apply(&format!("/apis/{RBAC}/v1/clusterroles/{MANAGER}"), &role)
+        .await?;
+    let bindings = format!("/apis/{RBAC}/v1/clusterrolebindings");
+    if optional(api.get::<Value>(&format!("{bindings}/{MANAGER}")).await)?.is_none() {
+        let binding = json!({
+            "metadata": metadata,
+            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": MANAGER},
+            "subjects": [{"apiGroup": RBAC, "kind": "User", "name": MANAGER}],
+        });
+        api.create(&bindings, &binding).await?;
+    }
+    let identity = Principal {
+        user: MANAGER.to_owned(),
+        ..Principal::default()
+    };
+    Ok(api.clone().confined(Confinement {
+        namespace: String::new(),
+        identity,
+    }))
+}
+
+fn names(list: &Value, include: impl Fn(&Value) -> bool) -> Vec<String> {
+    let items = list["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|item| include(item));
+    items
+        .filter_map(|item| Some(item["metadata"]["name"].as_str()?.to_owned()))
+        .collect()
+}
+
+/// Creates or repairs the objects. Returns the PriorityClasses that only control planes can have.
+pub(super) async fn apply(api: &TenantApi, cluster: &str, config: &LimitsConfig) -> Result<Vec<String>, LimitsError> {
+    let api = manager(api).await?;
+    let priorities: Value = api.get(PRIORITY_CLASSES).await?;
+    let mut reserved = names(&priorities, |_| true);
+    if !reserved.iter().any(|name| name == CONTROL_PLANE_CLASS) {
+        let metadata = json!({"name": CONTROL_PLANE_CLASS});
+        let class = json!({"metadata": metadata, "value": CONTROL_PLANE_PRIORITY, "preemptionPolicy": "Never"});
+        api.create(PRIORITY_CLASSES, &class).await?;
+        reserved.push(CONTROL_PLANE_CLASS.to_owned());
+    }
+    let storage: Value = api.get("/apis/storage.k8s.io/v1/storageclasses").await?;
+    let is_default =
+        |class: &Value| class["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true";
+    let mut allow = config.allow.clone();
+    allow.storage_classes.extend(names(&storage, is_default));
+    allow
+        .priority_classes
+        .extend(names(&priorities, |class| class["globalDefault"] == true));
+    allow
+        .tolerations
+        .extend(NODE_TAINTS.map(|taint| format!("node.kubernetes.io/{taint}")));
+    reserved.retain(|name| !allow.priority_classes.contains(name));
+    let name = policy_name(cluster);
+    let policy = spec(cluster, config.max_grace_period_seconds, &allow)?;
+    let binding = json!({"policyName": name, "validationActions": ["Deny"]});
+    for (resource, kind, spec) in [
+        ("validatingadmissionpolicies", "ValidatingAdmissionPolicy", policy),
+        (
+            "validatingadmissionpolicybindings",
+            "ValidatingAdmissionPolicyBinding",
+            binding,
+        ),
+    ] {
+        let path = format!("/apis/{ADMISSION}/v1/{resource}/{name}");
+        let version = format!("{ADMISSION}/v1");
+        let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec});
+        if config.admission_policy {
+            optional(api.apply(&path, &object).await)?.ok_or(LimitsError::Unsupported)?;
+        } else {
+            api.delete_with(&path, &json!({})).await?;
+        }
+    }
+    Ok(reserved)
+}
+
+/// Succeeds if the API server enforces the policy in the namespace at `path`. A new policy takes about a second.
+pub(super) async fn probe(api: &TenantApi, cluster: &str, path: &str) -> Result<(), LimitsError> {
+    let labels = json!({"vcluster.loft.sh/managed-by": "probe", "vcluster.loft.sh/snapshot-request": ""});
+    let forbidden = json!({"metadata": {"generateName": "hanse-probe-", "labels": labels}});
+    match api.create(&format!("{path}/configmaps?dryRun=All"), &forbidden).await {
+        // Until the release is upgraded, the policy of an earlier chart may answer first.
+        Err(ApiError::Rejected { message, .. }) if message.contains("Policy 'hanse-") => Ok(()),
+        Err(error) => Err(error.into()),
+        Ok(()) => Err(LimitsError::Pending(format!(
+            "ValidatingAdmissionPolicy {}",
+            policy_name(cluster)
+        ))),
+    }
+}

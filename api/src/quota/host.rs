@@ -1,0 +1,82 @@
+//! The part of a project's quotas that a vCluster or a space may use in its host cluster.
+//!
+//! The project is charged before the host raises a limit, and until the host has lowered it and the usage is gone.
+
+use super::{Amounts, CountedResource, raise};
+use serde::{Deserialize, Serialize};
+
+/// Path of the store call that takes a [`HostUsage`]. The response is one line with a [`Grant`], and ends when the
+/// agent should call again.
+pub const GRANT_PATH: &str = "/hanse.Quotas/Grant";
+/// Maximum size in bytes of that request, and of its response.
+pub const MAX_CALL_BYTES: usize = 64 << 10;
+
+/// What a host namespace uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HostUsage {
+    /// Version of the grant that the host enforced when it measured `used`. It is 0 if that is not known.
+    pub version: i64,
+    /// Usage of everything that the grant limits.
+    pub used: Amounts,
+    /// Number of a vCluster's pods that exist on the host. `None` if no more are expected there.
+    pub pods: Option<u64>,
+    /// The most that the host adds to one of those pods, by resource name.
+    pub pod_overhead: Amounts,
+}
+
+/// The limits of a host namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Grant {
+    /// A number that increases whenever the limits change. It is 0 if the project has no quota.
+    pub version: i64,
+    /// The limits.
+    pub limits: Amounts,
+}
+
+/// What a project is charged for one host namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostShare {
+    /// The latest grant.
+    pub grant: Grant,
+    /// An upper bound on what the namespace uses or may use.
+    pub held: Amounts,
+}
+
+impl HostShare {
+    /// Returns the share after the host has reported `usage` and is granted `limits` at the store's `revision`.
+    #[must_use]
+    pub fn next(&self, usage: &HostUsage, limits: Amounts, revision: i64) -> Self {
+        // Until the host confirms the latest grant, it may still enforce any earlier one.
+        let mut held = match usage.version == self.grant.version {
+            true => self.grant.limits.clone(),
+            false => self.held.clone(),
+        };
+        raise(&mut held, &usage.used);
+        raise(&mut held, &limits);
+        held.retain(|name, _| limits.contains_key(name));
+        let version = if limits == self.grant.limits {
+            self.grant.version
+        } else {
+            revision
+        };
+        Self {
+            grant: Grant { version, limits },
+            held,
+        }
+    }
+}
+
+/// Returns true if the host of a vCluster enforces the limit `name`.
+///
+/// A vCluster shares its namespace with its control plane, and Kubernetes cannot count their ephemeral storage or most
+/// of their objects separately.
+pub fn is_enforced(name: &str) -> bool {
+    match CountedResource::of_quota(name) {
+        Some(CountedResource::PODS) => !name.ends_with("ephemeral-storage"),
+        Some(CountedResource::CLAIMS) => true,
+        _ => name.starts_with("services."),
+    }
+}

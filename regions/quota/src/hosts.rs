@@ -1,0 +1,218 @@
+//! Grants the host namespaces of vClusters and spaces their limits, and charges their projects for what they use.
+
+use crate::instances::busy;
+use crate::ledger::{Instance, Ledger, TenantPolicy, load_quotas, put_account, upsert};
+use bytes::Bytes;
+use futures::StreamExt;
+use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
+use hanse_api::name::project_of_namespace;
+use hanse_api::quantity::Quantity;
+use hanse_api::quota::host::{Grant, HostUsage, is_enforced};
+use hanse_api::quota::{Amounts, CountedResource, Holding, Limits, amount, available, base_name, growth};
+use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
+use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
+use hanse_state::{Access, Store, StoreError, WatchItem, WatchRequest, keys, pb};
+use serde_json::{Value, json};
+
+/// Maximum number of attempts while the project's usage keeps changing.
+const MAX_ATTEMPTS: usize = 8;
+
+/// A vCluster or a space whose host asks for its limits.
+#[derive(Clone, Debug)]
+pub struct Hosted {
+    /// Its kind.
+    pub kind: InstanceKind,
+    /// Namespace of its project.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// Its UID.
+    pub uid: String,
+}
+
+/// What a grant is decided from.
+struct Inputs<'a> {
+    usage: &'a HostUsage,
+    limits: Limits,
+    ledger: Ledger,
+    revision: i64,
+}
+
+impl Hosted {
+    fn key(&self) -> ObjectKey {
+        ObjectKey::new(self.kind.instances(), &self.namespace, &self.name)
+    }
+
+    fn account_key(&self) -> ObjectKey {
+        ObjectKey::new(&QUOTA_ACCOUNTS, &self.namespace, &self.name)
+    }
+
+    /// Records `usage`. Returns the limits that the host must enforce, and the revision as of which they are current.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ObjectError::Rejected`] while the instance is not counted or its usage keeps changing, or the error of
+    /// a store.
+    pub async fn grant(
+        &self,
+        objects: &Objects,
+        tenants: &dyn Store,
+        usage: &HostUsage,
+    ) -> Result<(Grant, i64), ObjectError> {
+        for _ in 0..MAX_ATTEMPTS {
+            match self.attempt(objects, tenants, usage).await {
+                Err(ObjectError::PreconditionFailed { .. }) => {}
+                result => return result,
+            }
+        }
+        Err(busy("the project's usage keeps changing"))
+    }
+
+    async fn attempt(
+        &self,
+        objects: &Objects,
+        tenants: &dyn Store,
+        usage: &HostUsage,
+    ) -> Result<(Grant, i64), ObjectError> {
+        let revision = objects.revision().await?;
+        let (quotas, same_quotas) = load_quotas(objects, &self.namespace).await?;
+        let stored = objects.get_local(&self.key()).await?;
+        let stored = stored.ok_or_else(|| busy("it does not exist"))?;
+        let (limits, mut own) = (quotas.compute_limits(), Amounts::new());
+        if self.kind == InstanceKind::Tenant {
+            own = TenantPolicy::decode(&stored.value).limits;
+            own.retain(|name, _| is_enforced(name));
+        }
+        if limits.is_empty() {
+            return Ok((
+                Grant {
+                    version: 0,
+                    limits: own,
+                },
+                revision,
+            ));
+        }
+        let ledger = Ledger::load(objects, &self.namespace, revision).await?;
+        let inputs = Inputs {
+            usage,
+            limits,
+            ledger,
+            revision,
+        };
+        let (grant, mut ops) = match self.kind {
+            InstanceKind::Tenant => self.for_tenant(&inputs, &own, self.count_pods(tenants).await?)?,
+            InstanceKind::Space => self.for_space(&inputs, &stored)?,
+        };
+        if !ops.is_empty() {
+            ops.push(same_quotas);
+            objects.commit(ops).await?;
+        }
+        Ok((grant, revision))
+    }
+
+    async fn count_pods(&self, tenants: &dyn Store) -> Result<u64, StoreError> {
+        let prefix = CountedResource::PODS.prefix.as_bytes();
+        let request = pb::RangeRequest {
+            key: Bytes::from_static(prefix),
+            range_end: keys::prefix_end(prefix).into(),
+            count_only: true,
+            serializable: true,
+            ..Default::default()
+        };
+        Ok(tenants
+            .range(&Access::tenant(self.uid.clone()), request)
+            .await?
+            .count
+            .unsigned_abs())
+    }
+
+    /// Grants a vCluster what the store has admitted. While some of its `pods` are not on the host, it also gets what
+    /// the host may add to them, as far as that is available.
+    fn for_tenant(&self, inputs: &Inputs<'_>, own: &Amounts, pods: u64) -> Result<(Grant, Vec<Op>), ObjectError> {
+        let Inputs {
+            usage,
+            limits,
+            ledger,
+            revision,
+        } = inputs;
+        let found = ledger.accounts.get(&self.name).cloned().flatten();
+        let found = found.filter(|(account, _)| account.tenant == self.uid && account.counts(&limits.names()));
+        let (mut account, written) = found.ok_or_else(|| busy("its usage is not counted yet"))?;
+        let lends = usage.pods.is_some_and(|synced| synced < pods) && ledger.uncounted(&limits.names()).is_empty();
+        let (others, mut granted) = (ledger.others(&self.name), account.admitted());
+        granted.retain(|name, _| is_enforced(name));
+        for (name, limit) in &mut granted {
+            if lends {
+                let wanted = limit.plus(amount(&usage.pod_overhead, base_name(name)).times(pods));
+                *limit = wanted.min(available(limits, &others, &account.owner, name)).max(*limit);
+            }
+            *limit = own.get(name).copied().unwrap_or(Quantity::MAX).min(*limit);
+        }
+        let grows = !growth(&account.holding().amounts, &granted).is_empty();
+        let (share, mut ops) = (account.host.next(usage, granted, *revision), Vec::new());
+        if share != account.host {
+            account.host = share;
+            ops.push(put_account(self.account_key(), &account, Some(written)));
+            ops.extend(ledger.guards.iter().filter(|_| grows).cloned());
+        }
+        Ok((account.host.grant, ops))
+    }
+
+    /// Grants a space what it has reserved. It gets less if a later quota does not cover all reservations.
+    fn for_space(&self, inputs: &Inputs<'_>, stored: &StoredObject) -> Result<(Grant, Vec<Op>), ObjectError> {
+        let Inputs {
+            usage,
+            limits,
+            ledger,
+            revision,
+        } = inputs;
+        let space = hanse_api::json::from_slice::<VirtualClusterInstance>(&stored.value).ok();
+        let space = space.filter(|space| space.metadata.uid == self.uid);
+        let found = space.zip(serde_json::from_slice::<Value>(&stored.value).ok());
+        let (space, mut object) = found.ok_or_else(|| busy("it has been replaced"))?;
+        if let Some(tenant) = ledger.uncounted(&limits.names()).first() {
+            return Err(busy(&format!(
+                "the usage of tenant cluster {tenant} is not counted yet"
+            )));
+        }
+        let tenants = ledger.accounts.values().flatten().map(|(account, _)| account.holding());
+        let spaces = ledger.spaces.iter().filter(|(name, _)| **name != self.name);
+        let others: Vec<Holding> = tenants.chain(spaces.map(|(_, space)| space.on_host())).collect();
+        let owner = Instance::decode(&stored.value).holding.owner;
+        let granted = limits.names().into_iter().map(|name| {
+            let limit = amount(&space.status.reserved_quota, &name).min(available(limits, &others, &owner, &name));
+            (name, limit)
+        });
+        let (share, mut ops) = (
+            space.status.host_quota.next(usage, granted.collect(), *revision),
+            Vec::new(),
+        );
+        if share != space.status.host_quota {
+            object["status"]["hostQuota"] = json!(share);
+            ops.push(upsert(self.key(), &object, Some(stored.revision)));
+            ops.extend(ledger.guards.iter().cloned());
+        }
+        Ok((share.grant, ops))
+    }
+
+    /// Completes when the instance, its account or its project may have changed after `revision`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a watch cannot be started.
+    pub async fn changed(&self, objects: &Objects, revision: i64) -> Result<(), StoreError> {
+        let project = ObjectKey::new(&PROJECTS, "", project_of_namespace(&self.namespace).unwrap_or_default());
+        let mut watches = Vec::new();
+        for key in [project, self.key(), self.account_key()] {
+            let request = WatchRequest {
+                key: key.storage_key().into(),
+                start_revision: revision + 1,
+                ..Default::default()
+            };
+            watches.push(objects.store().watch(&Access::registry(), request).await?);
+        }
+        let mut items = futures::stream::select_all(watches);
+        while let Some(WatchItem::Progress { .. }) = items.next().await {}
+        Ok(())
+    }
+}
