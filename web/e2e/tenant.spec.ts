@@ -206,3 +206,17 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   await expect(page).toHaveURL('/ui/tenants');
   await expect(async () => expect(read()).rejects.toThrow(': 404 ')).toPass({ timeout: 90_000 });
 });
+
+test('the owner rotates the encryption key of a sleeping tenant cluster @slow', async ({ api, context, page }) => {
+  const read = await createTenant(api, 'keys', {});
+  await openAs(context, page, owner, 'keys');
+  await expect(page.getByText('Encrypted at rest')).toBeVisible();
+  const { key } = (await read()).status.encryption;
+  await expect(page.getByText(key)).toBeVisible();
+  await button(page, 'Rotate key').click();
+  await expect(page.getByRole('dialog')).toContainText('hanse encryption rotate keys');
+  await button(page, 'Rotate').click();
+  await expect(page.getByText(key)).toBeHidden();
+  await expect(page.getByText('Encrypted at rest')).toBeVisible();
+  await expect(status(page, 'Sleeping')).toBeVisible();
+});

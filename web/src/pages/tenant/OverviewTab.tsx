@@ -13,6 +13,7 @@ import { Card, Facts, type Fact } from '@/components/Page';
 import { Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 import { findCondition, isExternal, outdatedReason, tenantState, usesHostNodes, waitingFor } from '@/lib/tenant';
+import { EncryptionCard } from './EncryptionCard';
 import { grantsOf } from './sharing';
 import { describeSleep, exactDuration, sleepConfig } from './sleep';
 import { LastActivity } from './SleepTab';
@@ -66,6 +67,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
               <CodeBlock label="connect command" code={tenantCommand('connect', tenant)} />
             </Stack>
           </Card>
+          <EncryptionCard tenant={tenant} />
           <Card title="Events" flush>
             <ObjectEvents object={tenant} />
           </Card>

@@ -34,7 +34,7 @@ export function tenantCommand(verb: string, tenant: Tenant, ...flags: (string | 
   return command(
     'hanse',
     isSpace(tenant) && 'space',
-    verb,
+    ...verb.split(' '),
     tenant.metadata.name,
     '--project',
     projectOf(tenant),

@@ -1,0 +1,63 @@
+import { Group, Stack } from '@mantine/core';
+import { TENANTS, type Tenant } from '@/api/resources';
+import { patch } from '@/api/write';
+import { ActionButton } from '@/components/actions';
+import { Age } from '@/components/Age';
+import { confirm } from '@/components/ConfirmDialog';
+import { Card, Facts, type Fact } from '@/components/Page';
+import { Notice } from '@/components/states';
+import { sentence } from '@/lib/format';
+import { tenantAction, tenantCommand, terminatingReason } from './tenant';
+
+/** Each new value of this annotation requests a new key. */
+const ROTATE = 'hanse.dev/rotate-encryption-key';
+
+/** Describes the rotation that is requested or in progress, if there is one. */
+function rotation({ metadata, status }: Tenant): string | false {
+  const { phase, request, rewritten = 0, remaining = 0 } = status?.encryption ?? {};
+  if (phase === 'Distributing') return 'Step 1 of 3: giving the new key to the API server';
+  if (phase === 'Activating') return 'Step 2 of 3: switching to the new key';
+  if (phase === 'Rewriting') {
+    return `Step 3 of 3: rewriting Secrets${remaining ? ` (${rewritten} of ${rewritten + remaining})` : ''}`;
+  }
+  return (metadata.annotations?.[ROTATE] ?? request) !== request && 'Rotation requested';
+}
+
+/** The key with which a tenant cluster encrypts its Secrets. */
+export function EncryptionCard({ tenant }: { tenant: Tenant }) {
+  const encryption = tenant.status?.encryption;
+  if (!encryption?.key) return null;
+  const progress = rotation(tenant);
+  const facts: Fact[] = [
+    ['Secrets', progress || 'Encrypted at rest'],
+    ['Key', encryption.key],
+    ['Key age', <Age key="age" time={encryption.keyCreatedAt} />],
+  ];
+  const ask = () =>
+    confirm({
+      title: `Rotate the encryption key of ${tenant.metadata.name}?`,
+      body: 'All Secrets are encrypted again. Open watches and terminals are disconnected. Earlier snapshots can still be restored.',
+      action: 'Rotate',
+      cli: tenantCommand('encryption rotate', tenant),
+      run: () => patch(TENANTS, tenant, { metadata: { annotations: { [ROTATE]: new Date().toISOString() } } }),
+    });
+  const blocker = terminatingReason(tenant) || (progress !== false && 'A rotation is in progress.');
+  return (
+    <Card title="Encryption">
+      <Stack>
+        {encryption.message && <Notice tone="warning">{sentence(encryption.message)}</Notice>}
+        <Facts facts={facts} />
+        <Group>
+          <ActionButton
+            variant="default"
+            requires={tenantAction('patch', tenant)}
+            disabledReason={blocker}
+            onClick={ask}
+          >
+            Rotate key
+          </ActionButton>
+        </Group>
+      </Stack>
+    </Card>
+  );
+}
