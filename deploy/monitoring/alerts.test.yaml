@@ -87,6 +87,19 @@ tests:
               runbook_url: docs/guides/alerts.md#hansecaexpiring
   - interval: 1m
     input_series:
+      - series: 'hanse_tenant_ca_expiry_timestamp_seconds{instance="a",project="shop",tenant="dev"}'
+        values: 15638400+0x25 15465600+0x16
+    alert_rule_test:
+      - {alertname: HanseTenantCAExpiring, eval_time: 40m, exp_alerts: []}
+      - alertname: HanseTenantCAExpiring
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: {severity: warning, project: shop, tenant: dev}
+            exp_annotations:
+              summary: The CA of tenant cluster shop/dev expires within 180 days.
+              runbook_url: docs/guides/alerts.md#hansetenantcaexpiring
+  - interval: 1m
+    input_series:
       - series: 'etcd_server_has_leader{instance="a",job="hanse-server",group="tenants"}'
         values: 1+0x11 0+0x2
       - series: 'etcd_server_has_leader{instance="b",job="etcd"}'

@@ -48,6 +48,13 @@ groups:
         annotations:
           summary: "The CA of the installation expires within 180 days."
           runbook_url: docs/guides/alerts.md#hansecaexpiring
+      - alert: HanseTenantCAExpiring
+        expr: (min by (project, tenant) (hanse_tenant_ca_expiry_timestamp_seconds) - time()) / 86400 < 180
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The CA of tenant cluster {{ $labels.project }}/{{ $labels.tenant }} expires within 180 days."
+          runbook_url: docs/guides/alerts.md#hansetenantcaexpiring
   - name: hanse-store
     rules:
       - alert: HanseNoLeader
