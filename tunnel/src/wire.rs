@@ -561,4 +561,38 @@ mod tests {
             let _answer = read::<EnrolResponse>(Kind::EnrolResponse, bytes).is_ok();
         }
     }
+
+    mod e2e_fuzz {
+        use super::*;
+        use crate::frame::{Decoder, Grammar, Item};
+
+        fn is_message(kind: Kind, payload: &Bytes) -> bool {
+            RequestHead::read(payload.clone()).is_ok()
+                | StoreHead::read(payload.clone()).is_ok()
+                | read_response(payload.clone()).is_ok()
+                | read_trailers(payload.clone()).is_ok()
+                | read::<Hello>(kind, payload.clone()).is_ok()
+                | read::<EnrolRequest>(kind, payload.clone()).is_ok()
+        }
+
+        #[test]
+        fn tunnel_frames() {
+            let (mut stream, head) = (BytesMut::new(), head("/api/v1/pods?watch=1"));
+            head.put(&mut stream).unwrap();
+            let payload = stream[HEADER_LEN..].to_vec();
+            put_response(StatusCode::OK, &head.headers, &mut stream).unwrap();
+            crate::frame::put(Kind::Data, b"body", &mut stream).unwrap();
+            put_trailers(&head.headers, &mut stream).unwrap();
+            hanse_testkit::Fuzzer::DOCUMENT.bytes(&[stream.to_vec(), payload], |input| {
+                let mut accepted = is_message(Kind::RequestHead, &Bytes::copy_from_slice(input));
+                for grammar in [Grammar::Peer, Grammar::Control, Grammar::Report, Grammar::Enrol] {
+                    let (mut decoder, mut buffer) = (Decoder::new(grammar), BytesMut::from(input));
+                    while let Ok(Some(item)) = decoder.next(&mut buffer) {
+                        accepted |= matches!(item, Item::Message(kind, payload) if is_message(kind, &payload));
+                    }
+                }
+                accepted
+            });
+        }
+    }
 }

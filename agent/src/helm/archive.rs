@@ -105,3 +105,27 @@ fn is_self_contained(schema: &Value) -> bool {
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
     }
 }
+
+#[cfg(test)]
+mod e2e_fuzz {
+    use super::*;
+
+    #[test]
+    fn chart_archives() {
+        let files = [
+            ("a/values.schema.json", br##"{"items":[{"$ref":"#/a"}]}"##.to_vec()),
+            ("a/charts/b.tgz", from_manifests("kind: ConfigMap").unwrap()),
+        ];
+        let mut seed = Vec::new();
+        GzDecoder::new(&pack(&files).unwrap()[..])
+            .read_to_end(&mut seed)
+            .unwrap();
+        hanse_testkit::Fuzzer::DOCUMENT.bytes(&[seed], |tar| {
+            let mut chart = Vec::new();
+            flate2::read::GzEncoder::new(tar, flate2::Compression::none())
+                .read_to_end(&mut chart)
+                .unwrap();
+            sanitize(&chart).is_ok()
+        });
+    }
+}

@@ -1,13 +1,15 @@
-//! Support for the tests and benchmarks of every crate: waits, commands, leased addresses, and paths.
+//! Support for the tests and benchmarks of every crate: waits, commands, leased addresses, paths, and a fuzzer.
 //!
 //! It depends on no other crate of the workspace. The fixture for a whole installation is in `hanse-e2e`.
 
 mod command;
+mod fuzz;
 mod lease;
 mod paths;
 mod wait;
 
 pub use command::{Run, checked_stdout};
+pub use fuzz::Fuzzer;
 pub use lease::{AddressBlock, lease_port};
 pub use paths::{hanse_binary, local_node_dir, oidc_provider_dir, optional_tool, repo_path, tool};
 pub use wait::{Outcome, TIMEOUT, blocking, eventually, eventually_within};

@@ -372,3 +372,14 @@ proptest! {
         }
     }
 }
+
+mod e2e_fuzz {
+    use super::*;
+
+    #[test]
+    fn snapshots() {
+        let engine = populated_engine();
+        let seeds = [tenant("b"), KeySpace::Registry].map(|space| backup(&engine, &Scope::Space(space)));
+        hanse_testkit::Fuzzer::DOCUMENT.bytes(&seeds, |file| verify(file).is_ok());
+    }
+}

@@ -59,6 +59,8 @@ enum Suite {
     Monitoring,
     /// Tenant clusters respond through the gateway as they do directly, and get Argo CD's cluster Secrets
     Clients,
+    /// The parsers of customers' input stay within limits on time, memory and stack
+    Fuzz,
     /// The accessibility scan of every page, and the slow browser journeys
     Web,
 }

@@ -1,5 +1,6 @@
 //! Tests of the whole engine.
 
+mod e2e_fuzz;
 mod hostile;
 mod injection;
 mod oracle;

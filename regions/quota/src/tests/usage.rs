@@ -110,3 +110,29 @@ fn divided_gpus_count_towards_whole_ones() {
         assert_eq!(amounts[&format!("requests.{name}")].to_string(), "14");
     }
 }
+
+mod e2e_fuzz {
+    use super::*;
+    use crate::usage::{Envelope, MAGIC};
+    use prost::Message;
+
+    #[test]
+    fn stored_pods_claims_and_services() {
+        let pod = changed(|spec, status| {
+            (spec.init_containers, status.containers) = (vec![sidecar("100m")], allocated("2e3"));
+        });
+        let seed = Envelope::decode(&pod[MAGIC.len()..]).unwrap().raw;
+        hanse_testkit::Fuzzer::DOCUMENT.bytes(&[seed], |input| {
+            let raw = Bytes::copy_from_slice(input);
+            let value = Bytes::from([MAGIC, &Envelope { raw }.encode_to_vec()[..]].concat());
+            let resources = [
+                CountedResource::PODS,
+                CountedResource::CLAIMS,
+                CountedResource::SERVICES,
+            ];
+            resources
+                .map(|resource| usage(resource, &pod_key("a"), &value).is_ok())
+                .contains(&true)
+        });
+    }
+}
