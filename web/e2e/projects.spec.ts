@@ -112,6 +112,26 @@ test('the value of a secret is hidden until the user asks for it @slow', async (
   await expect.poll(stored).toEqual({ password: base64 });
 });
 
+test("a project's admin invites a user, who accepts", async ({ page, context, api }) => {
+  const guest = `${name}-guest`;
+  const open = async (user: string, url: string) => {
+    await api('POST', `${LOFT}/users`, { metadata: { name: user }, spec: {} });
+    await page.goto('about:blank');
+    await signIn(context, { accessKey: (await hanse('key', 'create', '--user', user)).trim() });
+    await page.goto(url);
+  };
+  await createProject(api, { members: [{ kind: 'User', name, clusterRole: 'loft-management-project-admin' }] });
+  await open(name, `/ui/projects/${name}/members?create=true`);
+  await page.getByRole('combobox', { name: 'User or team' }).fill(guest);
+  await page.getByRole('option', { name: `User ${guest}` }).click();
+  await page.getByRole('button', { name: 'Invite', exact: true }).click();
+  await expect(page.getByRole('row', { name: guest })).toContainText('Invited');
+  await open(guest, '/ui/projects');
+  await page.getByRole('button', { name: 'Accept' }).click();
+  await expect(page.getByRole('row', { name })).toBeVisible();
+  await api('DELETE', `${LOFT}/users/${guest}`);
+});
+
 test("a project's admin manages members, but not quotas, and can read its templates", async ({
   page,
   context,

@@ -150,6 +150,19 @@ test('a viewer sees why actions are disabled @slow', async ({ context, page, api
   await expect(page.getByRole('menuitem', { name: 'Delete' })).toBeDisabled();
 });
 
+test('an owner offers a tenant cluster, and the recipient takes it', async ({ context, page, api }) => {
+  const read = await createTenant(api, 'offered', { template: {} });
+  for (const [user, field] of [
+    [owner, 'Offer to'],
+    [viewer, 'Owner'],
+  ] as const) {
+    await openAs(context, page, user, 'offered/sharing');
+    await choose(page, field, `User ${viewer}`);
+    await save(page);
+  }
+  expect((await read()).spec.owner).toEqual({ user: viewer });
+});
+
 test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and deletes it @slow', async ({
   context,
   page,
@@ -157,12 +170,16 @@ test('a guest wakes and uses a shared tenant cluster, and its owner sleeps and d
   request,
 }) => {
   const read = await createTenant(api, 'used', { template: {} });
+  await hanse('members', 'add', '--project', project, '--user', guest, '--role', 'viewer');
   await openAs(context, page, owner, 'used/sharing');
   await select(page, 'Share with').fill(guest);
   await page.getByRole('option', { name: `User ${guest}` }).click();
   await choose(page, `Role of ${guest}`, 'edit');
   await save(page);
   expect((await read()).spec.extraAccessRules).toEqual([{ users: [guest], clusterRole: 'edit' }]);
+  // Only a global administrator's share applies to a non-member.
+  await api('PATCH', `${TENANTS}/used`, { metadata: { annotations: { 'hanse.dev/take-over-grants': owner } } });
+  await hanse('members', 'remove', '--project', project, '--user', guest);
 
   // The guest may not change the tenant cluster, so the button wakes it with a request.
   await openAs(context, page, guest, 'used');

@@ -114,7 +114,7 @@ function Fields({ project, draft, onChange, error }: StepProps & { project: Proj
         description={
           mayAssign.reason
             ? 'You may not choose another owner in this project'
-            : 'A member of the project, whose quota it counts against'
+            : 'Whose quota it counts against: you or your team, unless you are a global administrator'
         }
         value={fromOwner(draft.owner ?? me)}
         error={errorAt(error, FIELDS.owner)}

@@ -8,6 +8,7 @@ import { Card, Page } from '@/components/Page';
 import { paths } from '@/lib/paths';
 import { RecentActivity } from '../audit/RecentActivity';
 import { UsageCard } from '../cost/UsageCard';
+import { Invitations } from '../projects/Invitations';
 import { summarizeRegions } from '../regions/health';
 import { Attention, QuotaPressure, RecentTenants, RegionHealth, TenantStates } from './cards';
 import classes from './overview.module.css';
@@ -34,6 +35,7 @@ export default function OverviewPage() {
   );
   return (
     <Page title="Overview" actions={create}>
+      <Invitations />
       <TenantStates list={tenants} />
       <UsageCard />
       <div className={classes.columns}>

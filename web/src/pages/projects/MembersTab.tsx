@@ -4,7 +4,7 @@ import { Pencil, Plus, UserMinus, Users } from 'lucide-react';
 import { useMemo, useState, type FormEvent } from 'react';
 import { ApiError, request } from '@/api/client';
 import { useList } from '@/api/live';
-import { objectPath, PROJECTS, ROLES, type Project } from '@/api/resources';
+import { objectPath, PROJECTS, ROLES, USERS, type Project } from '@/api/resources';
 import { useCan, type Action } from '@/api/session';
 import { patch } from '@/api/write';
 import { ActionButton, ActionMenuItem } from '@/components/actions';
@@ -33,15 +33,16 @@ import {
 const MAX_ATTEMPTS = 5;
 const EVERYONE: Subject = { kind: 'User', name: '*' };
 
-/** Changes one member in the latest list, so that concurrent changes to other members are kept. */
-async function setRole(project: Project, subject: Subject, role: string | undefined): Promise<Project> {
+/** Changes one member or invitation in the latest list, so that concurrent changes to other members are kept. */
+async function setRole(project: Project, subject: Subject, role: string | undefined, invite = false): Promise<Project> {
   for (let attempt = 1; ; attempt++) {
     const { metadata, spec } = await request<Project>(objectPath(PROJECTS, project));
-    const members = withRole(spec?.members ?? [], subject, role);
+    const members = invite ? undefined : withRole(spec?.members ?? [], subject, role);
+    const invitations = withRole(spec?.invitations ?? [], subject, invite ? role : undefined);
     try {
       return await patch(PROJECTS, project, {
         metadata: { resourceVersion: metadata.resourceVersion },
-        spec: { members },
+        spec: { members, invitations: invitations.length > 0 ? invitations : null },
       });
     } catch (error) {
       if (ApiError.from(error).code !== 409 || attempt === MAX_ATTEMPTS) throw error;
@@ -70,6 +71,7 @@ interface Row {
   displayName?: string;
   role: ProjectRole;
   isOwner?: boolean;
+  isInvited?: boolean;
 }
 
 const COLUMNS: Column<Row>[] = [
@@ -92,9 +94,10 @@ const COLUMNS: Column<Row>[] = [
     width: 150,
     facet: true,
     value: (row) => row.role.label,
-    cell: ({ role, isOwner }) => (
+    cell: ({ role, isOwner, isInvited }) => (
       <>
         {role !== OWNER_ROLE && <Badge>{role.label}</Badge>} {isOwner && <Badge tone="info">Owner</Badge>}
+        {isInvited && <Badge tone="info">Invited</Badge>}
       </>
     ),
   },
@@ -126,9 +129,11 @@ function useRows(project: Project): Row[] {
       const isOwner = subject.kind === owner?.kind && subject.name === owner.name;
       return { subject, role, isOwner, displayName: known?.info.displayName };
     };
-    const members = (project.spec?.members ?? []).map((member) => {
+    const invited = project.spec?.invitations ?? [];
+    const members = [...(project.spec?.members ?? []), ...invited].map((member) => {
       const { clusterRole: name = '' } = member;
-      return row(subjectOf(member), roles.find((role) => role.name === name) ?? { name, label: name });
+      const role = roles.find((other) => other.name === name) ?? { name, label: name };
+      return { ...row(subjectOf(member), role), isInvited: invited.includes(member) };
     });
     return owner && !members.some(({ isOwner }) => isOwner) ? [row(owner, OWNER_ROLE), ...members] : members;
   }, [project, names, roles]);
@@ -144,7 +149,7 @@ export function MembersTab({ project }: { project: Project }) {
         label="Members"
         list={{ items: useRows(project) }}
         columns={COLUMNS}
-        rowKey={({ subject, role }) => `${subject.kind}/${subject.name}/${role.name}`}
+        rowKey={({ subject, role, isInvited }) => `${subject.kind}/${subject.name}/${role.name}/${isInvited}`}
         rowMenu={(row) => <MemberMenuItems project={project} row={row} />}
         toolbar={
           <ActionButton
@@ -176,11 +181,13 @@ function MemberMenuItems({ project, row }: { project: Project; row: Row }) {
   const removeMember = () =>
     confirm({
       title: `Remove ${describeSubject(row.subject)} from ${name}?`,
-      body: 'Unless they belong to the project in another way, they lose access to what they own in it, and their open shells close. Their tenant clusters remain.',
+      body: row.isInvited
+        ? 'This withdraws the invitation.'
+        : 'Unless they belong to the project in another way, they lose access to what they own in it, and their open shells close. Their shares, tokens and webhooks stop working. Their tenant clusters remain.',
       action: 'Remove',
       danger: true,
       cli: memberCommand(name, row.subject, undefined),
-      run: () => setRole(project, row.subject, undefined),
+      run: () => setRole(project, row.subject, undefined, row.isInvited),
     });
   return (
     <>
@@ -199,13 +206,21 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
   const [subject, setSubject] = useState(row?.subject);
   const [role, choose] = useState(row?.role.name ?? DEFAULT_ROLE);
   const known = useRoles();
+  const mayAdd = useCan({ verb: 'get', resource: USERS }).allowed;
+  const invite = row ? Boolean(row.isInvited) : !mayAdd;
   const roles = row && !known.some(({ name }) => name === row.role.name) ? [...known, row.role] : known;
-  const save = useMutation({ mutationFn: (member: Subject) => setRole(project, member, role), onSuccess: close });
+  const save = useMutation({
+    mutationFn: (member: Subject) => setRole(project, member, role, invite),
+    onSuccess: close,
+  });
   const submit = (event: FormEvent) => {
     event.preventDefault();
     if (subject && !save.isPending) save.mutate(subject);
   };
-  const title = row ? `Change the role of ${describeSubject(row.subject)}` : `Add a member to ${project.metadata.name}`;
+  const verb = invite ? 'Invite' : 'Add';
+  const title = row
+    ? `Change the role of ${describeSubject(row.subject)}`
+    : `${verb} a member to ${project.metadata.name}`;
   const fieldError = save.error
     ? ApiError.from(save.error).causes.find(({ field }) => !row && field.endsWith('.name'))
     : undefined;
@@ -214,7 +229,13 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
       <form onSubmit={submit}>
         <Stack>
           {!row && (
-            <SubjectFields project={project} value={subject} onChange={setSubject} error={fieldError?.message} />
+            <SubjectFields
+              invite={invite}
+              project={project}
+              value={subject}
+              onChange={setSubject}
+              error={fieldError?.message}
+            />
           )}
           <Radio.Group label="Role" value={role} onChange={choose}>
             <Stack gap={10} mt={4}>
@@ -223,7 +244,12 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
               ))}
             </Stack>
           </Radio.Group>
-          <Equivalent project={project.metadata.name} subject={subject ?? { kind: 'User', name: 'NAME' }} role={role} />
+          <Equivalent
+            invite={invite}
+            project={project.metadata.name}
+            subject={subject ?? { kind: 'User', name: 'NAME' }}
+            role={role}
+          />
           <ErrorNotice error={!fieldError && save.error} />
           <Group justify="end" gap="xs">
             <Button variant="default" onClick={close}>
@@ -235,7 +261,7 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
               disabledReason={!subject && 'Choose a user or team.'}
               loading={save.isPending}
             >
-              {row ? 'Change role' : 'Add'}
+              {row ? 'Change role' : verb}
             </ActionButton>
           </Group>
         </Stack>
@@ -246,17 +272,19 @@ function MemberDialog({ project, row, close }: { project: Project; row?: Row; cl
 
 interface SubjectFieldsProps {
   project: Project;
+  invite: boolean;
   value?: Subject;
   error?: string;
   onChange: (subject: Subject | undefined) => void;
 }
 
-function SubjectFields({ project, value, error, onChange }: SubjectFieldsProps) {
+function SubjectFields({ project, invite, value, error, onChange }: SubjectFieldsProps) {
   const isEveryone = value === EVERYONE;
   return (
     <Stack gap={8}>
       <SubjectSelect
         label="User or team"
+        description={invite && 'Type the exact name. They become a member when they accept.'}
         data-autofocus
         value={isEveryone ? undefined : value}
         disabled={isEveryone}
@@ -264,16 +292,19 @@ function SubjectFields({ project, value, error, onChange }: SubjectFieldsProps) 
         error={error}
         onChange={onChange}
       />
-      <Checkbox
-        label="All users, including future ones"
-        checked={isEveryone}
-        onChange={() => onChange(isEveryone ? undefined : EVERYONE)}
-      />
+      {!invite && (
+        <Checkbox
+          label="All users, including future ones"
+          checked={isEveryone}
+          onChange={() => onChange(isEveryone ? undefined : EVERYONE)}
+        />
+      )}
     </Stack>
   );
 }
 
-function Equivalent({ project, subject, role }: { project: string; subject: Subject; role: string }) {
+function Equivalent(props: { project: string; subject: Subject; role: string; invite: boolean }) {
+  const { project, subject, role, invite } = props;
   const [view, setView] = useState('CLI');
   return (
     <Stack gap={8}>
@@ -286,9 +317,12 @@ function Equivalent({ project, subject, role }: { project: string; subject: Subj
         onChange={setView}
       />
       {view === 'CLI' ? (
-        <CodeBlock label="CLI equivalent" code={memberCommand(project, subject, role)} />
+        <CodeBlock label="CLI equivalent" code={memberCommand(project, subject, role, invite)} />
       ) : (
-        <CodeBlock label="YAML" code={`# An entry of spec.members\n${toYaml(withRole([], subject, role))}`} />
+        <CodeBlock
+          label="YAML"
+          code={`# An entry of spec.${invite ? 'invitations' : 'members'}\n${toYaml(withRole([], subject, role))}`}
+        />
       )}
     </Stack>
   );

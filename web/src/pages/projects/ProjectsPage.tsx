@@ -18,6 +18,7 @@ import { paths } from '@/lib/paths';
 import { projectOf } from '@/lib/tenant';
 import { ProjectMenuItems } from './actions';
 import { GeneralFields } from './GeneralFields';
+import { Invitations } from './Invitations';
 import { countMembers } from './members';
 import { ALL, toAllowedTemplates } from './policy';
 import { PolicyFields } from './PolicyFields';
@@ -129,6 +130,7 @@ export default function ProjectsPage() {
       description="A project groups tenant clusters, with their members, quotas and secrets."
       actions={create}
     >
+      <Invitations />
       <DataTable
         label="Projects"
         list={useRows()}

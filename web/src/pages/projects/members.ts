@@ -49,8 +49,20 @@ export function withRole(members: Member[], subject: Subject, role: string | und
 }
 
 /** Returns the command that has the effect of `withRole`. */
-export function memberCommand(project: string, { kind, name }: Subject, role: string | undefined): string {
+export function memberCommand(
+  project: string,
+  { kind, name }: Subject,
+  role: string | undefined,
+  invite = false,
+): string {
   const member = ['--project', project, `--${kind.toLowerCase()}`, name];
   if (!role) return command('hanse', 'members', 'remove', ...member);
-  return command('hanse', 'members', 'add', ...member, '--role', builtInRole(role)?.label.toLowerCase() ?? role);
+  return command(
+    'hanse',
+    'members',
+    invite ? 'invite' : 'add',
+    ...member,
+    '--role',
+    builtInRole(role)?.label.toLowerCase() ?? role,
+  );
 }

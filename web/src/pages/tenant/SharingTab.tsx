@@ -1,4 +1,4 @@
-import { ActionIcon, Input, Select, Text } from '@mantine/core';
+import { ActionIcon, Button, Input, Select, Text } from '@mantine/core';
 import { X } from 'lucide-react';
 import { useList } from '@/api/live';
 import { ROLES, type Tenant } from '@/api/resources';
@@ -15,6 +15,8 @@ import { definitionOf, isSpace, kindOf, nounOf, tenantAction } from './tenant';
 import classes from './tenant.module.css';
 
 const RULES = 'spec.extraAccessRules';
+/** The entry of an access list that lets its subject take the object over. */
+const OFFER = { name: 'ownership-offer', verbs: ['get', 'update', 'patch'], subresources: ['access'] };
 const SPACE_ROLES = ['view', 'edit', 'admin'];
 /** The roles that every tenant cluster has. */
 const BUILT_IN_ROLES = [...SPACE_ROLES, 'cluster-admin'];
@@ -32,15 +34,40 @@ export function SharingTab({ tenant }: { tenant: Tenant }) {
         <OtherGrants tenant={tenant} />
         <SubjectSelect
           label="Owner"
-          description={`Can change, share and delete it, and has the role ${defaultRole} inside. Must belong to the project.`}
+          description={`Can change, share and delete it, and has the role ${defaultRole} inside. Choose yourself or your team to take it over.`}
           project={projectOf(tenant)}
           value={fromOwner(editor.draft.spec?.owner)}
           onChange={(owner) => editor.set('spec.owner', toOwner(owner))}
           error={editor.errorAt('spec.owner')}
           disabled={!allowed}
         />
+        <Offer tenant={tenant} editor={editor} disabled={!allowed} />
       </ObjectForm>
     </Card>
+  );
+}
+
+function Offer({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<Tenant>; disabled: boolean }) {
+  const entries = editor.draft.spec?.access ?? [];
+  const others = entries.filter(({ name }) => name !== OFFER.name);
+  const user = entries.find(({ name }) => name === OFFER.name)?.users?.[0];
+  return (
+    <>
+      <SubjectSelect
+        label="Offer to"
+        description="This member can then change it, and become its owner on this page."
+        project={projectOf(tenant)}
+        only="User"
+        value={fromOwner({ user })}
+        onChange={({ name }) => editor.set('spec.access', [...others, { ...OFFER, users: [name] }])}
+        disabled={disabled}
+      />
+      {user && (
+        <Button variant="default" w="fit-content" disabled={disabled} onClick={() => editor.set('spec.access', others)}>
+          Withdraw offer
+        </Button>
+      )}
+    </>
   );
 }
 
@@ -65,7 +92,7 @@ function Shares({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<T
     <>
       <SubjectSelect
         label="Share with"
-        description={`They can see the ${nounOf(tenant)} and connect to it, with the Kubernetes role that you choose.`}
+        description={`Members of the project. They can see the ${nounOf(tenant)} and connect to it, with the Kubernetes role that you choose.`}
         project={projectOf(tenant)}
         value={null}
         exclude={owner ? [...grants, owner] : grants}
