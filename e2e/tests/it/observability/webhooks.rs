@@ -127,6 +127,15 @@ fn event_survives_a_receiver_outage_and_the_loss_of_the_server_that_sends_it() -
     ensure!(!patched.contains("whsec_"), "{patched}");
     installation.hanse("webhook test hook")?;
 
+    // The webhook ends with the member who answers for it.
+    let lead = installation.add_user("lead", "admin")?;
+    eventually("the new role", || {
+        lead.management("annotate webhook hook hanse.dev/take-over-grants=admin")
+    })?;
+    installation.hanse("members remove --user lead")?;
+    ensure_fails(installation.hanse("webhook test hook"), "not sent")?;
+    installation.management("annotate webhook hook hanse.dev/take-over-grants=lead")?;
+
     installation.write("response", "307")?;
     ensure_fails(installation.hanse("webhook test hook"), "redirects are not followed")?;
     installation.hanse("webhook delete hook")?;

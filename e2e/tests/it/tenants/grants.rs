@@ -233,6 +233,61 @@ fn check_logs(installation: &Installation) -> Result<()> {
     Ok(())
 }
 
+/// Follows a user from the invitation to the removal, which ends the tokens that the user has obtained.
+fn check_grantors(installation: &Installation, context: &str) -> Result<()> {
+    let lead = installation.add_user("lead", "admin")?;
+    let user = TestUser::new(installation, "dan", INNER)?;
+    let dan = installation.as_user(&user.key)?;
+    ensure_fails(lead.hanse("members add --user dan"), "hanse members invite")?;
+    for answer in ["decline", "accept"] {
+        lead.hanse("members invite --user dan")?;
+        ensure!(lead.hanse("members list")?.contains("user (invited)"));
+        ensure!(dan.hanse("members invitations")?.contains("lead"));
+        dan.hanse(&["members", answer, "default"])?;
+    }
+    lead.hanse("owner offer inner --user dan")?;
+    lead.hanse("owner withdraw inner")?;
+    ensure_fails(dan.hanse("owner take inner"), "there is no tenant")?;
+    lead.hanse("owner offer inner --user dan")?;
+    dan.hanse("owner take inner")?;
+
+    installation.kubectl(context, "create serviceaccount ci")?;
+    let metadata = json!({ "name": "ci", "annotations": { "kubernetes.io/service-account.name": "ci" } });
+    let kind = "kubernetes.io/service-account-token";
+    installation.apply(
+        context,
+        json!({ "apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": kind }),
+    )?;
+    let stored = eventually("the token", || {
+        user.kubectl("get secret ci --template={{.data.token|base64decode}}")
+            .run()
+    })?;
+    let tokens = [stored, user.kubectl("create token ci").run()?];
+    let call = |token: &str| {
+        let key = token.trim().to_owned();
+        TestUser {
+            installation,
+            key,
+            api_path: INNER,
+        }
+        .kubectl("get --raw /apis")
+        .run()
+    };
+    lead.hanse("members add --user dan --role admin")?;
+    lead.hanse("owner take inner")?;
+    for token in &tokens {
+        call(token)?;
+    }
+    lead.hanse("members remove --user dan")?;
+    for token in &tokens {
+        ensure_fails(call(token), "this token is suspended")?;
+    }
+    eventually("a new token", || {
+        call(&installation.kubectl(context, "create token ci")?)
+    })
+    .map(|_| ())
+}
+
 fn cluster_access(role: &str) -> Value {
     let spec = json!({ "users": [{ "user": "cat" }], "clusterRoles": [{ "name": role }] });
     json!({
@@ -328,6 +383,7 @@ fn platform_grants_take_effect_inside_tenant_clusters() -> Result<()> {
     check_roles(&installation, &context)?;
     check_secrets(&installation, &context)?;
     check_logs(&installation)?;
+    check_grantors(&installation, &context)?;
     check_connected_cluster(&installation)?;
     installation.finish()
 }
