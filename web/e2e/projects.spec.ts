@@ -63,6 +63,27 @@ test('an administrator creates a project, manages its members and deletes it', a
   await expect.poll(() => api('GET', path).catch(String)).toContain('404');
 });
 
+test('a deleted project is restored with its secrets, and then purged', async ({ page, api }) => {
+  const secrets = `${LOFT}/namespaces/p-${name}/projectsecrets`;
+  await createProject(api);
+  await api('POST', secrets, { metadata: { name: 'kept' }, spec: {} });
+  await api('DELETE', path);
+  await page.goto('/ui/projects');
+  await page.getByRole('button', { name: 'Recently deleted' }).click();
+  const row = page.getByRole('dialog').getByRole('row', { name });
+  await row.getByRole('button', { name: 'Restore' }).click();
+  await page.getByRole('button', { name: 'Restore project' }).click();
+  await expect(page.getByText(`Restored project ${name}.`)).toBeVisible();
+  await expect(row).toBeHidden();
+  await api('GET', `${secrets}/kept`);
+
+  await api('DELETE', path);
+  await row.getByRole('button', { name: 'Purge' }).click();
+  await page.getByLabel(`Type ${name} to confirm`).fill(name);
+  await page.getByRole('button', { name: 'Purge project' }).click();
+  await expect.poll(() => api('GET', `${secrets}/kept`).catch(String)).toContain('404');
+});
+
 test('a quota is validated, and its usage follows the tenant clusters @slow', async ({ page, api }) => {
   await createProject(api);
   await page.goto(`/ui/projects/${name}/quotas`);

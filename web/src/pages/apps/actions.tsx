@@ -37,6 +37,7 @@ function confirmUninstall(instance: AppInstance, onDeleted?: () => void): void {
 export function InstanceMenuItems({ instance, onDeleted }: { instance: AppInstance; onDeleted?: () => void }) {
   const go = useGo();
   const [requires, blocker] = [instanceAction('patch', instance), changeBlocker(instance)];
+  const isRetained = instance.status?.conditions?.some(({ type }) => type === 'Retained');
   return (
     <>
       <ActionMenuItem
@@ -60,7 +61,7 @@ export function InstanceMenuItems({ instance, onDeleted }: { instance: AppInstan
         danger
         icon={Trash2}
         requires={instanceAction('delete', instance)}
-        disabledReason={blocker}
+        disabledReason={(instance.metadata.deletionTimestamp || !isRetained) && blocker}
         onClick={() => confirmUninstall(instance, onDeleted)}
       >
         Uninstall

@@ -106,6 +106,7 @@ const NOUNS = new Map([
   ['ownedaccesskeys', 'access key'],
   ['enrolmenttokens', 'enrolment token'],
   ['identityproviders', 'identity provider'],
+  ['deletedprojects', 'deleted project'],
   ['deletedvirtualclusters', 'deleted tenant cluster'],
   ['scopedtokens', 'scoped token'],
   ['signouts', 'sign-out record'],

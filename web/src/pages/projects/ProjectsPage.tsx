@@ -1,8 +1,8 @@
-import { Text, TextInput } from '@mantine/core';
-import { FolderKanban, Plus } from 'lucide-react';
+import { Button, Text, TextInput } from '@mantine/core';
+import { FolderKanban, History, Plus } from 'lucide-react';
 import { useMemo } from 'react';
 import { useList } from '@/api/live';
-import { PROJECTS, TENANTS, type Project } from '@/api/resources';
+import { DELETED_PROJECTS, PROJECTS, TENANTS, type Project } from '@/api/resources';
 import { useCan } from '@/api/session';
 import { ActionButton } from '@/components/actions';
 import { Age } from '@/components/Age';
@@ -17,6 +17,7 @@ import { useGo, useSearchParams } from '@/lib/navigation';
 import { paths } from '@/lib/paths';
 import { projectOf } from '@/lib/tenant';
 import { ProjectMenuItems } from './actions';
+import { DeletedProjects } from './DeletedProjects';
 import { GeneralFields } from './GeneralFields';
 import { Invitations } from './Invitations';
 import { countMembers } from './members';
@@ -119,16 +120,28 @@ const CREATE = { verb: 'create', resource: PROJECTS };
 export default function ProjectsPage() {
   const [params, update] = useSearchParams();
   const mayCreate = useCan(CREATE).allowed;
-  const create = (
-    <ActionButton icon={Plus} requires={CREATE} onClick={() => update({ create: 'true' }, { push: true })}>
-      Create project
-    </ActionButton>
+  const mayRestore = useCan({ verb: 'list', resource: DELETED_PROJECTS }).allowed;
+  const actions = (
+    <>
+      {mayRestore && (
+        <Button
+          variant="default"
+          leftSection={<History size={14} />}
+          onClick={() => update({ deleted: 'true' }, { push: true })}
+        >
+          Recently deleted
+        </Button>
+      )}
+      <ActionButton icon={Plus} requires={CREATE} onClick={() => update({ create: 'true' }, { push: true })}>
+        Create project
+      </ActionButton>
+    </>
   );
   return (
     <Page
       title="Projects"
       description="A project groups tenant clusters, with their members, quotas and secrets."
-      actions={create}
+      actions={actions}
     >
       <Invitations />
       <DataTable
@@ -147,6 +160,7 @@ export default function ProjectsPage() {
           </EmptyState>
         }
       />
+      {params.deleted && <DeletedProjects onClose={() => update({ deleted: undefined })} />}
       {params.create && <CreateProject onClose={() => update({ create: undefined })} />}
     </Page>
   );

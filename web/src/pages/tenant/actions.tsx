@@ -10,7 +10,7 @@ import { confirm } from '@/components/ConfirmDialog';
 import { notifySuccess } from '@/components/notify';
 import { ErrorNotice } from '@/components/states';
 import { useGo } from '@/lib/navigation';
-import { isExternal, runtimeOf, tenantState } from '@/lib/tenant';
+import { isExternal, tenantState } from '@/lib/tenant';
 import { sleepAnnotations, SPACE_SLEEP_EFFECT, wakeAnnotations } from './sleep';
 import { deleteBlocker, isSpace, kindOf, tenantAction, tenantCommand, tenantPath, terminatingReason } from './tenant';
 
@@ -76,7 +76,6 @@ function DeletionEffect({ tenant }: { tenant: Tenant }) {
     <Stack gap="xs">
       <Text>
         The control plane stops, everything in the tenant cluster is deleted, and its kubeconfigs stop working.
-        {runtimeOf(tenant) === 'helm' && ' Its persistent volumes cannot be restored.'}
       </Text>
       <Text mih="1lh" fw={deadline ? undefined : 600}>
         {deadline && (

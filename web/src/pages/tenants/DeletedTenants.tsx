@@ -23,7 +23,7 @@ const COLUMNS: Column<DeletedTenant>[] = [
     id: 'owner',
     header: 'Owner',
     value: ({ spec }) => spec?.owner?.user || spec?.owner?.team,
-    cell: ({ spec }) => <Owner owner={spec?.owner} />,
+    cell: ({ spec }) => (spec?.orphaned ? 'Orphaned' : <Owner owner={spec?.owner} />),
   },
   {
     id: 'time',
