@@ -4,6 +4,7 @@
 //! intent is cancelled, and the next attempt recovers its release.
 
 use crate::api_proxy::check_policy;
+use crate::helm::data_guard::DataGuard;
 use crate::helm::{
     ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
 };
@@ -82,9 +83,11 @@ impl Runner {
     async fn run(&self, task: AppTask) {
         let mut call = AppCall { task, result: None };
         if let Some(job) = self.call(&call).await {
-            let result = match Box::pin(self.execute(&call.task, job)).await {
+            let guard = Arc::new(DataGuard::default());
+            let result = match Box::pin(self.execute(&call.task, job, &guard)).await {
                 Ok(revision) => AppResult {
                     revision,
+                    message: guard.message(),
                     ..AppResult::default()
                 },
                 Err(failure) => failure,
@@ -134,8 +137,9 @@ impl Runner {
     }
 
     /// Runs `job`, and returns the revision that it deployed.
-    async fn execute(&self, task: &AppTask, job: AppJob) -> Result<u32, AppResult> {
-        let (helm, release) = (&self.host.helm, self.release(&job)?);
+    async fn execute(&self, task: &AppTask, job: AppJob, guard: &Arc<DataGuard>) -> Result<u32, AppResult> {
+        let (helm, mut release) = (&self.host.helm, self.release(&job)?);
+        release.destination.guard = job.content.is_some().then(|| Arc::clone(guard));
         let instance = digest(&format!("{}/{}", task.namespace, task.name));
         let is_own = helm
             .labels(&release)

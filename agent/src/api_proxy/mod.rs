@@ -308,11 +308,11 @@ fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) 
 pub(crate) async fn forward_as(
     target: &Arc<ApiTarget>,
     principal: &Principal,
-    request: Request<Incoming>,
+    request: Request<Body>,
 ) -> Result<Response<Body>, Box<Status>> {
     check_policy(principal).map_err(|reason| Box::new(Status::new(Reason::Forbidden, reason)))?;
     let (head, body) = request.into_parts();
-    let mut request = Request::new(incoming_body(body));
+    let mut request = Request::new(body);
     *request.method_mut() = head.method;
     *request.uri_mut() = head
         .uri
@@ -329,7 +329,7 @@ pub(crate) async fn forward_as(
     Ok(forward_response(response, target, InFlight::default()))
 }
 
-fn incoming_body(body: Incoming) -> Body {
+pub(crate) fn incoming_body(body: Incoming) -> Body {
     body.map_err(|error| TunnelError::Body(error.into())).boxed_unsync()
 }
 

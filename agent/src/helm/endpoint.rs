@@ -1,7 +1,8 @@
 //! The API endpoint of one helm run. helm never gets the agent's credentials, because code that takes it over could
 //! use them without impersonation. It gets a token for this endpoint, which acts as one identity and ends with the run.
 
-use crate::api_proxy::{ApiTarget, forward_as, status_response};
+use super::data_guard::DataGuard;
+use crate::api_proxy::{ApiTarget, forward_as, incoming_body, status_response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
@@ -38,6 +39,8 @@ const CERTIFICATE_DAYS: u32 = 7;
 pub struct Destination {
     target: Arc<ApiTarget>,
     identity: Principal,
+    /// Set if helm must not delete objects that hold data.
+    pub(crate) guard: Option<Arc<DataGuard>>,
 }
 
 impl Destination {
@@ -48,7 +51,18 @@ impl Destination {
             groups: groups.to_vec(),
             ..Principal::default()
         };
-        Self { target, identity }
+        Self {
+            target,
+            identity,
+            guard: None,
+        }
+    }
+
+    async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>, Box<Status>> {
+        if let Some(guard) = self.guard.as_ref().filter(|_| request.method() == http::Method::DELETE) {
+            guard.admit_delete(&self.target, &self.identity, request.uri()).await?;
+        }
+        forward_as(&self.target, &self.identity, request.map(incoming_body)).await
     }
 }
 
@@ -124,7 +138,7 @@ impl Endpoint {
 async fn respond(request: Request<Incoming>, expected: String, to: Destination) -> Result<Response<Body>, Infallible> {
     let presented = request.headers().get(AUTHORIZATION);
     if presented.is_some_and(|value| sha256_hex(value.as_bytes()) == expected) {
-        let response = forward_as(&to.target, &to.identity, request).await;
+        let response = to.forward(request).await;
         return Ok(response.unwrap_or_else(|status| status_response(&status)));
     }
     let mut response = status_response(&Status::new(Reason::Unauthorized, "the token is not that of this run"));

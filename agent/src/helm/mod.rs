@@ -5,10 +5,12 @@
 //!
 //! - `download`, `archive`: get a chart, and make it safe to load.
 //! - `command`, `endpoint`: one run of helm, and its way to the API server.
+//! - `data_guard`: keeps an upgrade from deleting objects that hold data.
 //! - `error`: errors with reasons and remedies.
 
 mod archive;
 mod command;
+pub(crate) mod data_guard;
 mod download;
 mod endpoint;
 mod error;

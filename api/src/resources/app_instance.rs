@@ -278,7 +278,7 @@ pub struct AppResult {
     /// Machine-readable reason of the failure. Empty on success.
     #[serde(skip_serializing_if = "is_default")]
     pub reason: String,
-    /// Human-readable explanation of the failure.
+    /// Human-readable explanation of the failure. On success, it names the objects that were kept.
     #[serde(skip_serializing_if = "is_default")]
     pub message: String,
     /// True if another attempt may succeed.

@@ -23,6 +23,15 @@ pub const MAX_BUNDLE_BYTES: usize = 8 * MAX_MANIFEST_BYTES;
 pub const MAX_MANIFEST_BYTES: usize = 512 << 10;
 /// Maximum number of objects in one definition.
 pub const MAX_OBJECTS: usize = 200;
+/// Groups and kinds of the objects whose deletion destroys data that the definition cannot bring back.
+pub const DATA_KINDS: [(&str, &str); 6] = [
+    ("", "Namespace"),
+    ("", "PersistentVolume"),
+    ("", "PersistentVolumeClaim"),
+    ("apiextensions.k8s.io", "CustomResourceDefinition"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshot"),
+    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
+];
 /// Maximum number of kinds in one definition. The agent has one watch for each.
 pub const MAX_KINDS: usize = 32;
 /// Name of the LimitRange of `policies.limitRange`.

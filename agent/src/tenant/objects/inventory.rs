@@ -3,7 +3,9 @@
 //! It is a ConfigMap in the tenant cluster, so it outlives the agent's files and moves with the tenant. The tenant's
 //! administrator can edit it, and so its entries are validated and bounded.
 
-use hanse_api::tenant_config::objects::{INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId};
+use hanse_api::tenant_config::objects::{
+    DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId,
+};
 use serde::Deserialize;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -12,15 +14,6 @@ use std::collections::BTreeSet;
 const NAMESPACE: &str = "kube-system";
 /// Maximum number of entries that wait to be pruned. Further ones are forgotten, and their objects remain.
 const MAX_STALE: usize = 2 * MAX_OBJECTS;
-/// Groups and kinds of the objects whose deletion destroys data that the definition cannot bring back.
-const DATA_KINDS: [(&str, &str); 6] = [
-    ("", "Namespace"),
-    ("", "PersistentVolume"),
-    ("", "PersistentVolumeClaim"),
-    ("apiextensions.k8s.io", "CustomResourceDefinition"),
-    ("snapshot.storage.k8s.io", "VolumeSnapshot"),
-    ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
-];
 
 /// The part of the ConfigMap that is read.
 #[derive(Default, Deserialize)]

@@ -75,6 +75,7 @@ fn settings_take_effect_and_objects_stay_in_sync() -> Result<()> {
     check_settings(&installation)?;
     check_objects(&installation)?;
     check_pruning(&installation)?;
+    check_app_upgrade(&installation)?;
     installation.finish()
 }
 
@@ -188,4 +189,26 @@ fn check_retention(installation: &Installation) -> Result<()> {
     wait_for_output("", || installation.management(line))?;
     ensure!(tenant("get namespace old -o=jsonpath={.status.phase}")? == "Active");
     Ok(())
+}
+
+/// Renames the volume claims of an app. Only the one that allows it is deleted, until the app is uninstalled.
+fn check_app_upgrade(installation: &Installation) -> Result<()> {
+    let claim = |name: &str, prune: &str| {
+        let spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
+        let metadata = format!("{{name: {name}, annotations: {{hanse.dev/prune: '{prune}'}}}}");
+        format!("---\napiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {metadata}\nspec: {spec}\n")
+    };
+    installation.write("db.yaml", claim("old", "false") + &claim("cache", "true"))?;
+    installation.hanse("app install db --tenant team --manifests db.yaml")?;
+    installation.write("db.yaml", claim("new", "false"))?;
+    installation.hanse("app upgrade db --manifests db.yaml")?;
+    let message = installation.management("get appinstance db -o=jsonpath={.status.message}")?;
+    ensure!(
+        message.contains("data: PersistentVolumeClaim default/old;"),
+        "{message}"
+    );
+    installation.hanse("app uninstall db --yes")?;
+    wait_for_output("old", || {
+        installation.kubectl(TENANT, "get pvc -o=jsonpath={.items[*].metadata.name}")
+    })
 }

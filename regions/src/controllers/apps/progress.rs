@@ -69,7 +69,7 @@ pub(super) fn deploy(
     ));
     let retry_time = progress.retry_time();
     match progress.status.result.clone() {
-        Some(result) if result.is_success() => return progress.report(AppPhase::Ready, "", "", None),
+        Some(result) if result.is_success() => return progress.report(AppPhase::Ready, "", &result.message, None),
         Some(result) if retry_time.is_none_or(|time| now < time) => {
             let outlook = retry_time.map_or("run `hanse app upgrade` to try again", |_| "it will be retried");
             let message = format!("{} ({outlook})", result.message);
