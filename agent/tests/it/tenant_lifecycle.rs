@@ -32,12 +32,17 @@ pub(crate) struct Fixture {
     pki: TenantPki,
     tools: Vec<KubeTools>,
     etcd: Etcd,
-    block: AddressBlock,
+    block: Option<AddressBlock>,
     started: Instant,
 }
 
 impl Fixture {
     pub(crate) async fn new() -> Self {
+        Self::with_block(Some(AddressBlock::lease().unwrap())).await
+    }
+
+    /// Without a block, tenants listen on 127.0.0.1, which is the only loopback address of a local node.
+    pub(crate) async fn with_block(block: Option<AddressBlock>) -> Self {
         let mut dir = tempfile::tempdir().unwrap();
         // Keeps the logs for inspection.
         dir.disable_cleanup(std::env::var_os("HANSE_TEST_KEEP").is_some());
@@ -50,7 +55,7 @@ impl Fixture {
             pki: tenant_pki(),
             tools,
             etcd,
-            block: AddressBlock::lease().unwrap(),
+            block,
             started: Instant::now(),
         }
     }
@@ -87,7 +92,11 @@ impl Fixture {
             enrolment_token_file: None,
             kube_tools: None,
             additional_kube_tools: Vec::new(),
-            listen_address: self.block.ip(1, 1).into(),
+            listen_address: self
+                .block
+                .as_ref()
+                .map_or(std::net::Ipv4Addr::LOCALHOST, |block| block.ip(1, 1))
+                .into(),
             ports: PortRange::default(),
             egress: EgressConfig::default(),
             kubernetes: None,

@@ -148,7 +148,7 @@ impl Admin<'_> {
 async fn tenant_reaches_only_its_own_nodes_and_the_allow_list() {
     let fixture = Fixture::new().await;
     // The neighbour listens among the tenants' ports, as another tenant's kwok does. Even a rule must not open it.
-    let among_tenants = SocketAddr::from((fixture.block.ip(1, 1), PortRange::default().last));
+    let among_tenants = SocketAddr::from((fixture.block.as_ref().unwrap().ip(1, 1), PortRange::default().last));
     let neighbour = Canary::at(among_tenants);
     let [canary, allowed] = ["127.0.0.1:0"; 2].map(Canary::at);
     let allowed_port = allowed.port();

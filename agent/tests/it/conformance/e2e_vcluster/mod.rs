@@ -106,7 +106,7 @@ impl Vcluster {
         let (charts, file) = (tempfile::tempdir().unwrap(), format!("vcluster-{CHART_VERSION}.tgz"));
         std::fs::copy(kubernetes_dir().join("charts").join(&file), charts.path().join(&file)).unwrap();
         Self {
-            fixture: Fixture::new().await,
+            fixture: Fixture::with_block(None).await,
             charts,
         }
     }
