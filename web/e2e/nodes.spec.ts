@@ -118,6 +118,27 @@ async function inspectAndRelease(page: Page) {
   await expect(drawer).toContainText('This node has been released');
 }
 
+async function sleepWithLoss(page: Page) {
+  await expect(page.getByRole('region', { name: 'Pools' })).toContainText('1 of 1');
+  await page.getByRole('button', { name: 'Sleep', exact: true }).click();
+  const dialog = page.getByRole('dialog');
+  await expect(dialog).toContainText('1 machine: train-workers-');
+  await expect(dialog.getByRole('button', { name: 'Sleep', exact: true })).toBeDisabled();
+  await expectAccessible(page);
+
+  await visit(page, '/tenants');
+  const row = page.getByRole('row', { name: 'train' });
+  await row.getByRole('button').last().click();
+  await page.getByRole('menuitem', { name: 'Delete' }).click();
+  await expect(dialog).toContainText('2 machines: train-workers-');
+  await dialog.getByRole('button', { name: 'Cancel' }).click();
+  await row.getByRole('button').last().click();
+  await page.getByRole('menuitem', { name: 'Sleep' }).click();
+  await dialog.getByRole('textbox', { name: 'Type train to confirm' }).fill('train');
+  await dialog.getByRole('button', { name: 'Accept and continue' }).click();
+  await expect(row).toContainText('Sleeping');
+}
+
 test('an administrator offers GPUs, and a member uses them within a quota', async ({ page, context, api }) => {
   await api('POST', `${LOFT}/users`, { metadata: { name }, spec: {} });
   const members = [{ kind: 'User', name, clusterRole: 'loft-management-project-user' }];
@@ -148,4 +169,5 @@ test('an administrator offers GPUs, and a member uses them within a quota', asyn
   await page.getByRole('button', { name: 'Done' }).click();
   await expect(page.getByRole('row', { name: 'workstation' })).toContainText('Own machine');
   expect((await api('GET', `${NAMESPACE}/nodeclaims/workstation`)).spec.profileRef).toBe(name);
+  await sleepWithLoss(page);
 });

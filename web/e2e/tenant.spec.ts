@@ -136,6 +136,21 @@ test('an upgrade shows what will change, and then changes that @slow', async ({ 
   expect(result.virtualCluster.helmRelease.values).toContain(change);
 });
 
+test('the preview warns of the Kubernetes upgrade in a new template version @slow', async ({ context, page, api }) => {
+  const versions = Object.entries({ '1.0.0': '1.33', '1.1.0': '1.34' }).map(([version, kubernetes]) => ({
+    version,
+    template: { helmRelease: { values: `controlPlane: {distro: {k8s: {version: "${kubernetes}"}}}` } },
+  }));
+  await api('POST', `${LOFT}/virtualclustertemplates`, { metadata: { name: project }, spec: { versions } });
+  await createTenant(api, 'pinned', { templateRef: { name: project, version: '1.0.0' } });
+  await hanse('wake', 'pinned', '--project', project);
+  await openAs(context, page, owner, 'pinned/upgrade');
+  await button(page, 'Preview 1.1.0').click();
+  await expect(page.getByText(/^Kubernetes 1\.33\.\d+ → 1\.34\./)).toBeVisible();
+  await expect(page.getByText('A finished upgrade cannot be undone.')).toBeVisible();
+  await api('DELETE', `${LOFT}/virtualclustertemplates/${project}`);
+});
+
 test('a viewer sees why actions are disabled @slow', async ({ context, page, api }) => {
   // The role viewer does not include other members' tenant clusters.
   await createTenant(api, 'seen', { ...TEMPLATE, access: [{ verbs: ['get'], users: [viewer] }] });

@@ -15,20 +15,39 @@ export interface FieldError {
   message: string;
 }
 
+/** The response to a request that would lose machines, running work or volumes. */
+export interface Refusal {
+  /** Name of the tenant cluster or space. */
+  name: string;
+  losses: string[];
+  /** The code with which the repeated request confirms the loss. */
+  code: string;
+}
+
 /** A failed request. `code` is the HTTP status, or 0 if the server could not be reached. */
 export class ApiError extends Error {
   constructor(
     readonly code: number,
     message: string,
     readonly causes: FieldError[] = [],
+    readonly refusal?: Refusal,
   ) {
     super(message);
   }
 
   /** Converts a Kubernetes `Status`. A tenant cluster may send anything in its place. */
   static fromStatus(code: number, status: unknown): ApiError {
-    const { message, details } = Object(status) as { message?: unknown; details?: { causes?: unknown } };
-    const causes: Partial<FieldError>[] = Array.isArray(details?.causes) ? details.causes : [];
+    const { message, details } = Object(status) as {
+      message?: unknown;
+      details?: { causes?: unknown; name?: unknown };
+    };
+    const causes: Partial<FieldError & { reason: string }>[] = Array.isArray(details?.causes) ? details.causes : [];
+    const messages = (reason: string) =>
+      causes
+        .filter((cause) => cause?.reason === reason)
+        .map((cause) => cause.message)
+        .filter((text) => typeof text === 'string');
+    const [confirmation] = messages('ConfirmationRequired');
     return new ApiError(
       code,
       typeof message === 'string' && message
@@ -37,6 +56,9 @@ export class ApiError extends Error {
       causes.filter(
         (cause): cause is FieldError => typeof cause?.field === 'string' && typeof cause.message === 'string',
       ),
+      confirmation && typeof details?.name === 'string'
+        ? { name: details.name, losses: messages('WouldBeLost'), code: confirmation }
+        : undefined,
     );
   }
 

@@ -1,5 +1,5 @@
-import { conflictingFields, mergePatch } from '@/lib/json';
-import { ApiError, readText, request, send, type RequestOptions } from './client';
+import { conflictingFields, mergePatch, setIn } from '@/lib/json';
+import { ApiError, MANAGEMENT, readText, request, send, type RequestOptions } from './client';
 import { refresh } from './live';
 import { apiPath, objectPath, toManifest, type KubeObject, type Resource } from './resources';
 
@@ -9,14 +9,25 @@ const MAX_SAVE_ATTEMPTS = 5;
 export interface WriteOptions {
   /** If true, the server validates the change and returns the result, but stores nothing. */
   dryRun?: boolean;
+  /** The code of a loss that the user has seen and accepted. */
+  confirmLoss?: string;
 }
 
-/** Sends a change, and then refreshes whatever has no watch. */
+/** Sends a change, and then refreshes whatever has no watch. If it would lose something, the user is asked first. */
 export async function write<T>(path: string, options: RequestOptions & WriteOptions): Promise<T> {
   const query = { ...options.query, dryRun: options.dryRun ? 'All' : undefined };
-  const text = await readText(await send(path, { ...options, query }));
-  if (!options.dryRun) refresh();
-  return (text ? JSON.parse(text) : undefined) as T;
+  const field = options.method === 'PATCH' ? ['metadata', 'annotations', 'hanse.dev/confirm-loss'] : 'confirmLoss';
+  const body = options.confirmLoss ? setIn(options.body as object, field, options.confirmLoss) : options.body;
+  try {
+    const text = await readText(await send(path, { ...options, body, query }));
+    if (!options.dryRun) refresh();
+    return (text ? JSON.parse(text) : undefined) as T;
+  } catch (error) {
+    const { refusal } = ApiError.from(error);
+    if (!refusal || options.dryRun || !path.startsWith(MANAGEMENT)) throw error;
+    await (await import('@/components/loss')).confirmLoss(refusal);
+    return write(path, { ...options, confirmLoss: refusal.code });
+  }
 }
 
 const STRICT = { fieldManager: 'hanse-ui', fieldValidation: 'Strict' };

@@ -6,6 +6,7 @@ import type { Action } from '@/api/session';
 import type { WriteOptions } from '@/api/write';
 import { ActionButton } from '@/components/actions';
 import { CodeBlock } from '@/components/CodeBlock';
+import { LossNotice, refusalOf } from '@/components/loss';
 import { ErrorNotice, Notice } from '@/components/states';
 import { sentence } from '@/lib/format';
 
@@ -35,11 +36,11 @@ export function CheckedDialog(props: CheckedDialogProps) {
   const { title, inputs, incomplete, run, onClose } = props;
   const check = useQuery({
     queryKey: ['dry-run', title, inputs],
-    queryFn: () => run({ dryRun: true }).then(() => true),
+    queryFn: () => refusalOf(run({ dryRun: true })),
     enabled: !incomplete,
     gcTime: 0,
   });
-  const mutation = useMutation({ mutationFn: () => run({}), onSuccess: props.onDone });
+  const mutation = useMutation({ mutationFn: () => run({ confirmLoss: check.data?.code }), onSuccess: props.onDone });
   const unchecked = check.isError ? 'The dry run has failed.' : check.isPending && 'The dry run is in progress.';
   const disabledReason = incomplete ?? unchecked;
   const submit = (event: FormEvent) => {
@@ -58,7 +59,8 @@ export function CheckedDialog(props: CheckedDialogProps) {
           {props.children}
           <div role="status">
             {check.isLoading && <Text c="dimmed">Checking with a dry run…</Text>}
-            {check.isSuccess && !mutation.error && <Notice tone="success">{props.accepted}</Notice>}
+            <LossNotice losses={check.data?.losses} />
+            {check.data === null && !mutation.error && <Notice tone="success">{props.accepted}</Notice>}
           </div>
           {check.error && (
             <Notice tone="danger" title="The dry run has failed. Nothing has changed." action={retry}>
@@ -73,12 +75,13 @@ export function CheckedDialog(props: CheckedDialogProps) {
             </Button>
             <ActionButton
               type="submit"
-              color={props.danger ? 'red' : undefined}
+              color={props.danger || check.data ? 'red' : undefined}
               requires={props.requires}
               disabledReason={disabledReason}
               loading={mutation.isPending}
             >
               {props.action}
+              {check.data && ' anyway'}
             </ActionButton>
           </Group>
         </Stack>

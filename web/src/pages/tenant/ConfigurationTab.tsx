@@ -1,4 +1,4 @@
-import { Group, TextInput, Title } from '@mantine/core';
+import { Group, Stack, TextInput, Title } from '@mantine/core';
 import { TENANTS, type Tenant } from '@/api/resources';
 import { ObjectForm } from '@/components/editor/ObjectForm';
 import { useEditor, type Editor } from '@/components/editor/useEditor';
@@ -12,6 +12,7 @@ import { DELETE_AFTER, isDefined, sleepConfig } from './sleep';
 import { TemplateParameters } from './TemplateParameters';
 import { annotation, definitionOf } from './tenant';
 import { changeCommands } from './upgrade';
+import { KubernetesChange } from './UpgradeTab';
 
 const DELETION_LIMITS = [1, 2, 7, 14, 30, 90].map((days) => days * 86_400);
 
@@ -24,7 +25,16 @@ export function ConfigurationTab({ tenant }: { tenant: Tenant }) {
   const editor = useEditor(TENANTS, tenant);
   const props = { tenant, editor };
   const hasTemplate = Boolean(editor.draft.spec?.templateRef?.name);
-  const views = hasTemplate ? { Preview: <DefinitionPreview {...props} /> } : undefined;
+  const views = hasTemplate
+    ? {
+        Preview: (
+          <Stack gap="sm">
+            <KubernetesChange {...props} />
+            <DefinitionPreview {...props} />
+          </Stack>
+        ),
+      }
+    : undefined;
   return (
     <Card>
       <ObjectForm editor={editor} views={views} cli={changeCommands(editor.original, editor.draft)}>

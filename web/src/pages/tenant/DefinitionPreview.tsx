@@ -23,8 +23,13 @@ function render({ source, ...spec }: RenderInput, signal: AbortSignal): Promise<
   });
 }
 
-/** The definition of a tenant cluster with a template, and how saving the draft would change it. */
-export function DefinitionPreview({ tenant, editor: { draft, original } }: { tenant: Tenant; editor: Editor<Tenant> }) {
+interface Props {
+  tenant: Tenant;
+  editor: Editor<Tenant>;
+}
+
+/** Renders the template of the draft, if that differs. `isCurrent` is false while `data` is out of date. */
+export function useDraftDefinition({ tenant, editor: { draft, original } }: Props) {
   const templates = useTemplates(tenant).data;
   const template = templates?.find(({ metadata }) => metadata.name === draft.spec?.templateRef?.name);
   const isChanged = ['spec.templateRef', 'spec.parameters'].some(
@@ -32,7 +37,7 @@ export function DefinitionPreview({ tenant, editor: { draft, original } }: { ten
   );
   const wanted = isChanged && template ? renderInput(template, draft) : undefined;
   const [input] = useDebouncedValue(JSON.stringify(wanted), DEBOUNCE_MS);
-  const { data, error } = useQuery({
+  const { data, error, isPlaceholderData } = useQuery({
     queryKey: ['definition-preview', input],
     queryFn: ({ signal }) => render(JSON.parse(input) as RenderInput, signal),
     enabled: input !== undefined,
@@ -40,7 +45,14 @@ export function DefinitionPreview({ tenant, editor: { draft, original } }: { ten
     // The server renders one preview at a time.
     retry: (failures, thrown) => failures < 3 && ApiError.from(thrown).code === 429,
   });
-  const current = partsOf(definitionOf(tenant));
+  const isCurrent = data !== undefined && !isPlaceholderData && input === JSON.stringify(wanted);
+  return { isChanged, wanted, data, error, isCurrent };
+}
+
+/** The definition of a tenant cluster with a template, and how saving the draft would change it. */
+export function DefinitionPreview(props: Props) {
+  const { isChanged, wanted, data, error } = useDraftDefinition(props);
+  const current = partsOf(definitionOf(props.tenant));
   if (!isChanged) return <Comparison current={current} />;
   if (error || !wanted) {
     return (

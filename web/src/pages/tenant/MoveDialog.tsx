@@ -1,10 +1,9 @@
-import { Checkbox, Select, Text } from '@mantine/core';
+import { Select, Text } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
 import { useState } from 'react';
 import { request } from '@/api/client';
 import { apiPath, objectPath, PROJECTS, TENANTS, type Cluster, type Tenant } from '@/api/resources';
 import { write } from '@/api/write';
-import { Notice } from '@/components/states';
 import { useGo } from '@/lib/navigation';
 import { hostOf, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { regionOf } from '../clusters/cluster';
@@ -15,9 +14,6 @@ import { tenantAction, tenantCommand, tenantPath } from './tenant';
 export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () => void }) {
   const go = useGo();
   const [cluster, setCluster] = useState('');
-  const [accepted, setAccepted] = useState(false);
-  const losesVolumes = runtimeOf(tenant) === 'helm';
-  const unconfirmed = losesVolumes && !accepted ? 'Confirm that its volumes may be deleted.' : undefined;
   const path = apiPath(PROJECTS, { name: projectOf(tenant), subresource: 'clusters' });
   const { data, error } = useQuery({ queryKey: [path], queryFn: () => request<{ clusters?: Cluster[] }>(path) });
   const { name } = tenant.metadata;
@@ -29,12 +25,11 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
     <CheckedDialog
       title={`Move ${name}`}
       action="Move"
-      danger={losesVolumes}
       requires={tenantAction('update', tenant)}
       inputs={[tenant.metadata.uid, cluster]}
-      incomplete={cluster ? unconfirmed : 'Choose a connected cluster.'}
+      incomplete={cluster ? undefined : 'Choose a connected cluster.'}
       accepted={`${cluster} can host ${name}.`}
-      cli={tenantCommand('move', tenant, '--to', cluster, accepted && '--discard-volumes')}
+      cli={tenantCommand('move', tenant, '--to', cluster)}
       run={(options) => write(objectPath(TENANTS, tenant, 'move'), { body: { cluster }, ...options })}
       onDone={() => go(tenantPath(tenant, 'placement'), { replace: true })}
       onClose={onClose}
@@ -46,11 +41,7 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
           : 'Its control plane restarts on the new host. New requests wait meanwhile, and watches reconnect.'}{' '}
         Its objects, certificates and kubeconfigs stay the same.
       </Text>
-      {losesVolumes && (
-        <Notice tone="warning" title="Persistent volumes do not move">
-          Its volume claims on {host} are deleted, and all of its pods restart.
-        </Notice>
-      )}
+      {runtimeOf(tenant) === 'helm' && <Text>All of its pods restart, and its volumes on {host} are deleted.</Text>}
       <Select
         label="Move to"
         placeholder="Choose a connected cluster"
@@ -60,13 +51,6 @@ export function MoveDialog({ tenant, onClose }: { tenant: Tenant; onClose: () =>
         error={error?.message}
         onChange={(value) => setCluster(value ?? '')}
       />
-      {losesVolumes && (
-        <Checkbox
-          label="Delete its volumes"
-          checked={accepted}
-          onChange={({ currentTarget }) => setAccepted(currentTarget.checked)}
-        />
-      )}
     </CheckedDialog>
   );
 }

@@ -22,7 +22,7 @@ import classes from './tenant.module.css';
 import { UpgradeProgress } from './UpgradeTab';
 
 /** Conditions that report a problem when they are true. */
-const NEGATIVE_CONDITIONS = ['AutoDeletionScheduled', 'VirtualClusterAutoDeletionBlocked'];
+const NEGATIVE_CONDITIONS = ['AutoDeletionScheduled', 'AutoSleepBlocked', 'VirtualClusterAutoDeletionBlocked'];
 
 function toneOf({ type = '', status, reason }: { type?: string; status?: string; reason?: string }) {
   if (NEGATIVE_CONDITIONS.includes(type)) return status === 'True' ? 'warning' : 'neutral';
@@ -32,6 +32,7 @@ function toneOf({ type = '', status, reason }: { type?: string; status?: string;
 /** The state of a tenant cluster or a space. */
 export function OverviewTab({ tenant }: { tenant: Tenant }) {
   const outdated = outdatedReason(tenant);
+  const postponed = findCondition(tenant, 'AutoSleepBlocked');
   const deletion = findCondition(tenant, 'AutoDeletionScheduled');
   // Four conditions of a sleeping tenant cluster repeat what the notice says.
   const conditions = tenant.status?.conditions?.map((condition) =>
@@ -50,6 +51,7 @@ export function OverviewTab({ tenant }: { tenant: Tenant }) {
           {sentence(deletion.message ?? '')}
         </Notice>
       )}
+      {postponed && <Notice title="Automatic sleep is postponed">{sentence(postponed.message ?? '')}</Notice>}
       <UpgradeProgress tenant={tenant} />
       {outdated && (
         <Notice icon={CircleArrowUp} action={review}>

@@ -1,5 +1,5 @@
-import { Button, Group, Modal, Radio, Select, Stack, Text } from '@mantine/core';
-import { useMutation } from '@tanstack/react-query';
+import { Button, Checkbox, Group, Modal, Radio, Select, Stack, Text } from '@mantine/core';
+import { useMutation, useQuery } from '@tanstack/react-query';
 import { Moon, Sun } from 'lucide-react';
 import { useState, type FormEvent } from 'react';
 import { send } from '@/api/client';
@@ -9,6 +9,7 @@ import { useCan } from '@/api/session';
 import { ActionButton } from '@/components/actions';
 import { CodeBlock } from '@/components/CodeBlock';
 import { openDialog } from '@/components/dialogHost';
+import { LossNotice, refusalOf } from '@/components/loss';
 import { ErrorNotice } from '@/components/states';
 import { projectOf, runtimeOf } from '@/lib/tenant';
 import { sleepTenant, wakeTenant } from './actions';
@@ -50,7 +51,15 @@ export function SleepButton({ tenant }: { tenant: Tenant }) {
 function sleepEffect(tenant: Tenant): string {
   if (isSpace(tenant)) return SPACE_SLEEP_EFFECT;
   if (runtimeOf(tenant) === 'helm') return 'The control plane and all pods stop. Objects and volumes are kept.';
-  return 'The control plane stops and all data is kept.';
+  return 'The control plane stops, and its objects are kept. Any machines of its node pools are released.';
+}
+
+function useSleepRefusal(tenant: Tenant) {
+  return useQuery({
+    queryKey: ['sleep-loss', tenant.metadata.uid],
+    queryFn: () => refusalOf(sleepTenant(tenant, undefined, { dryRun: true })),
+    gcTime: 0,
+  });
 }
 
 function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
@@ -58,10 +67,16 @@ function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
   const [duration, setDuration] = useState('7200');
   const seconds = until === 'time' ? Number(duration) : until === 'woken' ? 0 : undefined;
   const flags = seconds ? ['--for', durationFlag(seconds)] : [seconds === 0 && '--until-woken'];
-  const mutation = useMutation({ mutationFn: () => sleepTenant(tenant, seconds), onSuccess: close });
+  const { data: refusal } = useSleepRefusal(tenant);
+  const [accepted, setAccepted] = useState<string>();
+  const isAccepted = !refusal || accepted === refusal.code;
+  const mutation = useMutation({
+    mutationFn: () => sleepTenant(tenant, seconds, { confirmLoss: accepted }),
+    onSuccess: close,
+  });
   const submit = (event: FormEvent) => {
     event.preventDefault();
-    if (!mutation.isPending) mutation.mutate();
+    if (!mutation.isPending && isAccepted) mutation.mutate();
   };
   return (
     <Modal opened onClose={close} title={`Put ${tenant.metadata.name} to sleep?`} size={500}>
@@ -87,13 +102,27 @@ function SleepDialog({ tenant, close }: { tenant: Tenant; close: () => void }) {
               <Radio value="woken" label="Until someone wakes it" description="All requests are rejected." />
             </Stack>
           </Radio.Group>
+          <LossNotice losses={refusal?.losses} />
+          {refusal && (
+            <Checkbox
+              label="Accept this loss"
+              checked={isAccepted}
+              onChange={() => setAccepted(isAccepted ? undefined : refusal.code)}
+            />
+          )}
           <CodeBlock label="CLI equivalent" code={tenantCommand('sleep', tenant, ...flags)} />
           <ErrorNotice error={mutation.error} />
           <Group justify="end" gap="xs">
             <Button variant="default" onClick={close}>
               Cancel
             </Button>
-            <Button type="submit" loading={mutation.isPending} data-autofocus>
+            <Button
+              type="submit"
+              color={refusal ? 'red' : undefined}
+              disabled={!isAccepted}
+              loading={mutation.isPending}
+              data-autofocus
+            >
               Sleep
             </Button>
           </Group>

@@ -13,9 +13,11 @@ import { getIn } from '@/lib/json';
 import { findCondition, hostOf, projectOf, runtimeOf, tenantState } from '@/lib/tenant';
 import { parametersOf, resolveVersion, versionChoices, versionsOf } from '../create-tenant/versions';
 import { ChartChange, ChartVersion } from './ChartVersion';
-import { DefinitionPreview } from './DefinitionPreview';
+import { DefinitionPreview, useDraftDefinition } from './DefinitionPreview';
 import { ValuesField } from './fields';
+import { annotatedVersion } from './preview';
 import { TemplateParameters, useTemplates } from './TemplateParameters';
+import { definitionOf } from './tenant';
 import { carryOver, changeCommands, KUBERNETES_VERSION, pinnedVersion, selectVersion, upgradeBlocker } from './upgrade';
 
 interface FieldsProps {
@@ -83,24 +85,33 @@ export function UpgradeTab({ tenant }: { tenant: Tenant }) {
   );
 }
 
-/** Returns the Kubernetes versions of the tenant cluster's host, and the one that a manifest asks for. */
-function useKubernetesVersions(tenant: Tenant) {
+/** Returns the Kubernetes versions of the tenant cluster's host, and the requested one before and after the edit. */
+function useKubernetesVersions({ tenant, editor }: FieldsProps) {
   const path = apiPath(PROJECTS, { name: projectOf(tenant), subresource: 'clusters' });
   const { data, error } = useQuery({ queryKey: [path], queryFn: () => request<{ clusters?: Cluster[] }>(path) });
   const host = data?.clusters?.find(({ metadata }) => metadata.name === hostOf(tenant));
   const offered = host?.status?.kubernetesVersions ?? [];
   const running = tenant.status?.kubernetesVersion?.replace(/^v/, '');
-  const requestedBy = (manifest: Tenant) => {
-    const wanted = pinnedVersion(tenant) ?? String(getIn(manifest, KUBERNETES_VERSION) ?? '');
+  const resolve = (pinned: string | undefined, annotated: unknown) => {
+    const wanted = pinned ?? String(annotated ?? '');
     if (!wanted) return running ?? host?.status?.defaultKubernetesVersion;
     return selectVersion(offered, wanted) ?? wanted;
   };
-  return { offered, running, requestedBy, error };
+  const stored = definitionOf(tenant).helmRelease?.values;
+  const rendered = useDraftDefinition({ tenant, editor });
+  const hasTemplate = Boolean(editor.draft.spec?.templateRef?.name);
+  const parts = hasTemplate && rendered.isChanged ? rendered.data : undefined;
+  const pinned = pinnedVersion(
+    hasTemplate ? (parts?.['vcluster.yaml'] ?? stored) : definitionOf(editor.draft).helmRelease?.values,
+  );
+  const before = resolve(pinnedVersion(stored), getIn(editor.original, KUBERNETES_VERSION));
+  const after = resolve(pinned, annotatedVersion(parts) ?? getIn(editor.draft, KUBERNETES_VERSION));
+  const isKnown = !hasTemplate || !rendered.isChanged || rendered.isCurrent;
+  return { offered, running, pinned, before, after, isKnown, error };
 }
 
 function KubernetesVersion({ tenant, editor }: FieldsProps) {
-  const { offered, running, requestedBy, error } = useKubernetesVersions(tenant);
-  const value = requestedBy(editor.draft);
+  const { offered, running, pinned, before, after: value, error } = useKubernetesVersions({ tenant, editor });
   const data = [...new Set([...offered, value ?? ''])].filter(Boolean).map((version) => {
     const blocker = upgradeBlocker(running, version);
     const note = version === running ? 'current' : blocker;
@@ -110,13 +121,13 @@ function KubernetesVersion({ tenant, editor }: FieldsProps) {
   const source = tenant.spec?.templateRef?.name
     ? 'The template sets the version.'
     : 'The vcluster.yaml sets the version. Change it under Configuration.';
-  const disabledReason = pinnedVersion(tenant) ? source : !cluster && 'The versions are known once it has a host.';
+  const disabledReason = pinned ? source : !cluster && 'The versions are known once it has a host.';
   const hasOther = data.some((option) => !option.disabled && option.value !== running);
   const offer = hasOther
     ? `The versions that connected cluster ${cluster} offers.`
     : `Connected cluster ${cluster} offers no newer version.`;
   const choose = (version: string | null) => {
-    const isUnchanged = version === requestedBy(editor.original);
+    const isUnchanged = version === before;
     editor.set(KUBERNETES_VERSION, isUnchanged ? getIn(editor.original, KUBERNETES_VERSION) : version);
   };
   return (
@@ -132,9 +143,11 @@ function KubernetesVersion({ tenant, editor }: FieldsProps) {
   );
 }
 
-function KubernetesChange({ tenant, editor }: FieldsProps) {
-  const { running, requestedBy } = useKubernetesVersions(tenant);
-  const [from, to] = [running ?? requestedBy(editor.original), requestedBy(editor.draft)];
+/** Says what saving the draft does to the Kubernetes version. It says nothing until the template is rendered. */
+export function KubernetesChange({ tenant, editor }: FieldsProps) {
+  const { running, before, after: to, isKnown } = useKubernetesVersions({ tenant, editor });
+  const from = running ?? before;
+  if (!isKnown) return null;
   if (from === to)
     return <Notice tone="neutral">The Kubernetes version {from ? `stays ${from}` : 'is not chosen yet'}.</Notice>;
   if (!running) return <Notice title={`Kubernetes ${to}`}>It has not run yet, and starts with this version.</Notice>;

@@ -1,9 +1,10 @@
 import { Menu, Stack, Text } from '@mantine/core';
 import { useQuery } from '@tanstack/react-query';
 import { CircleArrowUp, Moon, Plug, Settings2, Sun, Trash2, UserPlus } from 'lucide-react';
+import { lazy } from 'react';
 import { send } from '@/api/client';
 import { objectPath, TENANTS, type Tenant } from '@/api/resources';
-import { patch, remove } from '@/api/write';
+import { patch, remove, type WriteOptions } from '@/api/write';
 import { ActionMenuItem } from '@/components/actions';
 import { Age } from '@/components/Age';
 import { confirm } from '@/components/ConfirmDialog';
@@ -14,9 +15,11 @@ import { isExternal, tenantState } from '@/lib/tenant';
 import { sleepAnnotations, SPACE_SLEEP_EFFECT, wakeAnnotations } from './sleep';
 import { deleteBlocker, isSpace, kindOf, tenantAction, tenantCommand, tenantPath, terminatingReason } from './tenant';
 
+export const DeletionLosses = lazy(() => import('./DeletionLosses'));
+
 /** Puts a tenant cluster to sleep. With `seconds`, requests cannot wake it for that long, or at all if it is 0. */
-export function sleepTenant(tenant: Tenant, seconds?: number): Promise<Tenant> {
-  return patch(kindOf(tenant), tenant, { metadata: { annotations: sleepAnnotations(tenant, seconds) } });
+export function sleepTenant(tenant: Tenant, seconds?: number, options?: WriteOptions): Promise<Tenant> {
+  return patch(kindOf(tenant), tenant, { metadata: { annotations: sleepAnnotations(tenant, seconds) } }, options);
 }
 
 function confirmSleepSpace(space: Tenant): void {
@@ -77,6 +80,7 @@ function DeletionEffect({ tenant }: { tenant: Tenant }) {
       <Text>
         The control plane stops, everything in the tenant cluster is deleted, and its kubeconfigs stop working.
       </Text>
+      <DeletionLosses tenant={tenant} />
       <Text mih="1lh" fw={deadline ? undefined : 600}>
         {deadline && (
           <>

@@ -6,6 +6,7 @@ import { parseYamlMapping, toYaml } from '@/lib/yaml';
 import { isTrue, readValues, type Parameter } from '../create-tenant/parameters';
 import { parametersOf, resolveVersion } from '../create-tenant/versions';
 import type { Definition } from './tenant';
+import { KUBERNETES_VERSION } from './upgrade';
 
 /** The parts of a definition as text, by label. */
 export type Parts = Record<string, string>;
@@ -22,6 +23,12 @@ export function partsOf(definition: Definition): Parts {
     Objects: definition.objects ?? '',
     [SETTINGS]: settings.join(''),
   };
+}
+
+/** Returns the Kubernetes version that a definition sets with an annotation. */
+export function annotatedVersion(parts?: Parts): unknown {
+  const settings = parts?.[SETTINGS] ? parseYamlMapping(parts[SETTINGS]) : {};
+  return getIn(settings.instanceTemplate, KUBERNETES_VERSION) ?? getIn(settings, KUBERNETES_VERSION);
 }
 
 /** Returns the values as a template sees them. The server's preview knows neither their defaults nor their types. */

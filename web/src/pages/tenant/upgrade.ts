@@ -2,7 +2,7 @@ import type { Tenant } from '@/api/resources';
 import { getIn, isEqual, setIn } from '@/lib/json';
 import { parseYamlMapping } from '@/lib/yaml';
 import { keepDeclared, readValues, writeValues, type Parameter } from '../create-tenant/parameters';
-import { annotation, definitionOf, tenantCommand } from './tenant';
+import { annotation, tenantCommand } from './tenant';
 
 /** Path of the Kubernetes version that the owner requests. */
 export const KUBERNETES_VERSION = annotation('hanse.dev/kubernetes-version');
@@ -40,9 +40,9 @@ export function selectVersion(offered: string[], request: string): string | unde
 }
 
 /** Returns the Kubernetes version that `vcluster.yaml` sets. The annotation may not contradict it. */
-export function pinnedVersion(tenant: Tenant): string | undefined {
+export function pinnedVersion(values = ''): string | undefined {
   try {
-    const k8s = getIn(parseYamlMapping(definitionOf(tenant).helmRelease?.values ?? ''), 'controlPlane.distro.k8s');
+    const k8s = getIn(parseYamlMapping(values), 'controlPlane.distro.k8s');
     return String(getIn(k8s, 'version') || getIn(k8s, 'image.tag') || '') || undefined;
   } catch {
     // The server ignores a file that it cannot parse, and reports that in a condition.

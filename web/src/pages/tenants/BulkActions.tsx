@@ -7,7 +7,7 @@ import { confirm } from '@/components/ConfirmDialog';
 import { notifySuccess } from '@/components/notify';
 import { plural } from '@/lib/format';
 import { isExternal, projectOf, tenantState } from '@/lib/tenant';
-import { deleteTenant, sleepTenant, wakeTenant } from '../tenant/actions';
+import { deleteTenant, DeletionLosses, sleepTenant, wakeTenant } from '../tenant/actions';
 import { deleteBlocker, tenantAction, tenantCommand } from '../tenant/tenant';
 import { bulkRun } from './bulk';
 
@@ -37,7 +37,8 @@ const ACTIONS: BulkAction[] = [
     verb: 'patch',
     appliesTo: (tenant) => !isExternal(tenant) && !['Sleeping', 'Terminating'].includes(tenantState(tenant)),
     skipped: 'external, already asleep or being deleted',
-    effect: 'The control planes stop and keep their data. The next request to one of them wakes it.',
+    effect:
+      'The control planes stop and keep their objects. You are asked again about each that would lose machines or work.',
     started: 'Stopping',
     run: (tenant) => sleepTenant(tenant),
   },
@@ -59,7 +60,8 @@ const ACTIONS: BulkAction[] = [
     verb: 'delete',
     appliesTo: (tenant) => !deleteBlocker(tenant),
     skipped: 'protected or already being deleted',
-    effect: 'The control planes stop, everything in them is deleted, and their kubeconfigs stop working.',
+    effect:
+      'The control planes stop, their machines are released, everything in them is deleted, and their kubeconfigs stop working.',
     started: 'Deleting',
     run: deleteTenant,
   },
@@ -92,6 +94,7 @@ function BulkButton({ action, tenants, onDone }: Props & { action: BulkAction })
             {targets.length > MAX_NAMED && `, and ${targets.length - MAX_NAMED} more`}
           </Text>
           <Text>{action.effect}</Text>
+          {danger && named.map((tenant) => <DeletionLosses key={tenant.metadata.uid} tenant={tenant} />)}
           {targets.some(isExternal) && <Text>External ones are only unregistered, and keep running.</Text>}
           {skipped > 0 && (
             <Text c="dimmed">

@@ -1,0 +1,47 @@
+import { Text } from '@mantine/core';
+import { ApiError, type Refusal } from '@/api/client';
+import { ConfirmDialog } from './ConfirmDialog';
+import { openDialog } from './dialogHost';
+import { Notice } from './states';
+
+/** Lists what an operation would lose. */
+export function LossNotice({ losses = [], title = 'This can lose' }: { losses?: string[]; title?: string }) {
+  if (losses.length === 0) return null;
+  return (
+    <Notice tone="warning" title={title}>
+      {losses.map((loss) => (
+        <Text key={loss} inherit>
+          {loss}
+        </Text>
+      ))}
+    </Notice>
+  );
+}
+
+/** Returns what a dry run would lose, or null if it loses nothing. Other failures are thrown. */
+export function refusalOf(dryRun: Promise<unknown>): Promise<Refusal | null> {
+  return dryRun.then(
+    () => null,
+    (error) => ApiError.from(error).refusal ?? Promise.reject(error),
+  );
+}
+
+/** Shows a loss, and fails unless the user accepts it. */
+export function confirmLoss({ name, losses }: Refusal): Promise<void> {
+  return new Promise((resolve, reject) => {
+    openDialog((close) => (
+      <ConfirmDialog
+        title={`Accept the loss in ${name}?`}
+        body={<LossNotice losses={losses} />}
+        action="Accept and continue"
+        danger
+        typeToConfirm={name}
+        run={async () => resolve()}
+        close={() => {
+          close();
+          reject(new Error('You did not accept the loss, so nothing has changed.'));
+        }}
+      />
+    ));
+  });
+}
