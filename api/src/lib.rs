@@ -61,6 +61,6 @@ pub mod storage;
 pub mod stored;
 pub mod tenant_config;
 pub mod version_skew;
-mod yaml;
+pub mod yaml;
 
 pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};

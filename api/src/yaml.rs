@@ -2,11 +2,15 @@
 
 use crate::json::{Verbatim, check_shape};
 use serde_json::Value;
+use serde_saphyr::granit_parser::{Event, Parser};
+use std::collections::HashMap;
 
 /// Maximum nesting depth. The schemas of custom resources are the deepest documents in practice.
 const MAX_DEPTH: usize = 64;
 /// Maximum number of scalars, sequences and mappings, after aliases are expanded.
 pub(crate) const MAX_NODES: usize = 60_000;
+/// Maximum number of nodes that the deserializer may copy for the merge keys of one text.
+const MAX_MERGE_COPIES: u32 = 500_000;
 /// Maximum length of a parser's message, in characters.
 const MAX_MESSAGE_CHARS: usize = 200;
 
@@ -25,6 +29,7 @@ pub(crate) fn parse_within(text: &str, max_bytes: usize, nodes: &mut usize) -> R
         return Err(format!("must have at most {max_bytes} bytes"));
     }
     let available = std::mem::take(nodes);
+    check_merges(text)?;
     let options = serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: MAX_DEPTH,
@@ -54,5 +59,93 @@ fn count_nodes(value: &Value) -> usize {
         Value::Array(items) => items.iter().map(count_nodes).sum::<usize>(),
         Value::Object(fields) => fields.len() + fields.values().map(count_nodes).sum::<usize>(),
         _ => 0,
+    }
+}
+
+/// The cost of a node, with its aliases expanded.
+#[derive(Clone, Copy, Default)]
+struct Cost {
+    descendants: u32,
+    /// Copies that merging this node takes: each descendant is copied once per level.
+    copies_if_merged: u32,
+    /// Copies for the merge keys inside this node.
+    copies: u32,
+    is_merge_key: bool,
+    ends_with_merge_key: bool,
+}
+
+impl Cost {
+    fn push(&mut self, child: Self) {
+        let nodes = child.descendants.saturating_add(1);
+        let merged = if self.ends_with_merge_key {
+            child.copies_if_merged
+        } else {
+            0
+        };
+        self.descendants = self.descendants.saturating_add(nodes);
+        self.copies_if_merged = self
+            .copies_if_merged
+            .saturating_add(child.copies_if_merged)
+            .saturating_add(nodes);
+        self.copies = self.copies.saturating_add(child.copies).saturating_add(merged);
+        self.ends_with_merge_key = child.is_merge_key;
+    }
+}
+
+/// Checks the cost of the merge keys (`<<`) in `text`, which the budget of the deserializer does not cover. It leaves
+/// syntax errors to the deserializer.
+///
+/// # Errors
+///
+/// Returns a message for the user if merges are too large or nested too deeply.
+pub fn check_merges(text: &str) -> Result<(), String> {
+    // With a tag, a merge key can be written with escapes.
+    if !text.contains("<<") && !text.contains('!') {
+        return Ok(());
+    }
+    let (mut current, mut parents) = (Cost::default(), Vec::new());
+    let mut anchors = HashMap::<usize, Cost>::new();
+    for (event, _) in Parser::new_from_str(text.trim_start_matches('\u{feff}')).map_while(Result::ok) {
+        let (anchor, child) = match event {
+            Event::SequenceStart(_, anchor, _) | Event::MappingStart(_, anchor, _) => {
+                parents.push((anchor, std::mem::take(&mut current)));
+                continue;
+            }
+            Event::SequenceEnd | Event::MappingEnd => {
+                let (anchor, parent) = parents.pop().unwrap_or_default();
+                (anchor, std::mem::replace(&mut current, parent))
+            }
+            Event::Scalar(value, _, anchor, _) => (
+                anchor,
+                Cost {
+                    is_merge_key: value == "<<",
+                    ..Cost::default()
+                },
+            ),
+            Event::Alias(anchor) => (0, anchors.get(&anchor).copied().unwrap_or_default()),
+            _ => continue,
+        };
+        anchors.insert(anchor, child);
+        current.push(child);
+        if current.copies > MAX_MERGE_COPIES {
+            return Err("its merge keys (<<) are too large or nested too deeply; write the mappings out".to_owned());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_costly_merges_are_rejected() {
+        let merged = parse("a: &a {x: 1}\nb: {<<: *a, z: 2}", 100).unwrap();
+        assert_eq!(merged[0]["b"], serde_json::json!({ "x": 1, "z": 2 }));
+        for key in ["<<", "*k "] {
+            let (list, open) = ("1,".repeat(1000), format!("{{{key}: ").repeat(50));
+            let text = format!("k: &k <<\na: &a {{x: [{list}]}}\nb: {open}*a{}", "}".repeat(50));
+            assert!(parse(&text, 1 << 20).unwrap_err().contains("merge keys"), "{key}");
+        }
     }
 }

@@ -301,6 +301,8 @@ fn find_entry(index: &[u8], chart: &RemoteChart) -> Result<IndexEntry, HelmError
             max_events: 2 * MAX_INDEX_NODES,
             max_total_scalar_bytes: MAX_INDEX_BYTES,
         },
+        // Helm writes no merge keys, and their cost has no limit.
+        merge_keys: serde_saphyr::MergeKeyPolicy::AsOrdinary,
         with_snippet: false,
     };
     // The parser's message would quote a response that the user may not be able to request.

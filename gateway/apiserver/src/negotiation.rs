@@ -121,6 +121,7 @@ pub(crate) fn decode_as(media: &str, body: &[u8]) -> Result<Value, Box<Status>> 
         "application/json" => json::parse(body).map_err(|e| body_error(PREFIX, e))?,
         _ => {
             let text = std::str::from_utf8(body).map_err(|e| bad_request(e.to_string()))?;
+            hanse_api::yaml::check_merges(text).map_err(bad_request)?;
             let options = serde_saphyr::options! { budget: serde_saphyr::budget! { max_depth: MAX_DEPTH } };
             let parse_error = |error: serde_saphyr::Error| match error.without_snippet() {
                 serde_saphyr::Error::Budget {

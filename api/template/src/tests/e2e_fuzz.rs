@@ -21,7 +21,8 @@ const POOLS: &str = "privateNodes:
 
 /// Returns the YAML examples of the guides that are manifests, or those that are not.
 fn examples(manifests: bool) -> Vec<String> {
-    let mut examples = vec![ALIASES.to_owned(), POOLS.to_owned()];
+    let merges = format!("{}{{a: [1, 2]}}{}", "{<<: ".repeat(50), "}".repeat(50));
+    let mut examples = vec![merges, ALIASES.to_owned(), POOLS.to_owned()];
     for entry in std::fs::read_dir(repo_path("docs/guides")).unwrap() {
         let guide = std::fs::read_to_string(entry.unwrap().path()).unwrap_or_default();
         let blocks = guide.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
