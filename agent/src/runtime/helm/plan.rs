@@ -120,7 +120,9 @@ fn change(progress: &Progress<'_>, observed: &Observed) -> Option<Change> {
     if let Some(asleep) = observed.workloads.iter().find(|found| found.awake_replicas.is_some()) {
         return Some(Change::ScaleUp(asleep.clone()));
     }
-    let needs_hold = !workload.is_stateful && (progress.candidate.is_some() || progress.is_draining);
+    // New keys replace the pod without a candidate.
+    let is_replaced = progress.serving.is_some_and(|pod| pod.fingerprint != progress.target());
+    let needs_hold = !workload.is_stateful && (progress.candidate.is_some() || is_replaced || progress.is_draining);
     if needs_hold && !workload.is_held {
         return Some(Change::Hold(workload.clone(), true));
     }
@@ -300,5 +302,19 @@ mod tests {
             };
             assert_eq!(remove(&observed, is_uninstalled), expected);
         }
+    }
+
+    #[test]
+    fn pod_with_previous_keys_serves_until_its_successor_takes_over() {
+        let progress = Progress {
+            active: "new",
+            ..steady("old")
+        };
+        let step = run(&progress, &cluster("old", false, &["old"]));
+        assert!(matches!(step, Step::Change(Change::Hold(_, true))));
+        assert_eq!(
+            run(&progress, &cluster("old", true, &["old"])),
+            Step::Change(Change::Apply)
+        );
     }
 }
