@@ -535,7 +535,7 @@ export interface components {
                 releaseNamespace?: string;
                 /** @description Result of the last attempt with the current inputs. */
                 result?: {
-                    /** @description Human-readable explanation of the failure. */
+                    /** @description Human-readable explanation of the failure. On success, it names the objects that were kept. */
                     message?: string;
                     /** @description Machine-readable reason of the failure. Empty on success. */
                     reason?: string;
@@ -640,6 +640,8 @@ export interface components {
                 defaultChartVersion?: string;
                 /** @description Kubernetes version of new tenant clusters that request none. */
                 defaultKubernetesVersion?: string;
+                /** @description True if the agent can run tenant clusters whose Secrets are encrypted. */
+                encryptsSecrets?: boolean;
                 /**
                  * @description UID of the namespace `kube-system` of the Kubernetes cluster that the agent runs in. It is unique among
                  *     connected clusters.
@@ -895,7 +897,7 @@ export interface components {
                 /** @description Name of the tenant cluster that the machine joins. Empty for a standalone machine. */
                 vClusterRef?: string;
             };
-            /** @description Observed state of a node claim. Only controllers write it. */
+            /** @description Observed state of a node claim. Only servers write it. */
             status?: {
                 /** @description Addresses of the machine. */
                 addresses?: string[];
@@ -909,7 +911,7 @@ export interface components {
                     cost?: number;
                     /** @description Model of its GPUs. Empty if it has none. */
                     gpuModel?: string;
-                    /** @description Number of its GPUs. */
+                    /** @description Number of its physical GPUs. */
                     gpus?: number;
                     /** @description Name of the NodeType. */
                     nodeType?: string;
@@ -926,6 +928,11 @@ export interface components {
                 };
                 /** @description Number of times that the current operation of the provider has failed. */
                 attempts?: number;
+                /**
+                 * Format: date-time
+                 * @description Time at which the machine was requested from its provider. It is billed from then until it is released.
+                 */
+                billedSince?: string;
                 /** @description Conditions that describe the current state. */
                 conditions?: {
                     /**
@@ -949,6 +956,11 @@ export interface components {
                 }[];
                 /** @description Region whose coordinator manages the claim. It follows the tenant cluster. Empty for the fleet. */
                 coordinator?: string;
+                /**
+                 * Format: date-time
+                 * @description Time at which a member last changed the claim. The next change is accepted five seconds later.
+                 */
+                editedAt?: string;
                 /** @description UID of the NodeEnvironment that the machine is in. The environment is not released before the machine. */
                 environmentUID?: string;
                 /** @description The gang that it was created for, as `namespace/name`. */
@@ -980,7 +992,7 @@ export interface components {
                      */
                     reason?: string;
                 };
-                /** @description GPUs that the pods on its node request. */
+                /** @description Physical GPUs that the pods on its node request, rounded up. */
                 requested?: {
                     [key: string]: string;
                 };
@@ -1603,7 +1615,7 @@ export interface components {
                      *     again.
                      */
                     creator?: {
-                        /** @description Name of the team, if the creator used a team's key. */
+                        /** @description Name of the team, if the request used a team's key. */
                         team?: string;
                         /** @description UID of the user or team. */
                         uid?: string;
@@ -1790,6 +1802,17 @@ export interface components {
                 description?: string;
                 /** @description Human-readable name. */
                 displayName?: string;
+                /** @description Users and teams that become members if they accept their ProjectInvitation. At most 100. */
+                invitations?: {
+                    /** @description Role in the project. */
+                    clusterRole?: string;
+                    /** @description API group of the member's kind. */
+                    group?: string;
+                    /** @description `User` or `Team`. */
+                    kind?: string;
+                    /** @description Name of the user or team, or `*` for all users. */
+                    name?: string;
+                }[];
                 /** @description Users and teams that are members of the project. */
                 members?: {
                     /** @description Role in the project. */
@@ -1842,7 +1865,7 @@ export interface components {
                 argoCD?: {
                     /** @description The user or team that last changed `spec.argoCD`. The cluster Secrets are written with its permissions. */
                     enabledBy?: {
-                        /** @description Name of the team, if the creator used a team's key. */
+                        /** @description Name of the team, if the request used a team's key. */
                         team?: string;
                         /** @description UID of the user or team. */
                         uid?: string;
@@ -1871,6 +1894,14 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description Set if it was restored after a deletion. */
+                deletion?: {
+                    /**
+                     * Format: int64
+                     * @description Number of times that it was restored after a deletion.
+                     */
+                    restores?: number;
+                };
                 /** @description Limits and usage of the quotas. Computed on get and list. */
                 quotas?: Record<string, unknown>;
             };
@@ -1913,6 +1944,13 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
+                /** @description Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none. */
+                projects?: {
+                    /** @description Name of an existing project. */
+                    name?: string;
+                    /** @description UID of the project. The server sets it, so that a later project of the same name receives nothing. */
+                    uid?: string;
+                }[];
             };
             /** @description Observed state. */
             status?: Record<string, unknown>;
@@ -1955,6 +1993,13 @@ export interface components {
                     /** @description Name of a user. */
                     user?: string;
                 };
+                /** @description Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none. */
+                projects?: {
+                    /** @description Name of an existing project. */
+                    name?: string;
+                    /** @description UID of the project. The server sets it, so that a later project of the same name receives nothing. */
+                    uid?: string;
+                }[];
             };
             /** @description Observed state. */
             status?: Record<string, unknown>;
@@ -2115,6 +2160,8 @@ export interface components {
                     /** @description Digest of the selected version of the template. */
                     template?: string;
                 };
+                /** @description The limits of its namespace (`grant.limits`), and the most that it uses (`held`). */
+                hostQuota?: Record<string, unknown>;
                 /** @description Message of the first failing condition. */
                 message?: string;
                 /**
@@ -2187,6 +2234,11 @@ export interface components {
                         /** @description User agent of that user's client. */
                         userAgent?: string;
                     };
+                    /**
+                     * Format: date-time
+                     * @description Time of the next attempt of an automatic sleep that waits for Jobs or pods to end.
+                     */
+                    postponedUntil?: string;
                     /** @description Digest of the schedules and the time zone from which the next times were computed. */
                     scheduleDigest?: string;
                     /**
@@ -2688,12 +2740,19 @@ export interface components {
                     /** @description Type of the condition, in CamelCase. */
                     type: string;
                 }[];
+                /** @description Digest of the change of node pools that a user has confirmed, until the template is applied. */
+                confirmedPools?: string;
                 /** @description Settings with which the control plane last ran successfully. It starts with them when it wakes. */
                 controlPlane?: Record<string, unknown>;
                 /** @description Automatic deletion, and earlier deletions. */
                 deletion?: {
                     /** @description True if it is being deleted for inactivity. */
                     automatic?: boolean;
+                    /**
+                     * Format: date-time
+                     * @description Time at which unfinished Jobs or pods last made its inactivity limit start again.
+                     */
+                    postponedAt?: string;
                     /** @description Connected cluster that hosted it before its last deletion. Placement prefers it. */
                     previousCluster?: string;
                     /**
@@ -2709,6 +2768,29 @@ export interface components {
                 };
                 /** @description Hash of the deployed configuration. */
                 deployHash?: string;
+                /** @description Encryption of its Secrets. Absent if Hanse does not encrypt them. */
+                encryption?: {
+                    /** @description Name of that key. */
+                    key?: string;
+                    /**
+                     * Format: date-time
+                     * @description Time at which it was generated.
+                     */
+                    keyCreatedAt?: string;
+                    /** @description The problem that holds up a rotation, and its remedy. */
+                    message?: string;
+                    /**
+                     * @description Progress of the newest key.
+                     * @enum {string}
+                     */
+                    phase?: "Distributing" | "Activating" | "Rewriting" | "Encrypted";
+                    /** @description Number of Secrets that remain to be rewritten, once they have been counted. */
+                    remaining?: number;
+                    /** @description Value of the annotation `hanse.dev/rotate-encryption-key` at that time. Another value requests a new key. */
+                    request?: string;
+                    /** @description Number of Secrets that have been rewritten with it. */
+                    rewritten?: number;
+                };
                 /** @description Inputs for which the template could not be rendered. The condition `TemplateResolved` gives the reason. */
                 failedRender?: {
                     /** @description Digest of its owner, its host and the host's annotations. */
@@ -2795,6 +2877,8 @@ export interface components {
                         /** @description Region of the new cluster. */
                         toRegion?: string;
                     }[];
+                    /** @description True if that user has confirmed what the requested move loses. */
+                    lossConfirmed?: boolean;
                     /** @description Region of that cluster. */
                     region?: string;
                     /** @description Connected cluster to which a user has asked to move it. It is cleared when the move is made or rejected. */
@@ -2904,6 +2988,11 @@ export interface components {
                         /** @description User agent of that user's client. */
                         userAgent?: string;
                     };
+                    /**
+                     * Format: date-time
+                     * @description Time of the next attempt of an automatic sleep that waits for Jobs or pods to end.
+                     */
+                    postponedUntil?: string;
                     /** @description Digest of the schedules and the time zone from which the next times were computed. */
                     scheduleDigest?: string;
                     /**
@@ -3256,6 +3345,27 @@ export interface components {
             /** @description Observed state. */
             status?: Record<string, unknown>;
         };
+        /** @description A deleted project that can be restored with its members, tenant clusters, secrets and snapshots until `spec.expires`. Only the server creates these objects. Deleting one purges the data, and frees the name. */
+        "dev.hanse.v1.DeletedProject": {
+            /** @description Group and version of this object. */
+            apiVersion?: string;
+            /** @description Kind of this object. */
+            kind?: string;
+            /** @description Standard object metadata. */
+            metadata?: components["schemas"]["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
+            /** @description A deleted project, and the time until which it can be restored. */
+            spec?: {
+                /**
+                 * Format: date-time
+                 * @description Time at which its tenant clusters, secrets and snapshots are purged.
+                 */
+                expires?: string;
+                /** @description The project as it was when it was deleted. */
+                project?: Record<string, unknown>;
+            };
+            /** @description Observed state. */
+            status?: Record<string, unknown>;
+        };
         /** @description A deleted tenant cluster that can be restored with its data and certificates until `spec.expires`. Only the server creates these objects. Deleting one purges the data for good. */
         "dev.hanse.v1.DeletedVirtualCluster": {
             /** @description Group and version of this object. */
@@ -3272,13 +3382,15 @@ export interface components {
                 cluster?: string;
                 /**
                  * Format: date-time
-                 * @description Time at which its data is purged.
+                 * @description Time at which its data is purged. Absent if it is orphaned.
                  */
                 expires?: string;
                 /** @description The labels, annotations, spec and status that are restored. */
                 instance?: Record<string, unknown>;
                 /** @description Name of the tenant cluster. */
                 name?: string;
+                /** @description True if its object or its project was missing. It is then kept until an administrator restores or purges it. */
+                orphaned?: boolean;
                 /** @description User or team that owned the tenant cluster, and may restore or purge it. */
                 owner?: {
                     /** @description Name of a team. */
@@ -3290,6 +3402,8 @@ export interface components {
                 projectUID?: string;
                 /** @description UID of the tenant cluster, which it keeps when it is restored. */
                 uid?: string;
+                /** @description True if it was deleted with its project. It is then kept as long as the project, and restored with it. */
+                withProject?: boolean;
             };
             /** @description Observed state. */
             status?: Record<string, unknown>;
@@ -3505,7 +3619,7 @@ export interface components {
                 }[];
                 /** @description The state of each pool. */
                 pools?: {
-                    /** @description Total capacity of its claims. */
+                    /** @description Total capacity of its claims. `nvidia.com/gpu` and `amd.com/gpu` count physical GPUs. */
                     capacity?: {
                         [key: string]: string;
                     };
@@ -3527,6 +3641,22 @@ export interface components {
                     ready?: number;
                     /** @description Machine-readable reason why it is not at its target, such as `RepairPaused`. Usually empty. */
                     reason?: string;
+                }[];
+                /** @description Nodes that are cordoned for a voluntary removal. Their claims are deleted once they are empty. */
+                removals?: {
+                    /** @description True if the decision still held after the cordon, so that the pods are being evicted. */
+                    isEvicting?: boolean;
+                    /** @description Human-readable explanation. */
+                    message?: string;
+                    /** @description Name of the node and of its claim. */
+                    node?: string;
+                    /** @description `Empty`, `Underutilized`, `Drifted` or `ScaledDown`. */
+                    reason?: string;
+                    /**
+                     * Format: date-time
+                     * @description Start of the cordon, or of the eviction.
+                     */
+                    since?: string;
                 }[];
                 /** @description Pending pods, and what they wait for. */
                 waiting?: {
@@ -3665,7 +3795,10 @@ export interface components {
                 cpuHour?: string;
                 /** @description ISO 4217 code of the currency of these prices and of the costs of node types. The default is USD. */
                 currency?: string;
-                /** @description Price of one GPU per hour by model, in addition to the cost of its node type. The default is 0. */
+                /**
+                 * @description Price of one GPU per hour by model, in addition to the cost of its node type. The default is 0.
+                 *     The model `shared` stands for the GPUs that pods request on shared nodes.
+                 */
                 gpuHour?: {
                     [key: string]: string;
                 };
@@ -4207,7 +4340,7 @@ export interface components {
                      *     again.
                      */
                     creator?: {
-                        /** @description Name of the team, if the creator used a team's key. */
+                        /** @description Name of the team, if the request used a team's key. */
                         team?: string;
                         /** @description UID of the user or team. */
                         uid?: string;
