@@ -8,12 +8,14 @@ use crate::helm::data_guard::DataGuard;
 use crate::helm::{
     ChartSource, Destination, HelmError, MAX_CONCURRENT_RUNS, Reach, Release, RemoteChart, UpgradeOptions,
 };
+use crate::host_namespace::owner_uid;
 use crate::tenant::Host;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
 use hanse_api::apps::digest;
 use hanse_api::apps::protocol::{APP_CALL_PATH, AppCall, AppContent, AppJob, MAX_JOB_BYTES, MAX_TASKS};
 use hanse_api::intent::AppTask;
 use hanse_api::resources::app_instance::AppResult;
+use hanse_api::space;
 use hanse_runtime::BoxError;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
@@ -21,6 +23,7 @@ use hanse_runtime::supervisor::TaskKind;
 use hanse_tunnel::{StoreHead, full_body};
 use http::StatusCode;
 use http_body_util::{BodyExt as _, Limited};
+use k8s_openapi::api::core::v1::Namespace;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,6 +142,19 @@ impl Runner {
     /// Runs `job`, and returns the revision that it deployed.
     async fn execute(&self, task: &AppTask, job: AppJob, guard: &Arc<DataGuard>) -> Result<u32, AppResult> {
         let (helm, mut release) = (&self.host.helm, self.release(&job)?);
+        if self.is_exposed_to_users(&job).await? {
+            let message = format!(
+                "namespace {} belongs to a space or tenant cluster, whose users could act as this app's owner; use \
+                 another namespace, or install the app with --space or --tenant",
+                job.namespace
+            );
+            let refusal = AppResult {
+                retryable: false,
+                ..AppResult::failure("DestinationNotSupported", message)
+            };
+            // Nothing was installed, so a release that an uninstall would find is forged.
+            return if job.content.is_some() { Err(refusal) } else { Ok(0) };
+        }
         release.destination.guard = job.content.is_some().then(|| Arc::clone(guard));
         let instance = digest(&format!("{}/{}", task.namespace, task.name));
         let is_own = helm
@@ -157,6 +173,23 @@ impl Runner {
             }
         }
         Ok(0)
+    }
+
+    /// Returns true if `job` has rights in the whole connected cluster, but keeps its release in the namespace of a
+    /// space or vCluster. Their users can write Secrets there, and helm runs the hooks that it finds in those.
+    async fn is_exposed_to_users(&self, job: &AppJob) -> Result<bool, AppResult> {
+        if job.tenant.is_some() || job.identity.user.starts_with(space::USER_PREFIX) {
+            return Ok(false);
+        }
+        let failure = |error: String| {
+            AppResult::failure("DestinationNotReady", format!("cannot read namespace {}: {error}", job.namespace))
+        };
+        let namespaces = kube::Api::<Namespace>::all(self.host.cluster_client().await);
+        let found = timeout(&*self.host.clock, CALL_TIMEOUT, namespaces.get_opt(&job.namespace))
+            .await
+            .map_err(|error| failure(error.to_string()))?
+            .map_err(|error| failure(error.to_string()))?;
+        Ok(found.as_ref().and_then(owner_uid).is_some())
     }
 
     fn release(&self, job: &AppJob) -> Result<Release, AppResult> {

@@ -20,6 +20,8 @@ use std::collections::BTreeMap;
 pub const INITIALIZED: &str = "Initialized";
 /// Prefix of the names of the objects that the agent maintains in each space.
 pub const RESERVED_NAME_PREFIX: &str = "hanse-space-";
+/// Prefix of the names under which the users of a space act in its connected cluster.
+pub const USER_PREFIX: &str = "hanse:space-user:";
 /// The fields of a space's `spec`.
 pub const SPEC_FIELDS: [&str; 9] = [
     "access",
@@ -70,7 +72,7 @@ pub fn identity<'a>(space: &str, user: &str, roles: impl IntoIterator<Item = &'a
         .filter(|role| TENANT_ROLES.contains(role))
         .map(|role| role_group(space, role));
     Principal {
-        user: format!("hanse:space-user:{user}"),
+        user: format!("{USER_PREFIX}{user}"),
         groups: groups.chain([GROUP_AUTHENTICATED.to_owned()]).collect(),
         ..Principal::default()
     }

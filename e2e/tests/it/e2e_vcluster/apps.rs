@@ -166,6 +166,12 @@ fn member_gains_no_rights_on_the_host() -> Result<()> {
     let (admin, member) = start("apps-attack")?;
     member.run("hanse space create dev -p NAME -t NAME; hanse space connect dev -p NAME")?;
     member.wait_for("kubectl get serviceaccount default")?;
+    // The member could add a hook to a release in this namespace.
+    admin.cannot_install(
+        &format!("--cluster CLUSTER -n {}", hanse_api::space::default_namespace(admin.name, "dev")),
+        r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "attack"} }"#,
+        "belongs to a space",
+    )?;
     let pod = |security: Value, volumes: Value| {
         let spec =
             json!({ "containers": [{ "name": "a", "image": "a", "securityContext": security }], "volumes": volumes });
