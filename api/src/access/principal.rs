@@ -1,5 +1,6 @@
 //! The verified identity behind a request.
 
+use super::grantors::Grantor;
 use super::scope::Scope;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -37,6 +38,9 @@ pub struct Principal {
     /// Scope of the caller's access key. Only the gateway enforces it.
     #[serde(skip)]
     pub scope: Scope,
+    /// Creator of the caller's access key, if that is a team's key.
+    #[serde(skip)]
+    pub team_key_creator: Option<Box<Grantor>>,
 }
 
 impl Principal {

@@ -149,6 +149,30 @@ async fn member_becomes_an_owner_only_by_their_own_write() {
 }
 
 #[tokio::test]
+async fn grant_with_a_team_key_ends_with_the_member_who_created_the_key() {
+    let fixture = Fixture::start().await;
+    fixture.put(&TEAMS, "", "ops", json!({ "users": ["bob"] })).await;
+    let ((bob, ann), admin) = (bob_and_ann(&fixture).await, fixture.admin());
+    let members = json!([member("Team", "ops", "admin"), member("User", "ann", "viewer")]);
+    admin.merge(PROJECT, &spec("members", members)).await.ok();
+    let key = json!({ "metadata": { "name": "ops" }, "spec": { "team": "ops" } });
+    let key = bob.post(&format!("{API}/ownedaccesskeys"), &key).await.ok();
+    let team = fixture.client(key["spec"]["key"].as_str().map(str::to_owned));
+    let share = spec("access", json!([{ "users": ["ann"], "verbs": ["get"] }]));
+    team.merge(TENANT, &share).await.ok();
+    let invitation = spec("invitations", json!([member("User", "bob", "admin")]));
+    team.merge(PROJECT, &invitation).await.ok();
+    ann.get(TENANT).await.ok();
+
+    admin
+        .merge(&format!("{API}/teams/ops"), &spec("users", json!([])))
+        .await
+        .ok();
+    ann.get(TENANT).await.fails(404);
+    bob.put(&format!("{INVITATIONS}/default"), &json!({})).await.fails(404);
+}
+
+#[tokio::test]
 async fn share_ends_with_its_grantor_whose_record_cannot_be_forged() {
     let fixture = Fixture::start().await;
     let ((bob, ann), admin) = (bob_and_ann(&fixture).await, fixture.admin());

@@ -174,6 +174,9 @@ impl Authenticator {
         let valid = ValidKey {
             principal: Principal {
                 scope,
+                team_key_creator: binding
+                    .filter(|_| !owner_name.team.is_empty())
+                    .and_then(|binding| binding.creator.clone().map(Box::new)),
                 ..owner.principal
             },
             owner_uid: owner.uid,

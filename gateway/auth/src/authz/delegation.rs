@@ -85,12 +85,30 @@ impl Authorizer {
         Err(denied(format!("project {project:?} cannot use {what}")))
     }
 
-    /// Returns the caller as the grantor to record.
+    /// Returns the grantor to record for the caller.
+    ///
+    /// Every member can create a key for a team, and the team stays when that member leaves. Such a key therefore
+    /// grants in the name of its creator, unless that is a global administrator.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Self::identify`].
+    pub async fn grantor(&self, caller: &Principal) -> Result<Grantor, Box<Status>> {
+        if let Some(creator) = caller.team_key_creator.as_deref() {
+            let principal = Box::pin(self.grantor_principal(creator)).await?;
+            if principal.is_none_or(|by| Owner::of(caller).is(&by) && !by.is_in(GROUP_ADMINS)) {
+                return Ok(creator.clone());
+            }
+        }
+        self.identify(caller).await
+    }
+
+    /// Returns the user or team as which the caller acts, with its UID.
     ///
     /// # Errors
     ///
     /// Returns 403 unless the caller is a stored user or team, or an error from the store.
-    pub async fn grantor(&self, caller: &Principal) -> Result<Grantor, Box<Status>> {
+    pub async fn identify(&self, caller: &Principal) -> Result<Grantor, Box<Status>> {
         let subject = Owner::of(caller);
         let uid = self.uid_of(&subject).await?;
         let uid = uid.ok_or_else(|| {

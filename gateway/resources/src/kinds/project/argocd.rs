@@ -41,7 +41,8 @@ pub(super) async fn admit_project(
     if let target @ Target::Cluster { .. } = spec.target(project) {
         authz_context.require_use(&target).await?;
     }
-    let enabled_by = authz_context.authorizer.grantor(authz_context.principal).await?;
+    // The integration acts as this subject, so a team's key must not lend it the rights of the key's creator.
+    let enabled_by = authz_context.authorizer.identify(authz_context.principal).await?;
     object::member_mut(new, "status").insert(FIELD.into(), json!(ArgoCdStatus { enabled_by }));
     Ok(())
 }
