@@ -182,7 +182,10 @@ impl Runner {
             return Ok(false);
         }
         let failure = |error: String| {
-            AppResult::failure("DestinationNotReady", format!("cannot read namespace {}: {error}", job.namespace))
+            AppResult::failure(
+                "DestinationNotReady",
+                format!("cannot read namespace {}: {error}", job.namespace),
+            )
         };
         let namespaces = kube::Api::<Namespace>::all(self.host.cluster_client().await);
         let found = timeout(&*self.host.clock, CALL_TIMEOUT, namespaces.get_opt(&job.namespace))

@@ -67,6 +67,11 @@ fn check_version(cx: &mut Context, path: &str, definition: &Value, parameters: &
         return causes;
     }
     let mut parse = |source: Source<'_>| match Program::parse(source.text) {
+        // A template's rules have no grantor, so users must not be able to choose whom they name.
+        Ok(_) if source.path.starts_with("access.rules") && !source.path.ends_with(".clusterRole") => Err(invalid(
+            format!("{path}.template.{}", source.path),
+            "must be a fixed name; use defaultClusterRole for the owner, who can add others in spec.extraAccessRules",
+        )),
         Ok(_) => Ok(()),
         Err(message) => Err(invalid(format!("{path}.template.{}", source.path), message)),
     };

@@ -90,6 +90,19 @@ async fn outsiders_cannot_be_named_and_the_error_does_not_tell_whether_they_exis
 }
 
 #[tokio::test]
+async fn template_cannot_let_its_users_choose_whom_its_rules_name() {
+    let fixture = Fixture::start().await;
+    for (plural, list) in [("virtualclustertemplates", "users"), ("spacetemplates", "teams")] {
+        for (name, code) in [("{{ .Values.loft.name }}", 422), ("ops", 201)] {
+            let definition = json!({ "access": { "rules": [{ list: [name], "clusterRole": "view" }] } });
+            let template = json!({ "metadata": { "name": "a" }, "spec": { "template": definition } });
+            let response = fixture.admin().post(&format!("{API}/{plural}"), &template).await;
+            assert_eq!(response.code, code, "{}", response.text);
+        }
+    }
+}
+
+#[tokio::test]
 async fn invitation_grants_and_reveals_nothing_until_the_invitee_accepts() {
     let fixture = Fixture::start().await;
     fixture.put(&TEAMS, "", "ops", json!({ "users": ["ann"] })).await;

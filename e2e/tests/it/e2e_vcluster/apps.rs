@@ -168,7 +168,10 @@ fn member_gains_no_rights_on_the_host() -> Result<()> {
     member.wait_for("kubectl get serviceaccount default")?;
     // The member could add a hook to a release in this namespace.
     admin.cannot_install(
-        &format!("--cluster CLUSTER -n {}", hanse_api::space::default_namespace(admin.name, "dev")),
+        &format!(
+            "--cluster CLUSTER -n {}",
+            hanse_api::space::default_namespace(admin.name, "dev")
+        ),
         r#"{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "attack"} }"#,
         "belongs to a space",
     )?;
