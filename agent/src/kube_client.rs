@@ -23,6 +23,9 @@ pub(crate) struct Limits {
     pub(crate) bytes: usize,
     /// Number of JSON objects and arrays. Two bytes can be decoded into a structure of a kilobyte.
     containers: usize,
+    /// The writer of an object can put times and nesting into its `managedFields` that cannot be decoded, and so
+    /// break a list or watch that customers share. An update with an empty list keeps the stored entries.
+    empties_managed_fields: bool,
 }
 
 impl Limits {
@@ -30,21 +33,25 @@ impl Limits {
     pub(crate) const TENANT: Self = Self {
         bytes: 4 << 20,
         containers: 50_000,
+        empties_managed_fields: false,
     };
     /// For the connected cluster. Customers share watches there, so every object that it can store must fit. That is
     /// 1.5 MiB, which escapes can make six times as long.
     pub(crate) const CONNECTED_CLUSTER: Self = Self {
         bytes: 12 << 20,
         containers: usize::MAX,
+        empties_managed_fields: true,
     };
     const DELETION: Self = Self {
         bytes: 64 << 10,
         containers: usize::MAX,
+        empties_managed_fields: true,
     };
 }
 
 /// Replaces a large response to a deletion.
 const DELETED: &[u8] = br#"{"kind":"Status","apiVersion":"v1","status":"Success","code":200}"#;
+const MANAGED_FIELDS: &[u8] = br#""managedFields":["#;
 /// Factor by which a page that was too large is reduced.
 const PAGE_REDUCTION: usize = 4;
 
@@ -108,25 +115,25 @@ fn whole(bytes: Vec<u8>) -> BoundedBody {
 
 /// Returns the whole body, or `None` as soon as it exceeds `limits`.
 async fn read(body: Body, limits: Limits) -> Result<Option<Vec<u8>>, kube::Error> {
-    let (mut chunks, mut bytes, mut size) = (body.into_data_stream(), Vec::new(), Size::default());
+    let (mut chunks, mut bytes, mut scanner) = (body.into_data_stream(), Vec::new(), Scanner::default());
     while let Some(chunk) = chunks.next().await.transpose()? {
-        if !size.add(&chunk, limits) {
+        if !scanner.add(&chunk, limits, &mut bytes) {
             return Ok(None);
         }
-        bytes.extend_from_slice(&chunk);
     }
     Ok(Some(bytes))
 }
 
 /// Returns a body that ends with an error at the first line that exceeds `limits`.
 fn events(body: Body, limits: Limits) -> BoundedBody {
-    let start = (body.into_data_stream(), Size::default());
-    let frames = futures::stream::try_unfold(start, move |(mut chunks, mut size)| async move {
+    let start = (body.into_data_stream(), Scanner::default());
+    let frames = futures::stream::try_unfold(start, move |(mut chunks, mut scanner)| async move {
         let Some(chunk) = chunks.next().await.transpose()? else {
             return Ok::<_, kube::Error>(None);
         };
-        match size.add_lines(&chunk, limits) {
-            true => Ok(Some((http_body::Frame::data(chunk), (chunks, size)))),
+        let mut kept = Vec::new();
+        match scanner.add_lines(&chunk, limits, &mut kept) {
+            true => Ok(Some((http_body::Frame::data(Bytes::from(kept)), (chunks, scanner)))),
             false => Err(too_large()),
         }
     });
@@ -149,35 +156,48 @@ fn smaller_page(head: &Parts) -> Option<Uri> {
     format!("{}?{others}&limit={limit}", head.uri.path()).parse().ok()
 }
 
-/// The size of the part of a JSON document that has arrived.
+/// Measures a JSON document as it arrives, and can empty its `managedFields`.
 #[derive(Default)]
-struct Size {
+struct Scanner {
     bytes: usize,
     containers: usize,
     is_in_string: bool,
     is_escaped: bool,
+    /// Number of bytes of [`MANAGED_FIELDS`] with which the output ends.
+    matched: usize,
+    /// Depth within the list that is being emptied, or 0.
+    skipped_depth: usize,
 }
 
-impl Size {
-    /// Counts `chunk`, and returns true if the document is still within `limits`.
-    fn add(&mut self, chunk: &[u8], limits: Limits) -> bool {
+impl Scanner {
+    /// Appends what remains of `chunk` to `output`, and returns true if the document is still within `limits`.
+    fn add(&mut self, chunk: &[u8], limits: Limits, output: &mut Vec<u8>) -> bool {
         self.bytes += chunk.len();
-        for byte in chunk {
+        for &byte in chunk {
             match byte {
                 _ if self.is_escaped => self.is_escaped = false,
                 b'\\' => self.is_escaped = true,
                 b'"' => self.is_in_string = !self.is_in_string,
-                b'{' | b'[' if !self.is_in_string => self.containers += 1,
+                _ if self.is_in_string => {}
+                b'{' | b'[' if self.skipped_depth > 0 => self.skipped_depth += 1,
+                b'{' | b'[' => self.containers += 1,
+                b'}' | b']' => self.skipped_depth = self.skipped_depth.saturating_sub(1),
                 _ => {}
+            }
+            if self.skipped_depth == 0 {
+                output.push(byte);
+                let continues = limits.empties_managed_fields && MANAGED_FIELDS.get(self.matched) == Some(&byte);
+                self.matched = if continues { self.matched + 1 } else { 0 };
+                self.skipped_depth = usize::from(self.matched == MANAGED_FIELDS.len());
             }
         }
         self.bytes <= limits.bytes && self.containers <= limits.containers
     }
 
-    /// Counts like [`Self::add`], but starts a new document after each line.
-    fn add_lines(&mut self, chunk: &[u8], limits: Limits) -> bool {
+    /// Works like [`Self::add`], but starts a new document after each line.
+    fn add_lines(&mut self, chunk: &[u8], limits: Limits, output: &mut Vec<u8>) -> bool {
         chunk.split_inclusive(|byte| *byte == b'\n').all(|part| {
-            let fits = self.add(part, limits);
+            let fits = self.add(part, limits, output);
             if part.ends_with(b"\n") {
                 *self = Self::default();
             }
@@ -197,6 +217,7 @@ pub(crate) mod tests {
     const SMALL: Limits = Limits {
         bytes: 1000,
         containers: 100,
+        ..Limits::CONNECTED_CLUSTER
     };
 
     fn client(code: u16, respond: impl Fn(&Uri) -> String + Send + 'static) -> Client {
@@ -254,6 +275,25 @@ pub(crate) mod tests {
             let api = Api::<Pod>::all(client(200, move |_| format!("{event}\n").repeat(9)));
             let events = api.watch(&WatchParams::default(), "0").await.unwrap();
             assert_eq!(events.map(is_too_large).collect::<Vec<_>>().await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn undecodable_managed_fields_break_no_list_or_watch() {
+        let deep = (0..130).fold(json!({}), |inner, _| json!({"": inner}));
+        for entry in [
+            json!({"fieldsV1": deep}),
+            json!({"manager": "\"]}", "time": "9999-12-31T23:59:59Z"}),
+        ] {
+            let object = json!({"metadata": {"managedFields": [entry], "name": "a"}});
+            let api = Api::<Pod>::all(client(200, move |uri| match parameter(uri, "watch") {
+                Some(_) => format!("{}\n", json!({"type": "ADDED", "object": object})),
+                None => json!({"metadata": {}, "items": [object]}).to_string(),
+            }));
+            let list = api.list(&ListParams::default()).await.unwrap();
+            assert_eq!(list.items[0].metadata.name.as_deref(), Some("a"));
+            let events = api.watch(&WatchParams::default(), "0").await.unwrap();
+            assert_eq!(events.map(|event| event.is_ok()).collect::<Vec<_>>().await, [true]);
         }
     }
 }
