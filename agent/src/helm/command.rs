@@ -1,11 +1,11 @@
-//! Runs helm once, in a sandbox and with limits on its time, memory and output.
+//! Runs helm once, in a sandbox and with limits on its time, memory, files and output.
 
 use super::Helm;
 use super::endpoint::{Destination, Endpoint};
 use super::error::HelmError;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::sandbox::JobAccess;
-use rustix::process::{Pid, Resource, Rlimit, getpid, prlimit};
+use rustix::process::{Pid, getpid};
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -21,6 +21,11 @@ const MAX_STDOUT_BYTES: u64 = 8 << 20;
 const MAX_STDERR_BYTES: u64 = 256 << 10;
 /// Limit on helm's writable memory, because a chart's templates can allocate without bound.
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
+/// Limit on the files of a run. helm caches an API server's responses there, on the disk that has the agent's state.
+const MAX_FILE_BYTES: u64 = 64 << 20;
+const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Space that even an empty file or directory counts for.
+const BLOCK_BYTES: u64 = 4096;
 /// Timeout of a run that does not wait for objects.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const KUBECONFIG_FILE: &str = "kubeconfig.json";
@@ -119,6 +124,7 @@ impl Invocation {
             write: vec![dir.to_owned()],
             ports,
             runs_plugins: false,
+            memory_bytes: Some(MAX_MEMORY_BYTES),
         };
         for (name, content) in &self.files {
             write_new(&dir.join(name), content.as_bytes())?;
@@ -143,22 +149,13 @@ impl Invocation {
             command.process_group(group.as_raw_nonzero().get());
         }
         let mut child = helm.sandbox.spawn(command.kill_on_drop(true), &access)?;
-        if let Some(pid) = pid(&child) {
-            let limit = Some(MAX_MEMORY_BYTES);
-            prlimit(
-                Some(pid),
-                Resource::Data,
-                Rlimit {
-                    current: limit,
-                    maximum: limit,
-                },
-            )
-            .map_err(io::Error::from)?;
-        }
         let stdout = read_bounded(child.stdout.take(), MAX_STDOUT_BYTES);
         let stderr = read_bounded(child.stderr.take(), MAX_STDERR_BYTES);
         let finished = futures::future::try_join3(child.wait(), stdout, stderr);
-        let finished = timeout(&*helm.clock, self.timeout, finished).await;
+        let finished = tokio::select! {
+            finished = timeout(&*helm.clock, self.timeout, finished) => finished,
+            error = watch_files(helm, dir) => return Err(error),
+        };
         let (status, (stdout, is_cut), (stderr, _)) = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
         match status.code() {
             Some(0) if is_cut => Err(HelmError::ChartInvalid(format!(
@@ -169,6 +166,38 @@ impl Invocation {
             None => Err(HelmError::Failed(format!("helm ended with {status}"))),
         }
     }
+}
+
+/// Returns when the files below `dir` exceed their limit.
+async fn watch_files(helm: &Helm, dir: &Path) -> HelmError {
+    loop {
+        helm.clock.sleep(FILE_CHECK_INTERVAL).await;
+        let dir = dir.to_owned();
+        match tokio::task::spawn_blocking(move || size_of_files(&dir)).await {
+            Ok(0..=MAX_FILE_BYTES) => {}
+            Ok(_) => {
+                return HelmError::Failed(format!(
+                    "helm exceeded its limit of {} MiB of files; remove unused CRDs and APIServices from the cluster",
+                    MAX_FILE_BYTES >> 20
+                ));
+            }
+            Err(error) => return io::Error::other(error).into(),
+        }
+    }
+}
+
+/// Returns the size of everything below `dir`. It skips what helm removes meanwhile, and follows no links.
+fn size_of_files(dir: &Path) -> u64 {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let sizes = entries.filter_map(|entry| {
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() {
+            size_of_files(&entry.path())
+        } else {
+            metadata.len()
+        })
+    });
+    sizes.fold(BLOCK_BYTES, |sum, size| sum.saturating_add(size.max(BLOCK_BYTES)))
 }
 
 /// Creates a file that only the agent's user can read.

@@ -337,3 +337,18 @@ fn latest<'a>(versions: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let parsed = versions.filter_map(|version| Some((numbers(version)?, version)));
     parsed.max().map(|(_, version)| version)
 }
+
+#[cfg(test)]
+mod e2e_fuzz {
+    use super::*;
+
+    #[test]
+    fn repository_indexes() {
+        let seed = "entries:\n  web:\n  - &a {version: 1.0.0, digest: ab, urls: [web.tgz], other: {a: [1]}}\n  - *a\n";
+        let chart = RemoteChart {
+            name: "web".into(),
+            ..RemoteChart::default()
+        };
+        hanse_testkit::Fuzzer::DOCUMENT.bytes(&[seed], move |index| find_entry(index, &chart).is_ok());
+    }
+}

@@ -258,6 +258,8 @@ async fn hostile_names_and_templates_fail_with_a_reason() {
         ("--post-renderer=sh", "", "the release's name"),
         ("a", r#"{{ env "HOME" }}"#, "not defined"),
         ("a", r#"{{ repeat 2000000000 "x" }}"#, "memory limit"),
+        ("a", r#"a: {{ len (repeat 600000000 "x") }}"#, "memory limit"),
+        ("a", r#"a: {{ len (repeat 100000000 "x") }}"#, "memory limit"),
     ] {
         let chart = helm
             .fetch(&ChartSource::Manifests(manifests.into()), &Reach::Any)
@@ -266,6 +268,15 @@ async fn hostile_names_and_templates_fail_with_a_reason() {
         let error = helm.template(&release(name), &chart, &[]).await.unwrap_err();
         assert!(error.to_string().contains(expected) && !error.retryable(), "{error}");
     }
+}
+
+#[tokio::test]
+async fn run_that_fills_its_directory_is_ended() {
+    let (mut helm, _dir) = client();
+    helm.program = "/bin/sh".into();
+    let script = "mkdir cache; truncate -s 40M a cache/b; exec sleep 600";
+    let error = helm.run(&Invocation::new(&["-c", script])).await.unwrap_err();
+    assert!(error.to_string().contains("MiB of files"), "{error}");
 }
 
 #[tokio::test]

@@ -70,6 +70,7 @@ impl IsolationConfig {
             write: provider.write,
             ports: provider.ports.into_iter().chain(DEFAULT_PORTS).collect(),
             runs_plugins: true,
+            memory_bytes: None,
         })
     }
 }

@@ -5,6 +5,7 @@ use landlock::{
     ABI, Access as _, AccessFs, AccessNet, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _,
     RulesetCreatedAttr as _, Scope, path_beneath_rules,
 };
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,6 +35,8 @@ pub struct JobAccess {
     pub ports: Vec<u16>,
     /// Allows what plugins and scripts need: Unix and UDP sockets, signals, and changing the attributes of files.
     pub runs_plugins: bool,
+    /// Writable memory that each of its processes may allocate, in bytes. One allocation may have an eighth of it.
+    pub memory_bytes: Option<u64>,
 }
 
 impl JobAccess {
@@ -113,7 +116,9 @@ impl JobSandbox {
         // Rust sets this flag on its own descriptors, but not on those of C libraries or of the parent process.
         close_fds::set_fds_cloexec_threadsafe(3, &[]);
         let runtime = tokio::runtime::Handle::current();
-        run_restricted(false, &[], || {
+        // `RLIMIT_DATA` lets one mapping of any size pass if it replaces a reservation, as all of Go's heap does.
+        let max_mapping = access.memory_bytes.map(|bytes| bytes / 8);
+        let child = run_restricted(false, &[], || {
             if self.landlock.is_ok() {
                 access.confine(Path::new(command.as_std().get_program()))?;
             }
@@ -126,10 +131,24 @@ impl JobSandbox {
             set_capabilities(None, none)?;
             if self.seccomp.is_ok() {
                 system_calls::restrict(access.runs_plugins)?;
+                max_mapping.map_or(Ok(()), system_calls::limit_mappings)?;
             }
             let _runtime = runtime.enter();
             command.spawn()
-        })
+        })?;
+        let pid = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
+        let maximum = access.memory_bytes.zip(max_mapping).map(|(all, last)| all - last);
+        if pid.is_some() && maximum.is_some() {
+            prlimit(
+                pid,
+                Resource::Data,
+                Rlimit {
+                    current: maximum,
+                    maximum,
+                },
+            )?;
+        }
+        Ok(child)
     }
 }
 

@@ -64,6 +64,19 @@ pub(super) fn restrict(runs_plugins: bool) -> io::Result<()> {
     intercept(denied_calls(runs_plugins).map_err(io::Error::other)?, libc::EPERM)
 }
 
+/// Makes this thread and its children fail to map more than `max_bytes` of writable memory in one call.
+pub(super) fn limit_mappings(max_bytes: u64) -> io::Result<()> {
+    let write = u64::from(libc::PROT_WRITE.unsigned_abs());
+    let too_large = || {
+        SeccompRule::new(vec![
+            SeccompCondition::new(1, SeccompCmpArgLen::Qword, Gt, max_bytes)?,
+            SeccompCondition::new(2, SeccompCmpArgLen::Dword, MaskedEq(write), write)?,
+        ])
+    };
+    let rules = vec![too_large().map_err(io::Error::other)?];
+    intercept(Calls::from([(libc::SYS_mmap, rules)]), libc::ENOMEM)
+}
+
 /// Makes the matching `calls` return `errno` without being executed.
 fn intercept(mut calls: Calls, errno: c_int) -> io::Result<()> {
     let x32: Vec<c_long> = calls.keys().map(|call| call | X32_BIT).collect();
