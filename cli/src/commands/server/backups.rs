@@ -1,7 +1,7 @@
 //! `hanse server backups`: lists and downloads scheduled backups (docs/guides/backup.md).
 
 use crate::app::App;
-use crate::commands::backup::{PartialFile, backup_error, check_new_file, format_mib};
+use crate::commands::backup::{EncryptionArgs, PartialFile, backup_error, check_new_file, format_mib};
 use crate::error::{Error, Result};
 use crate::flags::OutputArgs;
 use crate::output::Format;
@@ -27,7 +27,7 @@ pub(crate) enum BackupsCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Download and decrypt a scheduled backup for `hanse restore` (needs no running server)
+    /// Download a scheduled backup for `hanse restore` (needs no running server)
     Download {
         /// Output file, which must not exist
         file: PathBuf,
@@ -37,6 +37,8 @@ pub(crate) enum BackupsCommand {
         /// Server configuration that names the storage and the keys
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
+        #[command(flatten)]
+        encryption: EncryptionArgs,
     },
 }
 
@@ -47,7 +49,12 @@ pub(super) async fn run(app: &App, command: &BackupsCommand) -> Result<()> {
             Some(config) => list_from_storage(app, config, output.output).await,
             None => list_from_server(app, output.output).await,
         },
-        BackupsCommand::Download { file, name, config } => download(app, config, name.as_deref(), file).await,
+        BackupsCommand::Download {
+            file,
+            name,
+            config,
+            encryption,
+        } => download(app, config, name.as_deref(), file, encryption).await,
     }
 }
 
@@ -101,8 +108,15 @@ fn print_table(app: &App, url: &str, backups: &[Backup]) -> Result<()> {
     app.output.print(&table.render(app.output.out))
 }
 
-async fn download(app: &App, config: &Path, name: Option<&str>, file: &Path) -> Result<()> {
+async fn download(
+    app: &App,
+    config: &Path,
+    name: Option<&str>,
+    file: &Path,
+    encryption: &EncryptionArgs,
+) -> Result<()> {
     check_new_file(file)?;
+    let passphrase = encryption.passphrase()?;
     let storage = open_offline(config, &app.clock).map_err(backup_error)?;
     let name = match name {
         Some(name) => name.to_owned(),
@@ -129,7 +143,7 @@ async fn download(app: &App, config: &Path, name: Option<&str>, file: &Path) -> 
         .await
         .map_err(|error| unreadable(&error))?;
     let mut partial = PartialFile::create(file)?;
-    let (mut sink, mut bytes) = (partial.sink(None)?, 0);
+    let (mut sink, mut bytes) = (partial.sink(passphrase.as_ref())?, 0);
     while let Some(chunk) = content.try_next().await.map_err(|error| unreadable(&error))? {
         sink.write_all(&chunk)
             .map_err(|error| Error::io("write", file, &error))?;
@@ -142,10 +156,6 @@ async fn download(app: &App, config: &Path, name: Option<&str>, file: &Path) -> 
     partial.sync()?;
     partial.persist(file)?;
     step.done("the checksum matches");
-    app.output.note(&format!(
-        "{} is not encrypted and contains Secrets: delete it after `hanse restore`",
-        file.display()
-    ));
     Ok(())
 }
 

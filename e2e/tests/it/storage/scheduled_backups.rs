@@ -57,8 +57,12 @@ pub(crate) fn lose_and_restore(machines: &mut Machines) -> Result<()> {
             .run("server backups list --config s1/server.toml")?
             .contains("Completed")
     );
-    machines.run("server backups download all.backup --config s1/server.toml")?;
-    machines.run("restore all.backup --config s1/server.toml")?;
+    let download = "server backups download all.backup --config s1/server.toml";
+    machines.fails(download, "--no-encrypt")?;
+    shell(machines, "umask 077; echo a long enough passphrase > phrase")?;
+    machines.run(&format!("{download} --passphrase-file phrase"))?;
+    ensure!(fs::read(machines.path("all.backup"))?.starts_with(b"age-encryption.org"));
+    machines.run("restore all.backup --config s1/server.toml --passphrase-file phrase")?;
     machines.run("server recover --config s1/server.toml --yes")?;
     machines.spawn("s1", "server --config s1/server.toml")?;
     ensure!(eventually("the server", || machines.run("project list"))?.contains("kept"));
@@ -79,7 +83,7 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
     let first = wait_for(&machines, "Completed", None)?;
 
     machines.run("keyring add-encryption-key")?;
-    machines.run("server backups download first.backup --config s1/server.toml")?;
+    machines.run("server backups download first.backup --no-encrypt --config s1/server.toml")?;
     configure(&machines, &storage, "1 0 29 2 *")?;
     restart(&mut machines)?;
     let second = wait_for(&machines, "Completed", Some(&first))?;
@@ -88,7 +92,7 @@ fn lost_installation_is_restored_from_its_storage_after_a_key_rotation() -> Resu
 
     shell(&machines, "mv s1/server-key.keyring .")?;
     machines.fails(
-        "server backups download all.backup --config s1/server.toml",
+        "server backups download all.backup --no-encrypt --config s1/server.toml",
         "newer keyring",
     )?;
     shell(&machines, "mv server-key.keyring s1")?;
