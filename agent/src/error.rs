@@ -93,7 +93,7 @@ pub enum AgentError {
         reason: String,
     },
     /// The intent contains no keys for a tenant.
-    #[error("the intent for tenant {tenant} contains no keys; the server that sent it could not unseal them")]
+    #[error("the servers cannot unseal the keys of tenant {tenant}; an administrator must check their keyring")]
     NoKeys {
         /// Tenant ID.
         tenant: String,

@@ -28,9 +28,14 @@ pub struct IntentStore {
     last: Option<Intent>,
 }
 
-/// Returns true if `new` has a higher epoch than `old`, or the same epoch and a higher revision.
+/// Returns true if `new` has a higher epoch than `old`, or else a higher revision, or else the keys of more tenants. A
+/// server leaves out the keys that it cannot unseal.
 pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
-    old.is_none_or(|old| (new.epoch, new.revision) > (old.epoch, old.revision))
+    let rank = |intent: &Intent| {
+        let with_keys = intent.tenants.iter().filter(|tenant| tenant.pki.is_some());
+        (intent.epoch, intent.revision, with_keys.count())
+    };
+    old.is_none_or(|old| rank(new) > rank(old))
 }
 
 impl IntentStore {
@@ -157,5 +162,14 @@ mod tests {
         assert!(!text.contains("SECRET"), "{text}");
         std::fs::write(&path, "{").unwrap();
         assert!(matches!(IntentStore::open(path, "us"), Err(AgentError::Corrupt { .. })));
+    }
+
+    #[test]
+    fn same_revision_can_add_keys_but_not_remove_them() {
+        let mut without = Intent::default();
+        without.tenants.push(hanse_api::intent::TenantIntent::default());
+        let mut with = without.clone();
+        with.tenants[0].pki = Some(hanse_api::intent::TenantPki::default());
+        assert!(supersedes(&with, Some(&without)) && !supersedes(&without, Some(&with)));
     }
 }

@@ -4,6 +4,9 @@
 //! An agent has sessions with several servers and receives the same intent from each. It picks the newest by epoch and
 //! revision. Servers therefore need no coordination, and an agent that is cut off from one region is served by the
 //! others.
+//!
+//! A tenant whose keys cannot be unsealed is sent without them. The agent then reports it as failed, and leaves it as
+//! it is. The same revision is sent again when the keys can be unsealed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,10 +37,11 @@ struct SealedIntent {
 }
 
 /// Revision of the last intent sent to a cluster, and the session that it was sent to.
-#[derive(PartialEq, Eq)]
 struct SentIntent {
     revision: i64,
     session: (Timestamp, String),
+    /// The tenants whose keys could not be unsealed.
+    without_keys: Vec<String>,
 }
 
 /// Task that sends intents to agents.
@@ -105,13 +109,24 @@ impl IntentSender {
             else {
                 continue;
             };
-            let desired = SentIntent { revision, session };
-            if sent.get(&cluster) == Some(&desired) {
+            if let Some(last) = sent.get(&cluster)
+                && (last.revision, &last.session) == (revision, &session)
+                && !last.without_keys.iter().any(|tenant| self.can_unseal(tenant))
+            {
+                complete &= last.without_keys.is_empty();
                 continue;
             }
             match self.send(&cluster) {
-                Ok(Some(revision)) => {
-                    sent.insert(cluster, SentIntent { revision, ..desired });
+                Ok(Some((revision, without_keys))) => {
+                    complete &= without_keys.is_empty();
+                    sent.insert(
+                        cluster,
+                        SentIntent {
+                            revision,
+                            session,
+                            without_keys,
+                        },
+                    );
                 }
                 // The session has ended, or the keys are not cached or not audited yet. Another attempt follows.
                 Ok(None) => complete = false,
@@ -125,12 +140,20 @@ impl IntentSender {
         complete
     }
 
-    fn send(&self, cluster: &str) -> Result<Option<i64>, StepError> {
-        let Some(sealed) = self.cache.read(|cache| sealed_intent(cache, cluster)) else {
+    fn can_unseal(&self, tenant: &str) -> bool {
+        let keys = self
+            .cache
+            .read(|cache| cache.host_of(tenant).map(|store| store.object.spec.sealed_pki.clone()));
+        keys.is_some_and(|keys| tenant_pki::open(&self.sealer, tenant, &keys).is_ok())
+    }
+
+    /// Returns the revision that was sent, and the tenants whose keys it lacks.
+    fn send(&self, cluster: &str) -> Result<Option<(i64, Vec<String>)>, StepError> {
+        let Some(mut sealed) = self.cache.read(|cache| sealed_intent(cache, cluster)) else {
             return Ok(None);
         };
         let revision = sealed.intent.revision;
-        let tenants = unseal_tenants(&self.sealer, &sealed)?;
+        let (tenants, without_keys) = unseal_tenants(&self.sealer, &mut sealed);
         let sessions = self.hub.sessions().into_iter();
         let session = sessions
             .filter(|session| session.cluster == cluster)
@@ -155,7 +178,7 @@ impl IntentSender {
         })?;
         let accepted = self.hub.send_intent(cluster, Bytes::from(bytes));
         tracing::debug!(cluster, revision, accepted, "intent sent");
-        Ok(accepted.then_some(revision))
+        Ok(accepted.then_some((revision, without_keys)))
     }
 }
 
@@ -183,21 +206,25 @@ fn sealed_intent(cache: &ManagementCache, cluster: &str) -> Option<SealedIntent>
     Some(SealedIntent { intent, keys })
 }
 
-fn unseal_tenants(sealer: &Sealer, sealed: &SealedIntent) -> Result<Vec<TenantIntent>, StepError> {
-    let tenants = sealed.intent.object.spec.tenants.iter();
-    tenants
-        .zip(&sealed.keys)
-        .map(|(tenant, keys)| {
-            if keys.is_empty() {
-                return Ok(tenant.clone());
+/// Returns the tenants with their keys, and the IDs of those whose keys cannot be unsealed. It removes such keys from
+/// `sealed`, so that the audit log does not list them as delivered.
+fn unseal_tenants(sealer: &Sealer, sealed: &mut SealedIntent) -> (Vec<TenantIntent>, Vec<String>) {
+    let (mut tenants, mut without_keys) = (sealed.intent.object.spec.tenants.clone(), Vec::new());
+    for (tenant, keys) in tenants
+        .iter_mut()
+        .zip(&mut sealed.keys)
+        .filter(|(_, keys)| !keys.is_empty())
+    {
+        match tenant_pki::open(sealer, &tenant.tenant, keys) {
+            Ok(pki) => tenant.pki = Some(pki),
+            Err(error) => {
+                tracing::error!(tenant = tenant.tenant, %error, "cannot unseal the keys of a tenant");
+                without_keys.push(tenant.tenant.clone());
+                keys.clear();
             }
-            let pki = tenant_pki::open(sealer, &tenant.tenant, keys)?;
-            Ok(TenantIntent {
-                pki: Some(pki),
-                ..tenant.clone()
-            })
-        })
-        .collect()
+        }
+    }
+    (tenants, without_keys)
 }
 
 #[cfg(test)]
@@ -214,7 +241,7 @@ mod tests {
     use hanse_tunnel::testing::LoopbackHub;
 
     #[tokio::test]
-    async fn intent_is_sent_with_all_keys_once_per_session() {
+    async fn intent_is_sent_once_per_session_and_unreadable_keys_fail_alone() {
         let rng = SeededRng::new(4);
         let sealer = Sealer::from_key(&Sealer::generate(&rng)).unwrap();
         let mut fixture = Fixture::new();
@@ -251,7 +278,11 @@ mod tests {
                 .update(|cache| cache.put(TENANT_STORES, &raw).into_iter().collect());
         };
         seal("a");
+        assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);
         assert!(!sender.deliver(&mut sent), "the keys of b cannot be opened");
+        let tenants = agent.take_intent().unwrap().tenants;
+        assert!(tenants[0].pki.is_some() && tenants[1].pki.is_none());
+        assert!(!sender.deliver(&mut sent));
         assert_eq!(agent.last_intent(), None);
         seal("b");
         assert!(!sender.deliver(&mut sent), "the delivery is not audited yet");

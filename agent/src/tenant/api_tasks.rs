@@ -27,7 +27,7 @@ pub(crate) struct ApiTasks {
     stop: CancellationToken,
 }
 
-fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
+pub(crate) fn keys(intent: &TenantIntent) -> Result<&TenantPki, AgentError> {
     intent.pki.as_ref().ok_or_else(|| AgentError::NoKeys {
         tenant: intent.tenant.clone(),
     })

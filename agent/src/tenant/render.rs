@@ -739,7 +739,7 @@ mod tests {
         let error_message =
             |intent: &TenantIntent, host_info: &HostInfo| render(intent, host_info, ports).unwrap_err().to_string();
         let no_keys = TenantIntent { pki: None, ..intent() };
-        assert!(error_message(&no_keys, &host_info).contains("contains no keys"));
+        assert!(error_message(&no_keys, &host_info).contains("cannot unseal the keys"));
         for id in ["", "../x", "a/b", "A"] {
             let bad = TenantIntent {
                 tenant: id.into(),

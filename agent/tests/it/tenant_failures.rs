@@ -341,7 +341,7 @@ async fn invalid_tenants_are_reported_and_do_not_affect_others() {
         .unwrap();
     for (tenant, expected) in [
         ("../b", "not a valid tenant ID"),
-        ("nokeys", "contains no keys"),
+        ("nokeys", "cannot unseal the keys"),
         ("sim", "kwok"),
         ("old", "available versions: 1.34.3"),
     ] {

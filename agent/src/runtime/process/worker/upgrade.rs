@@ -8,7 +8,7 @@ use crate::paths::Slot;
 use crate::plan::{Component, ComponentState, Standby};
 use crate::process::{self, Process};
 use crate::runtime::process::configs::{Config, Configs};
-use crate::tenant::api_tasks::ApiTasks;
+use crate::tenant::api_tasks::{ApiTasks, keys};
 use crate::tenant::health::Origin;
 use crate::tenant::network::POD_PORT;
 use crate::tenant::render::{HostInfo, RenderedTenant, TenantPorts, render};
@@ -79,6 +79,8 @@ impl Worker {
 
     /// Decides which configurations `intent` calls for, and renders them.
     pub(super) fn render(&mut self, intent: &TenantIntent) -> Result<Rendered, AgentError> {
+        // Missing keys must not be taken for a change of the keys.
+        keys(intent)?;
         let (releases, now) = (self.releases.clone(), self.host.clock.wall());
         let mut configs = match self.configs.clone() {
             Some(configs) if configs.proven => configs,
