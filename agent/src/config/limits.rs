@@ -45,6 +45,10 @@ pub struct AllowList {
     pub tolerations: Vec<String>,
     /// Names of PriorityClasses.
     pub priority_classes: Vec<String>,
+    /// Names of RuntimeClasses.
+    pub runtime_classes: Vec<String>,
+    /// Keys of annotations, or prefixes that end in a slash.
+    pub annotations: Vec<String>,
     /// Names of StorageClasses. The empty name stands for volumes without a class.
     pub storage_classes: Vec<String>,
     /// Drivers of inline CSI volumes.
@@ -66,13 +70,15 @@ pub enum Feature {
     NodePort,
     /// Services of this type.
     LoadBalancer,
-    /// Services with external IPs.
+    /// Services of this type.
+    ExternalName,
+    /// Services that choose their external IPs.
     ExternalIPs,
     /// Endpoints and EndpointSlices that users write.
     Endpoints,
-    /// Claims that name or select a volume.
+    /// Claims that name or select a volume, or use a populator.
     VolumeName,
-    /// Pods with dynamically allocated devices, which no quota on GPUs counts.
+    /// Pods with dynamically allocated devices, which no quota on GPUs and no bill counts.
     ResourceClaims,
     /// NetworkPolicies of a space's users that allow traffic beyond its namespace.
     NetworkPolicies,

@@ -11,7 +11,7 @@ matchConstraints:
       # An update of a pod's status can also change its labels.
       resources:
         [bindings, configmaps, endpoints, endpointslices, ingresses, networkpolicies, persistentvolumeclaims, pods,
-         pods/binding, pods/eviction, pods/status, secrets, services]
+         pods/binding, pods/ephemeralcontainers, pods/eviction, pods/status, secrets, services]
     - apiGroups: ["", networking.k8s.io]
       apiVersions: [v1]
       operations: [DELETE]
@@ -37,10 +37,44 @@ variables:
     expression: >-
       authorizer.group(request.resource.group).resource(request.resource.resource)
       .subresource(request.?subResource.orValue('')).check(request.operation.lowerAscii()).allowed()
+  # True for their updates. Controllers create objects as users define them, so a creation is never trusted.
+  - name: isTrustedUpdate
+    expression: >-
+      request.operation == 'UPDATE' && (variables.isTrusted || authorizer.group(request.resource.group)
+      .resource(request.resource.resource).subresource(request.?subResource.orValue('')).check('patch').allowed())
   - name: newPods
     expression: "variables.kind == 'Pod' && request.operation == 'CREATE' ? [variables.new.spec] : []"
   - name: containers
     expression: variables.new.spec.containers + variables.new.spec.?initContainers.orValue([])
+  - name: newContainers
+    expression: >-
+      size(variables.newPods) > 0 ? dyn(variables.containers) :
+      variables.kind == 'Pod' && request.?subResource.orValue('') == 'ephemeralcontainers' ?
+      variables.new.spec.?ephemeralContainers.orValue([]) : dyn([])
+  # A container runtime gives a container the devices that these name, whatever the pod has requested.
+  - name: deviceVariables
+    expression: >-
+      ['NVIDIA_VISIBLE_DEVICES', 'NVIDIA_IMEX_CHANNELS', 'NVIDIA_MIG_CONFIG_DEVICES', 'NVIDIA_MIG_MONITOR_DEVICES',
+      'AMD_VISIBLE_DEVICES', 'HABANA_VISIBLE_DEVICES']
+  # The keys of the annotations that are new or changed. All of a Service's count when its type changes.
+  - name: newAnnotations
+    expression: >-
+      variables.new.?metadata.?annotations.orValue({}).filter(key,
+      variables.new.metadata.annotations[?key] != variables.old.?metadata.?annotations[?key] ||
+      variables.kind == 'Service' && variables.new.spec.?type != variables.old.?spec.?type)
+  # Annotations configure a shared proxy or load balancer, so those have an allow-list. Other objects may have any,
+  # except those that are known to select a device, a network, an address, a cloud role, a DNS name or a volume.
+  - name: forbiddenAnnotations
+    expression: >-
+      variables.newAnnotations.filter(key,
+      (variables.kind == 'Ingress' || variables.kind == 'Service' && variables.new.spec.type == 'LoadBalancer' ?
+      !['hanse.dev/', 'helm.sh/', 'meta.helm.sh/', 'kubectl.kubernetes.io/', 'vcluster.loft.sh/']
+      .exists(prefix, key.startsWith(prefix)) :
+      key == 'k8s.v1.cni.cncf.io/networks' || key.contains('cdi.k8s.io/') || key.contains('.nri.io') ||
+      ['devices.gke.io/', 'io.katacontainers.', 'io.kubernetes.cri-o.', 'v1.multus-cni.io/', 'cni.projectcalico.org/ip',
+      'cni.projectcalico.org/floating', 'cni.projectcalico.org/allowed', 'iam.amazonaws.com/', 'external-dns.',
+      'nfs.io/', 'trident.netapp.io/import'].exists(prefix, key.startsWith(prefix))) &&
+      !variables.annotations.exists(allowed, key == allowed || allowed.endsWith('/') && key.startsWith(allowed)))
   - name: deletionGraces
     expression: >-
       request.kind.kind == 'Pod' && request.operation == 'DELETE' && has(request.options.gracePeriodSeconds) ?
@@ -95,6 +129,15 @@ validations:
   - message: spec.priorityClassName is not allowed; remove it, or ask the cluster's administrator to allow it
     expression: >-
       variables.newPods.all(pod, !has(pod.priorityClassName) || pod.priorityClassName in variables.priority_classes)
+  - message: spec.runtimeClassName is not allowed; remove it, or ask the cluster's administrator to allow it
+    expression: >-
+      variables.newPods.all(pod, !has(pod.runtimeClassName) || pod.runtimeClassName in variables.runtime_classes)
+  - messageExpression: >-
+      'the annotation ' + string(variables.forbiddenAnnotations[0]) +
+      " is not allowed; remove it, or ask the cluster's administrator to allow it"
+    expression: >-
+      !(variables.kind in ['Ingress', 'PersistentVolumeClaim', 'Pod', 'Service']) ||
+      size(variables.forbiddenAnnotations) == 0 || variables.isTrustedUpdate
   - message: a required podAntiAffinity must not select other namespaces; remove namespaces and namespaceSelector
     expression: >-
       variables.newPods.all(pod,
@@ -125,20 +168,36 @@ validations:
       variables.newPods.all(pod, variables.containers.all(c, c.?resources.?limits.orValue({}).all(name,
       !name.contains('/') || name in variables.limitedGpus || !(name.split('/')[0] + '/gpu' in variables.limitedGpus) ||
       variables.other_devices.exists(device, name.split('/')[1].startsWith(device)))))
+  - message: >-
+      a container cannot choose its GPUs; remove variables such as NVIDIA_VISIBLE_DEVICES, envFrom prefixes that begin
+      their names, and mounts in nvidia-container-devices, and request a resource such as nvidia.com/gpu
+    expression: >-
+      variables.newContainers.all(c,
+      c.?env.orValue([]).all(e, !(e.name in variables.deviceVariables) || e.?value.orValue('') in ['none', 'void']) &&
+      c.?envFrom.orValue([]).all(e, !has(e.prefix) || !variables.deviceVariables.exists(v, v.startsWith(e.prefix))) &&
+      c.?volumeMounts.orValue([]).all(mount, !mount.mountPath.contains('nvidia-container-devices')))
+  - message: a key such as NVIDIA_VISIBLE_DEVICES would let a container choose its GPUs through envFrom; remove it
+    expression: >-
+      !(variables.kind in ['ConfigMap', 'Secret']) || variables.deviceVariables.all(key,
+      !variables.new.?data[?key].hasValue() || variables.new.?data[?key] == variables.old.?data[?key])
   - message: dynamically allocated devices are not allowed; request a resource such as nvidia.com/gpu instead
     expression: >-
       'ResourceClaims' in variables.features || variables.newPods.all(pod, !has(pod.resourceClaims) &&
       variables.containers.all(c, c.?resources.?requests.orValue({}).all(name, !name.startsWith('deviceclass.'))))
+  # An ingress controller follows an ExternalName to the Service of another tenant.
   - message: this type of Service is not allowed; use ClusterIP, or ask the cluster's administrator to allow it
     expression: >-
-      variables.kind != 'Service' || variables.new.spec.type in ['ClusterIP', 'ExternalName'] ||
+      variables.kind != 'Service' || variables.new.spec.type == 'ClusterIP' ||
       variables.new.spec.type in variables.features ||
       variables.new.spec.type == variables.old.?spec.?type.orValue('') &&
-      size(variables.new.spec.ports) <= size(variables.old.spec.ports)
-  - message: spec.externalIPs can capture the traffic of others; remove it
+      variables.new.spec.?externalName == variables.old.spec.?externalName &&
+      size(variables.new.spec.?ports.orValue([])) <= size(variables.old.spec.?ports.orValue([]))
+  - message: spec.externalIPs and spec.loadBalancerIP can capture the traffic of others; remove them
     expression: >-
       request.kind.kind != 'Service' || 'ExternalIPs' in variables.features ||
-      variables.new.spec.?externalIPs.orValue([]).all(ip, ip in variables.old.?spec.?externalIPs.orValue([]))
+      variables.new.spec.?externalIPs.orValue([]).all(ip, ip in variables.old.?spec.?externalIPs.orValue([])) &&
+      (variables.kind == '' ||
+      variables.new.spec.?loadBalancerIP.orValue('') in ['', string(variables.old.?spec.?loadBalancerIP.orValue(''))])
   # CVE-2021-25740: proxies and load balancers connect to these addresses, whatever the NetworkPolicies say.
   - message: endpoints with their own addresses can lead to other tenants; give the Service a selector
     expression: >-
@@ -172,6 +231,12 @@ validations:
       !has(variables.new.spec.volumeName) && !has(variables.new.spec.selector) &&
       variables.new.spec.?dataSourceRef[?'namespace'].orValue(request.namespace) == request.namespace :
       variables.new.spec.?volumeName == variables.old.spec.?volumeName || variables.isTrusted)
+  # These two are in the claim's namespace. A populator can read from anywhere.
+  - message: the data source of a claim must be a PersistentVolumeClaim or a VolumeSnapshot
+    expression: >-
+      variables.kind != 'PersistentVolumeClaim' || request.operation != 'CREATE' ||
+      'VolumeName' in variables.features || [variables.new.spec.?dataSource, variables.new.spec.?dataSourceRef]
+      .all(source, source.?kind.orValue('') in ['', 'PersistentVolumeClaim', 'VolumeSnapshot'])
   - message: this NetworkPolicy belongs to the space; change the space's objects or its template instead
     expression: >-
       !variables.usesNetworkPolicy || !('hanse.dev/applied' in variables.oldLabels) &&

@@ -18,6 +18,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::path::Path;
 
+/// The addresses that pods cannot connect to. The chart's own list leaves out the metadata services of clouds, which
+/// have the credentials of the node.
+const PRIVATE_RANGES: [&str; 7] = [
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "168.63.129.16/32",
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+];
+
 /// A tenant's chart and values, with the defaults that applied when they were resolved.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Config {
@@ -74,6 +86,7 @@ impl Defaults {
     pub(super) fn load(settings: &config::HelmConfig) -> Result<Self, AgentError> {
         let mut values = json!({
             "telemetry": {"enabled": false},
+            "policies": {"networkPolicy": {"workload": {"publicEgress": {"except": PRIVATE_RANGES}}}},
             "controlPlane": {
                 // With the chart's limit of a tenth of a CPU, copying the Kubernetes binaries takes seconds.
                 "distro": {"k8s": {"resources": {"limits": {"cpu": "1"}}}},
@@ -227,6 +240,13 @@ pub(super) mod tests {
         assert_eq!(values["a"], json!({"b": [1], "c": 3}));
         assert_eq!(values["telemetry"]["enabled"], true);
         assert!(values.to_string().contains("--leader-elect=false"));
+    }
+
+    #[test]
+    fn public_egress_excludes_metadata_services() {
+        let values = defaults("").resolve(&with_version(""), None).unwrap().values;
+        let except = &values["policies"]["networkPolicy"]["workload"]["publicEgress"]["except"];
+        assert!(except.to_string().contains("169.254.0.0/16"));
     }
 
     #[test]

@@ -27,7 +27,22 @@ Pod | spec: {containers: [{name: a, image: a, livenessProbe: {httpGet: {port: 1,
 Pod | spec: {containers: [{name: a, image: a, lifecycle: {postStart: {exec: {command: [a]}}}}]} | postStart hook
 Pod | metadata: {name: a, labels: {app: loft}}, spec: {RUN} | are reserved
 Pod | metadata: {name: a, labels: {app: vcluster-snapshot}}, spec: {RUN} | are reserved
+Pod | spec: {containers: [{name: a, image: a, env: [{name: GPUS, value: void}]}]} | ok
+Pod | spec: {containers: [{name: a, image: a, envFrom: [{secretRef: {name: a}}]}]} | ok
+Pod | spec: {RUN, initContainers: [{name: b, image: a, env: [{name: GPUS, value: all}]}]} | choose its GPUs
+Pod | spec: {containers: [{name: a, image: a, envFrom: [{prefix: NV, secretRef: {name: a}}]}]} | choose its GPUs
+Pod | spec: {containers: [{name: a, image: a, volumeMounts: [{name: a, MOUNT}]}], volumes: [{name: a}]} | its GPUs
+ConfigMap | data: {GPUS: all} | choose its GPUs
+Secret | stringData: {GPUS: all} | choose its GPUs
+Pod | metadata: {name: a, annotations: {a.io/b: c}}, spec: {RUN} | ok
+Pod | metadata: {name: a, annotations: {cdi.k8s.io/a: b}}, spec: {RUN} | annotation cdi.k8s.io/a
+Pod | metadata: {name: a, annotations: {k8s.v1.cni.cncf.io/networks: a/b}}, spec: {RUN} | the annotation
+Pod | spec: {RUN, runtimeClassName: space-policy} | +spec.runtimeClassName
+Ingress | metadata: {name: a, annotations: {a.io/b: c}}, spec: {rules: [{host: own.test}]} | +the annotation
+Service | metadata: {name: a, annotations: {b.io/b: c}}, spec: {ports: [{port: 1}], type: LoadBalancer} | the annotation
 Service | spec: {ports: [{port: 1}]} | ok
+Service | spec: {type: ExternalName, externalName: a.b.svc} | type of Service
+Service | spec: {ports: [{port: 1}], loadBalancerIP: 192.0.2.1} | +can capture
 Service | spec: {ports: [{port: 1}], type: NodePort} | type of Service
 Service | spec: {ports: [{port: 1}], type: LoadBalancer} | +type of Service
 Service | spec: {ports: [{port: 1}], externalIPs: [192.0.2.1]} | +can capture
@@ -44,6 +59,8 @@ PersistentVolumeClaim | spec: {SIZE, storageClassName: \"\"} | one of [local
 PersistentVolumeClaim | metadata: {name: a, annotations: {CLASS: a}}, spec: {SIZE} | one of [local
 PersistentVolumeClaim | spec: {SIZE, volumeName: a} | +existing volume
 PersistentVolumeClaim | spec: {SIZE, selector: {}} | +existing volume
+PersistentVolumeClaim | spec: {SIZE, dataSource: {kind: PersistentVolumeClaim, name: b}} | ok
+PersistentVolumeClaim | spec: {SIZE, dataSourceRef: {apiGroup: a.io, kind: A, name: b}} | +data source
 NetworkPolicy | spec: {ingress: [{from: [{podSelector: {}}]}]} | ok
 NetworkPolicy | spec: {egress: [{}]} | +only pods of this namespace
 NetworkPolicy | spec: {ingress: [{from: [{namespaceSelector: {}}]}]} | +only pods of this namespace
@@ -51,7 +68,9 @@ ConfigMap | metadata: {name: a, labels: {SYNCED: shop, vcluster.loft.sh/snapshot
 Secret | metadata: {name: a, labels: {SYNCED: shop, owner: helm, name: web}} | ok
 Secret | metadata: {name: a, labels: {SYNCED: shop, owner: helm, name: shop}} | add a revision
 ";
-const ABBREVIATIONS: [(&str, &str); 5] = [
+const ABBREVIATIONS: [(&str, &str); 7] = [
+    ("GPUS", "NVIDIA_VISIBLE_DEVICES"),
+    ("MOUNT", "mountPath: /var/run/nvidia-container-devices/all"),
     ("RUN", "containers: [{name: a, image: a}]"),
     (
         "SIZE",
@@ -63,6 +82,7 @@ const ABBREVIATIONS: [(&str, &str); 5] = [
 ];
 /// Annotations that widen the allow-list, as Bash expands them.
 const ALLOW: &str = "allow.hanse.dev/{tolerations=a.io/b,csi_drivers=a,storage_classes=fast,ingress_domains=own.test} \
+    allow.hanse.dev/{annotations=a.io/,runtime_classes=space-policy} \
     allow.hanse.dev/features=NodeName,LoadBalancer,ExternalIPs,Endpoints,VolumeName,ResourceClaims,NetworkPolicies";
 /// Requests for existing objects, and a part of the reason for their rejection.
 const CHANGES: &str = r#"
@@ -71,6 +91,8 @@ create --raw $POD/eviction -f - <<< '{EVICTION, "deleteOptions": {"gracePeriodSe
 delete pod old --force --grace-period 0 | cannot be shortened
 create --raw $POD/binding -f - <<< '{"metadata": {"name": "old"}, "target": {"name": "a"}}' | only the scheduler
 patch pod old --type json -p '[{op: add, path: /spec/tolerations/-, value: {operator: Exists}}]' | spec.tolerations
+debug old --image a --profile baseline --env NVIDIA_VISIBLE_DEVICES=all | choose its GPUs
+annotate pod old cdi.k8s.io/a=b | the annotation
 label pod old app=loft | are reserved
 delete networkpolicy hanse-space-isolation | belongs to the space
 "#;
@@ -109,6 +131,9 @@ fn managed_namespace_admits_only_what_the_operator_allows() -> Result<()> {
         "{host} -n {namespace} create rolebinding all --clusterrole cluster-admin --user hanse:space-user:space-policy
          {host} -n default create service nodeport unmanaged --tcp 1 --dry-run=server"
     ))?;
+    let class = "apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: space-policy}\nhandler: a";
+    admin.defer(&format!("{host} delete --ignore-not-found runtimeclass space-policy"));
+    admin.run(&format!("{host} apply -f - <<< '{class}'"))?;
     let check_all = |is_widened: bool| -> Result<()> {
         for line in CASES.trim().lines() {
             let (create, expected) = case(line).context(line)?;
