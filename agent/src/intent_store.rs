@@ -38,6 +38,19 @@ pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
     old.is_none_or(|old| rank(new) > rank(old))
 }
 
+/// Returns the vClusters that `new` lacks because the servers went back to earlier data. Nobody has deleted them.
+fn forgotten<'a>(old: &'a Intent, new: &'a Intent) -> impl Iterator<Item = &'a TenantIntent> {
+    let is_restored = new.revision.saturating_sub(old.revision) >= RESTORE_GAP;
+    old.tenants
+        .iter()
+        .filter(move |old| is_restored && old.helm.is_some() && new.tenants.iter().all(|new| new.tenant != old.tenant))
+}
+
+/// Returns the file next to the intent store at `path` that marks `tenant` as forgotten by the servers.
+pub(crate) fn forgotten_marker(path: &Path, tenant: &str) -> PathBuf {
+    path.with_file_name(format!("forgotten-{}", crate::paths::short_hash(tenant)))
+}
+
 impl IntentStore {
     /// Opens the intent store of `cluster` at `path`.
     ///
@@ -162,6 +175,32 @@ mod tests {
         assert!(!text.contains("SECRET"), "{text}");
         std::fs::write(&path, "{").unwrap();
         assert!(matches!(IntentStore::open(path, "us"), Err(AgentError::Corrupt { .. })));
+    }
+
+    #[test]
+    fn only_a_restore_marks_a_missing_vcluster_as_forgotten() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("intent.json");
+        let mut store = IntentStore::open(path.clone(), "eu").unwrap();
+        let all = ["purged", "newer", "older"];
+        for (skipped, revision) in [1, 2, 2 + RESTORE_GAP].into_iter().enumerate() {
+            let tenants = all[skipped..].iter().map(|tenant| TenantIntent {
+                tenant: (*tenant).to_owned(),
+                helm: Some(Box::default()),
+                ..TenantIntent::default()
+            });
+            let intent = Intent {
+                cluster: "eu".into(),
+                revision,
+                tenants: tenants.collect(),
+                ..Intent::default()
+            };
+            store.accept(&serde_json::to_vec(&intent).unwrap()).unwrap();
+        }
+        assert_eq!(
+            all.map(|tenant| forgotten_marker(&path, tenant).exists()),
+            [false, true, false]
+        );
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl RequestMetrics {
 
 /// Registers the counter of failures to maintain the limits of a namespace.
 pub(crate) fn limit_failures(registry: &Registry) -> IntCounter {
-    let help = "Failed attempts to maintain the quota or the admission policy of a vCluster or a space.";
+    let help = "Failed attempts to maintain the limits of a vCluster or a space, or to meter its pods.";
     register(registry, metrics::counter("hanse_agent_limit_failures_total", help))
 }
 

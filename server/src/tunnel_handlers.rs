@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use hanse_api::apps::protocol::{APP_CALL_PATH, MAX_CALL_BYTES};
 use hanse_api::kinds::AGENT_KEYS;
-use hanse_api::quota::host::GRANT_PATH;
+use hanse_api::quota::host::{GRANT_PATH, REQUESTS_PATH};
 use hanse_api::resources::InstanceKind;
 use hanse_api::secret_sync::{FOLLOW_SECRETS_PATH, MAX_REQUEST_BYTES, SecretSyncRequest};
 use hanse_api::tenant_config::objects as tenant_objects;
@@ -68,8 +68,13 @@ impl TunnelHandlers {
             return Err(try_another_server("it is starting".to_owned()));
         };
         // A space has no key space, so its host may make only these calls.
-        let is_for_spaces =
-            [FOLLOW_SECRETS_PATH, GRANT_PATH, tenant_objects::GET_OBJECTS_PATH].contains(&head.path.as_str());
+        let is_for_spaces = [
+            FOLLOW_SECRETS_PATH,
+            GRANT_PATH,
+            REQUESTS_PATH,
+            tenant_objects::GET_OBJECTS_PATH,
+        ]
+        .contains(&head.path.as_str());
         if is_for_spaces && regions.hosts().space_on(cluster, &head.tenant).is_some() {
             return Ok(());
         }
@@ -260,7 +265,7 @@ impl ServerEvents for TunnelHandlers {
         if head.path == FOLLOW_SECRETS_PATH {
             return self.follow_secrets(cluster, head, body).await;
         }
-        if head.path == GRANT_PATH {
+        if head.path == GRANT_PATH || head.path == REQUESTS_PATH {
             return Box::pin(quota::serve(self, cluster, head, body))
                 .await
                 .unwrap_or_else(empty_response);

@@ -2,9 +2,11 @@
 //!
 //! The cluster's own API server enforces them, so they hold while the agent or a vCluster's syncer does not work.
 //!
+//! - `meter`: the samples of what pods request, for bills.
 //! - `policy`: the admission policy, which all namespaces share.
 //! - `quota`: the ResourceQuotas for what the servers have granted to one namespace.
 
+mod meter;
 mod policy;
 mod quota;
 
@@ -209,20 +211,20 @@ impl<'a> NamespaceLimits<'a> {
         })
     }
 
-    async fn call(&self, desired: &Desired, usage: HostUsage) -> Result<(Grant, Lines<Body>), String> {
+    async fn send(&self, desired: &Desired, path: &str, body: Value) -> Result<http::Response<Body>, String> {
         let head = StoreHead {
             tenant: self.owner.uid.to_owned(),
             epoch: desired.epoch,
-            path: GRANT_PATH.to_owned(),
+            path: path.to_owned(),
             headers: http::HeaderMap::new(),
             needs_leader: true,
         };
-        let response = self
-            .host
-            .uplink
-            .store_call(head, full_body(json!(usage).to_string()))
-            .await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = self.host.uplink.store_call(head, full_body(body.to_string())).await;
+        response.map_err(|error| error.to_string())
+    }
+
+    async fn call(&self, desired: &Desired, usage: HostUsage) -> Result<(Grant, Lines<Body>), String> {
+        let response = self.send(desired, GRANT_PATH, json!(usage)).await?;
         let (status, mut lines) = (response.status(), Lines::new(response.into_body(), MAX_CALL_BYTES));
         let line = lines.next().await.ok().flatten().filter(|_| status.is_success());
         let grant = line.and_then(|line| serde_json::from_slice(&line).ok());
@@ -274,14 +276,19 @@ impl<'a> NamespaceLimits<'a> {
         Ok(used)
     }
 
-    /// Returns what the terminating pods that the quotas no longer count have of each name in `used`.
-    async fn overdue(&self, api: &TenantApi, namespace: &str, used: &Amounts) -> Result<Amounts, ApiError> {
-        let mut overdue: Amounts = used.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
+    /// Returns the path of the customer's pods that match `query`.
+    fn workloads(&self, namespace: &str, query: &str) -> String {
         let labels = match self.owner.kind {
             OwnerKind::Space => "",
             OwnerKind::Tenant => "vcluster.loft.sh/managed-by",
         };
-        let pods = format!("/api/v1/namespaces/{namespace}/pods?{ACTIVE_PODS}&labelSelector={labels}");
+        format!("/api/v1/namespaces/{namespace}/pods?{query}&labelSelector={labels}")
+    }
+
+    /// Returns what the terminating pods that the quotas no longer count have of each name in `used`.
+    async fn overdue(&self, api: &TenantApi, namespace: &str, used: &Amounts) -> Result<Amounts, ApiError> {
+        let mut overdue: Amounts = used.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
+        let pods = self.workloads(namespace, ACTIVE_PODS);
         let now = self.host.clock.wall();
         let count = |pod: Value| {
             quota::add_overdue(&mut overdue, &pod, now);

@@ -199,6 +199,7 @@ impl Shared {
         };
         let limits = NamespaceLimits::new(&self.host, owner);
         tokio::select! {
+            never = limits.meter(desired.clone(), |intent| Some(namespace::desired_limits(intent))) => match never {},
             never = limits.maintain(desired.clone(), |intent| Some(namespace::desired_limits(intent))) => match never {},
             () = self.follow(&limits, desired, &drifted) => {}
         }

@@ -6,7 +6,7 @@ pub(crate) mod certificates;
 pub mod health;
 pub(crate) mod lines;
 pub(crate) mod network;
-mod nodes;
+pub(crate) mod nodes;
 pub(crate) mod objects;
 mod readiness_gate;
 pub mod render;

@@ -3,13 +3,28 @@
 //! The project is charged before the host raises a limit, and until the host has lowered it and the usage is gone.
 
 use super::{Amounts, CountedResource, raise};
+use crate::quantity::Quantity;
 use serde::{Deserialize, Serialize};
 
 /// Path of the store call that takes a [`HostUsage`]. The response is one line with a [`Grant`], and ends when the
 /// agent should call again.
 pub const GRANT_PATH: &str = "/hanse.Quotas/Grant";
-/// Maximum size in bytes of that request, and of its response.
+/// Path of the store call that takes [`HostRequests`]. The response is empty.
+pub const REQUESTS_PATH: &str = "/hanse.Quotas/Requests";
+/// Maximum size in bytes of those requests, and of a response.
 pub const MAX_CALL_BYTES: usize = 64 << 10;
+
+/// What the unfinished pods of a host namespace request from their nodes. Its project is billed for that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostRequests {
+    /// CPUs.
+    pub cpu: Quantity,
+    /// Bytes of memory.
+    pub memory: Quantity,
+    /// GPUs, including parts of one.
+    pub gpus: Quantity,
+}
 
 /// What a host namespace uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

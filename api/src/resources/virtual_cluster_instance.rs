@@ -152,6 +152,10 @@ pub struct VciStatus {
     #[serde(skip_serializing_if = "crate::meta::is_default")]
     #[schemars(skip)]
     pub host_quota: crate::quota::host::HostShare,
+    /// The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<BTreeMap<String, String>>")]
+    pub host_requests: Option<Box<crate::quota::host::HostRequests>>,
     /// Template from which the definition was rendered. Absent until the template is resolved for the host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applied_template: Option<AppliedTemplate>,

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use hanse_api::kinds::{PROJECTS, QUOTA_ACCOUNTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quantity::Quantity;
-use hanse_api::quota::host::{Grant, HostUsage, is_enforced};
+use hanse_api::quota::host::{Grant, HostRequests, HostUsage, is_enforced};
 use hanse_api::quota::{Amounts, CountedResource, Holding, Limits, amount, available, base_name, growth};
 use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
@@ -66,6 +66,33 @@ impl Hosted {
             }
         }
         Err(busy("the project's usage keeps changing"))
+    }
+
+    /// Records `requests` in the status, from where they are metered.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ObjectError::Rejected`] if the instance is gone or keeps changing, or the error of the store.
+    pub async fn record(&self, objects: &Objects, requests: HostRequests) -> Result<(), ObjectError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let stored = objects.get_local(&self.key()).await?;
+            let stored = stored.ok_or_else(|| busy("it does not exist"))?;
+            let object = serde_json::from_slice::<Value>(&stored.value).ok();
+            let object = object.filter(|object| object["metadata"]["uid"] == self.uid);
+            let mut object = object.ok_or_else(|| busy("it has been replaced"))?;
+            if object["status"]["hostRequests"] == json!(requests) {
+                return Ok(());
+            }
+            object["status"]["hostRequests"] = json!(requests);
+            match objects
+                .commit(vec![upsert(self.key(), &object, Some(stored.revision))])
+                .await
+            {
+                Err(ObjectError::PreconditionFailed { .. }) => {}
+                result => return result.map(drop),
+            }
+        }
+        Err(busy("it keeps changing"))
     }
 
     async fn attempt(

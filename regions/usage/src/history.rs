@@ -5,7 +5,8 @@ use crate::ledger::{Change, KINDS, Ledger, meter_key};
 use crate::storage::View;
 use crate::writer::Writer;
 use hanse_api::kinds::{
-    AUDIT_EVENTS, KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, REGION_LEASES, VIRTUAL_CLUSTER_INSTANCES,
+    AUDIT_EVENTS, KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, REGION_LEASES, SPACE_INSTANCES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::meta::ObjectMeta;
 use hanse_api::resources::price_list::PriceListSpec;
@@ -121,7 +122,7 @@ pub(crate) async fn relist(writer: &mut Writer, ctx: &StepCtx) -> Result<(), Ste
         .map_err(StepError::Management)?;
     writer.ledger.cursor.revision_time = writer.ledger.cursor.now;
     let mut gone: BTreeSet<_> = writer.ledger.meters.keys().cloned().collect();
-    for kind in [VIRTUAL_CLUSTER_INSTANCES, NODE_CLAIMS] {
+    for kind in [SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES, NODE_CLAIMS] {
         let mut scan = view.scan(kind, "");
         while let Some(page) = scan.next().await.map_err(StepError::Management)? {
             for stored in page {

@@ -9,7 +9,7 @@ use crate::observe;
 use crate::record::Records;
 use hanse_api::cost::CostAccount;
 use hanse_api::json;
-use hanse_api::kinds::{KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{KindName, NODE_CLAIMS, PRICE_LISTS, PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::price_list::{self, PriceList, PriceListSpec};
 use hanse_api::resources::{NodeClaim, Project, VirtualClusterInstance};
@@ -18,7 +18,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The kinds that usage depends on. Each depends only on those before it.
-pub(crate) const KINDS: [KindName; 4] = [PROJECTS, PRICE_LISTS, VIRTUAL_CLUSTER_INSTANCES, NODE_CLAIMS];
+pub(crate) const KINDS: [KindName; 5] = [
+    PROJECTS,
+    PRICE_LISTS,
+    SPACE_INSTANCES,
+    VIRTUAL_CLUSTER_INSTANCES,
+    NODE_CLAIMS,
+];
 
 /// The progress of metering. It is written in every transaction that writes a meter or a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,7 +98,7 @@ impl Ledger {
             (PRICE_LISTS, None) => self.set_prices(PriceListSpec::default()),
             (NODE_CLAIMS, Some(value)) => self.observe_claim(&key, &decode(value)?),
             (NODE_CLAIMS, None) => self.end_machine(&key, None),
-            (_, Some(value)) => self.observe_tenant(&key, &decode(value)?),
+            (_, Some(value)) => self.observe_tenant(&key, &decode(value)?, kind == SPACE_INSTANCES),
             (_, None) => vec![self.change(&key, None, None)],
         };
         changes.retain(|change| self.meters.get(&change.key).map(|meter| &meter.state) != change.state.as_ref());
@@ -130,7 +136,7 @@ impl Ledger {
         self.meters.iter().map(reprice).collect()
     }
 
-    fn observe_tenant(&self, key: &ObjectRef, vci: &VirtualClusterInstance) -> Vec<Change> {
+    fn observe_tenant(&self, key: &ObjectRef, vci: &VirtualClusterInstance, is_space: bool) -> Vec<Change> {
         let (meta, (activity, since)) = (&vci.metadata, observe::activity(vci));
         let old = self.state(key, &meta.uid);
         let before = old.and_then(State::tenant);
@@ -140,10 +146,16 @@ impl Ledger {
             (None, placed) => since.max(placed),
         };
         let before = before.unwrap_or_default();
+        let reported = observe::host_requests(vci);
         let tenant = Tenant {
             activity,
-            has_private_nodes: observe::has_private_nodes(vci),
-            requests: before.requests,
+            has_private_nodes: !is_space && observe::has_private_nodes(vci),
+            is_space,
+            is_sampled_by_host: is_space || reported.is_some(),
+            // The last sample before a sleep estimates its savings.
+            requests: reported
+                .filter(|_| activity == Activity::Awake)
+                .unwrap_or(before.requests),
             released: if activity == Activity::Asleep {
                 before.released
             } else {

@@ -3,7 +3,8 @@
 use crate::calendar::{HOUR, Resolution};
 use crate::record::{Amount, Labels, Records};
 use hanse_api::cost::{CostAccount, MeteredResource};
-use hanse_api::nodes::gpus::SHARED_MODEL;
+use hanse_api::nodes::gpus::{SHARED_MODEL, round_up};
+use hanse_api::quantity::Quantity;
 use hanse_api::resources::price_list::{PriceListSpec, parse_price};
 use serde::{Deserialize, Serialize};
 
@@ -25,13 +26,34 @@ pub(crate) struct Requests {
     pub(crate) gpus: u32,
 }
 
-/// What the cost of a tenant cluster depends on.
+/// The most that one tenant cluster is metered for. Absurd requests must not overflow totals.
+const MAX_REQUESTS: Requests = Requests {
+    millicores: 1_000_000_000,
+    mebibytes: 1 << 32,
+    gpus: 1_000_000,
+};
+
+impl Requests {
+    pub(crate) fn new(cpu: Quantity, memory: Quantity, gpus: Quantity) -> Self {
+        Self {
+            millicores: cpu.as_millis().min(MAX_REQUESTS.millicores),
+            mebibytes: memory.in_units_of(Quantity::whole(1 << 20)).min(MAX_REQUESTS.mebibytes),
+            gpus: round_up(gpus).min(MAX_REQUESTS.gpus),
+        }
+    }
+}
+
+/// What the cost of a tenant cluster or a space depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Tenant {
     pub(crate) activity: Activity,
     /// True if it pays for whole nodes, so that its requests have no price.
     pub(crate) has_private_nodes: bool,
+    /// True if it has no control plane.
+    pub(crate) is_space: bool,
+    /// True if `requests` come from its status, and not from its key space.
+    pub(crate) is_sampled_by_host: bool,
     pub(crate) requests: Requests,
     /// Hourly price of the machines that the current sleep has released, in millionths.
     pub(crate) released: u64,
@@ -110,7 +132,11 @@ impl State {
                     SHARED_MODEL.clone_into(&mut labels.gpu_model);
                 }
                 vec![
-                    rate(MeteredResource::ControlPlane, 1, parse(&prices.control_plane_hour)),
+                    rate(
+                        MeteredResource::ControlPlane,
+                        u64::from(!tenant.is_space),
+                        parse(&prices.control_plane_hour),
+                    ),
                     rate(
                         MeteredResource::Cpu,
                         tenant.requests.millicores,

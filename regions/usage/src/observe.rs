@@ -1,7 +1,7 @@
 //! What is billable about a tenant cluster or a node claim, and since when.
 
 use crate::calendar::seconds;
-use crate::meter::{Activity, Machine};
+use crate::meter::{Activity, Machine, Requests};
 use hanse_api::Condition;
 use hanse_api::access::ObjectAccess;
 use hanse_api::external::is_external;
@@ -26,13 +26,20 @@ pub(crate) fn placed_since(vci: &VirtualClusterInstance) -> Option<i64> {
     true_since(&vci.status.conditions, "Scheduled").filter(|_| !is_external(vci))
 }
 
-/// Returns the activity of a tenant cluster, and the time at which it began.
+/// Returns what the host of a vCluster or a space has reported for its pods.
+pub(crate) fn host_requests(vci: &VirtualClusterInstance) -> Option<Requests> {
+    let reported = vci.status.host_requests.as_ref()?;
+    Some(Requests::new(reported.cpu, reported.memory, reported.gpus))
+}
+
+/// Returns the activity of a tenant cluster, and the time at which it began. It is awake while its host runs its pods.
 pub(crate) fn activity(vci: &VirtualClusterInstance) -> (Activity, Option<i64>) {
     let sleep = &vci.status.sleep;
+    let is_idle = host_requests(vci).unwrap_or_default() == Requests::default();
     match (vci.metadata.deletion_timestamp, sleep.sleeping_since) {
-        (Some(time), _) => (Activity::Deleted, Some(seconds(time))),
-        (None, Some(time)) => (Activity::Asleep, Some(seconds(time))),
-        (None, None) => (Activity::Awake, sleep.last_wake.as_ref().map(|wake| seconds(wake.time))),
+        (Some(time), _) if is_idle => (Activity::Deleted, Some(seconds(time))),
+        (None, Some(time)) if is_idle => (Activity::Asleep, Some(seconds(time))),
+        _ => (Activity::Awake, sleep.last_wake.as_ref().map(|wake| seconds(wake.time))),
     }
 }
 

@@ -1,9 +1,7 @@
-//! Samples the CPU, memory and GPUs that the pods of each awake tenant cluster request.
+//! Samples the CPU, memory and GPUs that the pods of each awake tenant cluster request, unless its host does.
 
 use crate::ledger::{Change, Ledger};
 use crate::meter::{Activity, Requests};
-use hanse_api::nodes::gpus;
-use hanse_api::quantity::Quantity;
 use hanse_controller::{ObjectRef, StepCtx};
 use hanse_quota::PodRequests;
 use hanse_runtime::clock::timeout;
@@ -20,12 +18,6 @@ const MAX_SAMPLES: usize = 2000;
 const PASS_BUDGET: Duration = Duration::from_secs(2);
 /// Timeout for reading the pods of one tenant cluster.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most that one tenant cluster is metered for. Absurd requests must not overflow totals.
-const MAX_REQUESTS: Requests = Requests {
-    millicores: 1_000_000_000,
-    mebibytes: 1 << 32,
-    gpus: 1_000_000,
-};
 
 #[derive(Debug, Default)]
 struct Sample {
@@ -54,12 +46,7 @@ impl Sampler {
                 failures.inc();
                 continue;
             }
-            let mebibytes = sample.pods.memory.in_units_of(Quantity::whole(1 << 20));
-            let requests = Requests {
-                millicores: sample.pods.cpu.as_millis().min(MAX_REQUESTS.millicores),
-                mebibytes: mebibytes.min(MAX_REQUESTS.mebibytes),
-                gpus: gpus::round_up(sample.pods.gpus).min(MAX_REQUESTS.gpus),
-            };
+            let requests = Requests::new(sample.pods.cpu, sample.pods.memory, sample.pods.gpus);
             changes.extend(ledger.observe_requests(key, requests));
             tokio::task::coop::consume_budget().await;
         }
@@ -73,7 +60,7 @@ impl Sampler {
             if meter
                 .state
                 .tenant()
-                .is_some_and(|tenant| tenant.activity == Activity::Awake)
+                .is_some_and(|tenant| tenant.activity == Activity::Awake && !tenant.is_sampled_by_host)
             {
                 let uid = meter.state.uid.as_str();
                 let sample = before.remove(uid).unwrap_or_default();

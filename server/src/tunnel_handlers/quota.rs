@@ -1,9 +1,9 @@
-//! Serves the store call in which an agent reports what a vCluster or a space uses, and receives its limits.
+//! Serves the store calls in which an agent reports what a vCluster or a space uses, and receives its limits.
 
 use super::TunnelHandlers;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use hanse_api::quota::host::{HostUsage, MAX_CALL_BYTES};
+use hanse_api::quota::host::{HostUsage, MAX_CALL_BYTES, REQUESTS_PATH};
 use hanse_api::resources::InstanceKind;
 use hanse_quota::Hosted;
 use hanse_runtime::clock::timeout;
@@ -30,7 +30,6 @@ pub(super) async fn serve(
         .ok_or(StatusCode::TOO_MANY_REQUESTS)?;
     let collected = Limited::new(body, MAX_CALL_BYTES).collect().await;
     let bytes = collected.map_err(|_| StatusCode::PAYLOAD_TOO_LARGE)?.to_bytes();
-    let usage: HostUsage = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
     let (space, uid) = (hosts.space_on(cluster, &head.tenant), head.tenant);
     let kind = space.as_ref().map_or(InstanceKind::Tenant, |_| InstanceKind::Space);
     let (namespace, name) = space
@@ -43,6 +42,15 @@ pub(super) async fn serve(
         uid,
     };
     let (objects, clock) = (handlers.objects.clone(), handlers.clock.clone());
+    if head.path == REQUESTS_PATH {
+        let requests = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
+        hosted.record(&objects, requests).await.map_err(|error| {
+            tracing::debug!(?hosted, %error, "cannot record the requests of pods");
+            StatusCode::SERVICE_UNAVAILABLE
+        })?;
+        return Ok(Response::new(hanse_tunnel::empty_body()));
+    }
+    let usage: HostUsage = serde_json::from_slice(&bytes).map_err(|_| StatusCode::BAD_REQUEST)?;
     let granted = hosted.grant(&objects, handlers.tenants.as_ref(), &usage).await;
     let (grant, revision) = granted.map_err(|error| {
         // The agent controls how often this happens.

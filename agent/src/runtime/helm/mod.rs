@@ -121,8 +121,11 @@ impl HelmRuntime {
 
 fn desired_limits(intent: &TenantIntent) -> Option<Desired> {
     // A deleted tenant sleeps without a quota, and must not gain from that while it stops.
-    let helm = intent.helm.as_ref().filter(|helm| helm.has_quota || !helm.sleeping);
-    helm.map(|helm| Desired {
+    desired_namespace(intent).filter(|desired| desired.has_quota || !desired.sleeping)
+}
+
+fn desired_namespace(intent: &TenantIntent) -> Option<Desired> {
+    intent.helm.as_ref().map(|helm| Desired {
         namespace: helm.namespace.clone(),
         epoch: intent.epoch,
         has_quota: helm.has_quota,
@@ -155,6 +158,7 @@ impl TenantRuntime for HelmRuntime {
         // Any step may be interrupted. The next agent continues from the record.
         tokio::select! {
             () = shutdown.cancelled() => {}
+            never = limits.meter(desired.clone(), |intent| desired_namespace(intent.as_ref()?)) => match never {},
             never = limits.maintain(desired.clone(), |intent| desired_limits(intent.as_ref()?)) => match never {},
             () = Box::pin(Worker::new(self, tenant, &limits, desired).run()) => {}
         }

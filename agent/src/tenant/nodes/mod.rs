@@ -28,6 +28,8 @@ mod summary;
 mod table;
 mod wire;
 
+pub(crate) use self::shape::PodRequests;
+
 use self::session::Session;
 use super::Host;
 use super::health::Health;

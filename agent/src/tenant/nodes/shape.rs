@@ -179,6 +179,19 @@ fn effective_requests(spec: &PodSpec) -> Amounts {
     total
 }
 
+/// A pod that is decoded for its requests.
+#[derive(serde::Deserialize)]
+pub(crate) struct PodRequests {
+    spec: PodSpec,
+}
+
+impl PodRequests {
+    /// Returns the requests as the scheduler counts them.
+    pub(crate) fn amounts(&self) -> BTreeMap<String, Quantity> {
+        effective_requests(&self.spec)
+    }
+}
+
 /// Returns the tolerations, without those that compare numbers.
 pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     let tolerations = spec.tolerations.iter().filter_map(|toleration| {

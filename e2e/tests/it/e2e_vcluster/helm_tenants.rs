@@ -226,9 +226,13 @@ fn host_enforces_the_quota_when_a_tenant_hides_pods_from_the_store() -> Result<(
 
     user.run("kubectl delete validatingadmissionpolicy obstruct; kubectl delete pod hidden second")?;
     user.wait_for(space)?;
+    user.wait_for(&create_pod("billed", &json!({ "cpu": "7m" })))?;
+    let metered = "hanse get app -p hider -o yaml | grep -A 3 hostRequests: | grep -w";
+    user.wait_for(&format!("{metered} 'cpu: [1-9][0-9]*m'"))?;
+    user.run("hanse sleep app -p hider --yes")?;
+    user.wait_for(&format!("{metered} 'cpu: .0'"))?;
     // The control plane, which requests more CPU than the project has, does not count.
-    user.run("hanse sleep app -p hider; hanse wake app -p hider; kubectl get pods")
-        .map(drop)
+    user.run("hanse wake app -p hider; kubectl get pods").map(drop)
 }
 
 #[test]

@@ -103,7 +103,8 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
     ))?;
     member.wait_for("kubectl get secret b -o yaml | grep c2hhcmVk")?;
 
-    let pod = pod("restartPolicy", json!("Always"));
+    let mut pod = pod("restartPolicy", json!("Always"));
+    pod["spec"]["containers"][0]["resources"] = json!({ "requests": { "cpu": "7m" } });
     let template = json!({ "metadata": pod["metadata"], "spec": pod["spec"] });
     let deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": "web" },
@@ -111,6 +112,8 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
     });
     member.run(&format!("kubectl create -f - <<< '{deployment}'"))?;
     member.wait_for("kubectl exec deployment/web -- true")?;
+    let metered = format!("{manage} get spaceinstance dev -o jsonpath={{.status.hostRequests.cpu}} | grep -x");
+    admin.wait_for(&format!("{metered} 7m"))?;
 
     let namespace = member.run("kubectl config view --minify -o jsonpath={..namespace}")?;
     let host = format!("kubectl --context {CLUSTER} -n {}", namespace.trim());
@@ -123,6 +126,7 @@ fn space_runs_pods_sleeps_wakes_and_is_deleted_with_its_project() -> Result<()> 
         "hanse-space-sleep",
     )?;
     ensure_fails(member.run("kubectl get pods"), "hanse space wake dev")?;
+    admin.wait_for(&format!("{metered} 0"))?;
     member.run("hanse space wake dev -p space-life")?;
     member.wait_for("kubectl exec deployment/web -- true")?;
 

@@ -32,6 +32,7 @@ const STATUS_FIELDS: &[&str] = &[
     "canUse",
     "conditions",
     "failedRender",
+    "hostRequests",
     "message",
     "observedGeneration",
     "online",

@@ -5,7 +5,9 @@ use crate::Visibility;
 use crate::calendar::{DAY, HOUR, Resolution, timestamp};
 use crate::storage::View;
 use hanse_api::cost::MeteredResource::{ControlPlane, Gpu, Node};
-use hanse_api::kinds::{NODE_CLAIMS, PRICE_LISTS, PROJECTS, REGION_LEASES, VIRTUAL_CLUSTER_INSTANCES as TENANTS};
+use hanse_api::kinds::{
+    NODE_CLAIMS, PRICE_LISTS, PROJECTS, REGION_LEASES, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES as TENANTS,
+};
 use hanse_controller::{Reconciler, Scope, StepError};
 use hanse_state::Access;
 use serde_json::{Value, json};
@@ -58,6 +60,27 @@ async fn everything_that_happens_without_a_coordinator_is_billed_at_its_time() {
         (7200, 82_000_000)
     );
     assert!(bill.warnings.is_empty());
+}
+
+#[tokio::test]
+async fn pods_on_shared_nodes_are_billed_until_their_host_has_stopped_them() {
+    for (kind, control_plane) in [(TENANTS, 300), (SPACE_INSTANCES, 0)] {
+        let (world, mut dev) = (World::new().await, tenant("dev", START));
+        dev["status"]["hostRequests"] = json!({ "gpus": "2" });
+        world.set(kind, "dev", &dev).await;
+        world.bill(100).await;
+        dev["status"]["sleep"] = json!({ "sleepingSince": timestamp(START + 200) });
+        world.go_to(200).await;
+        world.set(kind, "dev", &dev).await;
+        world.bill(300).await;
+        dev["status"]["hostRequests"] = json!({});
+        world.set(kind, "dev", &dev).await;
+        let total = world.bill(HOUR).await.total;
+        assert_eq!(
+            [ControlPlane, Gpu].map(|resource| quantity(&total, resource)),
+            [control_plane, 600]
+        );
+    }
 }
 
 #[tokio::test]
