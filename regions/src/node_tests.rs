@@ -10,6 +10,7 @@ use hanse_api::kinds::{
     NODE_LOGS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROVIDERS, NODE_TYPES, PROJECTS, PROVIDER_RECORDS,
     VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
+use hanse_api::loss::Operation;
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::resources::{NodeClaim, NodeType};
 use hanse_controller::ObjectRef;
@@ -489,4 +490,26 @@ async fn rollout_does_not_remove_a_pool_that_has_machines() {
         "{conditions:#?}"
     );
     assert_eq!(world.claims().await[0].status.phase, "Available");
+}
+
+#[tokio::test]
+async fn sleep_loses_a_machine_that_is_still_being_drained() {
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    world.tenant("eu").pods = 1;
+    world.until_running(1).await;
+    world.tenants.clear();
+    let (name, now) = (world.claims().await.remove(0).metadata.name, world.sim.clock.wall());
+    let delete = |claim: &mut Value| claim["metadata"]["deletionTimestamp"] = json!(now);
+    world.edit(NODE_CLAIMS, &tenant_ref(&name), delete).await;
+    let is_draining = |_: &World, claims: &[NodeClaim]| claims.iter().any(|claim| claim.status.phase == "Draining");
+    world.until("the drain has begun", is_draining).await;
+    let inspector = hanse_nodes::Inspector {
+        objects: world.sim.objects.clone(),
+        tenants: world.sim.nodes["eu-1"].tenants.clone(),
+        clusters: None,
+        clock: hanse_runtime::clock::SystemClock::shared(),
+    };
+    let tenant = world.sim.vci("eu").await.unwrap();
+    let loss = inspector.loss(&tenant, Operation::Sleep).await.unwrap();
+    assert!(loss.machines.contains(&name), "{loss}");
 }

@@ -59,6 +59,12 @@ pub struct Pod {
     pub is_replaceable: bool,
 }
 
+impl Pod {
+    const fn is_work(&self) -> bool {
+        self.is_protected || !self.is_replaceable
+    }
+}
+
 /// What a tenant cluster or a space contains. Names have the form `namespace/name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Workloads {
@@ -83,6 +89,8 @@ pub struct Loss {
     pub jobs: Vec<String>,
     /// Pods that stop.
     pub pods: Vec<String>,
+    /// True if one of these pods is protected, or is not replaced.
+    pub has_working_pods: bool,
     /// Volume claims that can lose their data.
     pub volumes: Vec<String>,
     /// True if there may be more.
@@ -98,7 +106,7 @@ fn pools(instance: &VirtualClusterInstance) -> Vec<Pool> {
     TenantConfig::of(instance).private_nodes.unwrap_or_default().pools
 }
 
-/// Returns the nodes whose pods `operation` can stop. `claims` are the instance's claims that are not being released.
+/// Returns the nodes whose pods `operation` can stop.
 fn affected_nodes(
     instance: &VirtualClusterInstance,
     operation: Operation<'_>,
@@ -139,7 +147,7 @@ fn can_lose_machine(claim: &NodeClaim, claims: &[NodeClaim], before: &[Pool], af
         || (&old.node_labels, &old.taints) != (&new.node_labels, &new.taints)
 }
 
-/// Returns what `operation` would lose. `claims` are the instance's node claims that are not being released.
+/// Returns what `operation` would lose. `claims` are the instance's node claims that are still in use.
 pub fn assess(
     instance: &VirtualClusterInstance,
     operation: Operation<'_>,
@@ -158,14 +166,19 @@ pub fn assess(
     let stops_all = shares_nodes(instance) && is_awake && !is_update;
     let stops_some = stops_all || !nodes.is_empty() || matches!(operation, Automatic | Delete);
     let releases = matches!(operation, Sleep | Update(_) | Delete);
-    let loses_volumes = shares_nodes(instance) && matches!(operation, Move | Restore | Delete);
+    let loses_volumes = match operation {
+        // The disks of private nodes outlast their machines, and a restore forgets the newer ones.
+        Restore => shares_nodes(instance) || !claims.is_empty() || TenantConfig::of(instance).private_nodes.is_some(),
+        Move | Delete => shares_nodes(instance),
+        Sleep | Automatic | Update(_) => false,
+    };
     let is_lost = |pod: &&Pod| {
         let is_on_machine = nodes.contains(&pod.node);
         match operation {
             Delete => is_awake || is_on_machine,
             Automatic if pod.is_protected => true,
             _ if is_on_machine && releases => true,
-            _ => (stops_all || is_on_machine) && (pod.is_protected || !pod.is_replaceable),
+            _ => (stops_all || is_on_machine) && pod.is_work(),
         }
     };
     let only_if = |condition: bool, names: &[String]| if condition { names.to_vec() } else { Vec::new() };
@@ -182,6 +195,7 @@ pub fn assess(
             .filter(is_lost)
             .map(|pod| pod.name.clone())
             .collect(),
+        has_working_pods: workloads.pods.iter().filter(is_lost).any(Pod::is_work),
         machines: nodes.into_iter().filter(|_| releases).collect(),
         jobs: only_if(stops_some && !is_update, &workloads.jobs),
         volumes,
@@ -248,7 +262,7 @@ impl Loss {
             Operation::Update(new) => ("this change", pools(new)),
             Operation::Delete => ("the deletion", Vec::new()),
         };
-        // Every operation changes a part of this state. Pods are left out, because they may never stop changing.
+        // Every operation changes a part of this state. The names of pods are left out, as they may keep changing.
         let restore = status.restore.as_ref().map(|restore| &restore.id);
         let state = json!([
             meta.uid,
@@ -257,7 +271,8 @@ impl Loss {
             status.placement.epoch,
             restore
         ]);
-        let expected = digest(&json!([state, action, target, self.machines, self.volumes]));
+        let is_idle = [self.jobs.is_empty(), self.pods.is_empty(), !self.has_working_pods];
+        let expected = digest(&json!([state, action, target, self.machines, self.volumes, is_idle]));
         if code == expected {
             return Ok(());
         }

@@ -49,7 +49,7 @@ fn loss_depends_on_where_the_pods_run() {
         (Sleep, "", "m1 job web bare", work),
         (Automatic, "job protected", work, work),
         (Move, "", "", all),
-        (Restore, "", work, all),
+        (Restore, "", all, all),
         (
             Delete,
             "job web bare protected",
@@ -98,6 +98,32 @@ fn code_confirms_one_operation_in_one_state() {
     loss.require_confirmation(&woken, Sleep, code).unwrap_err();
     larger.machines.push("m2".into());
     larger.require_confirmation(&vci, Sleep, code).unwrap_err();
+}
+
+#[test]
+fn code_of_an_idle_tenant_does_not_confirm_later_work() {
+    let vci = VirtualClusterInstance::default();
+    // Each machine has pods of DaemonSets, even while it is idle.
+    let code = |jobs: &[&str], other: &str| {
+        let pod = |name: &str| Pod {
+            name: name.into(),
+            node: "m1".into(),
+            is_protected: name == "protected",
+            is_replaceable: name != "bare",
+        };
+        let workloads = Workloads {
+            pods: vec![pod("daemon"), pod(other)],
+            jobs: jobs.iter().map(|job| (*job).to_owned()).collect(),
+            ..Workloads::default()
+        };
+        let refused = assess(&vci, Sleep, &claims(), &workloads).require_confirmation(&vci, Sleep, ("", ""));
+        Refusal::from_status(&refused.unwrap_err()).unwrap().code
+    };
+    let idle = code(&[], "web-1");
+    assert_eq!(code(&[], "web-2"), idle);
+    for busy in [code(&["job"], "web-1"), code(&[], "bare"), code(&[], "protected")] {
+        assert_ne!(busy, idle);
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use hanse_api::kinds::{NODE_CLAIMS, NODE_OBSERVATIONS};
 use hanse_api::loss::{self, Loss, Operation, Workloads, assess};
 use hanse_api::nodes::labels::DO_NOT_DISRUPT;
 use hanse_api::nodes::report::NodeObservation;
+use hanse_api::resources::node_claim::{DRAINED, REGISTERED};
 use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
 use hanse_api::space;
@@ -25,6 +26,7 @@ use prost::Message;
 use serde::Deserialize;
 
 use crate::cluster_api::{Recipient, TunnelClusterApi};
+use crate::conditions;
 use crate::release::is_releasing;
 
 /// The user as which an API server is read, with the role `view`.
@@ -86,7 +88,13 @@ impl Inspector {
     ///
     /// Returns an error if the management group cannot be read.
     pub async fn loss(&self, instance: &VirtualClusterInstance, operation: Operation<'_>) -> Result<Loss, ObjectError> {
-        let claims = self.claims(instance).await?;
+        let mut claims = self.claims(instance).await?;
+        // A node keeps its pods until its drain ends, and a sleep or a deletion ends that at once.
+        let is_draining = |claim: &NodeClaim| {
+            let has = |kind| conditions::is_true(&claim.status.conditions, kind);
+            has(REGISTERED) && !has(DRAINED) && !matches!(operation, Operation::Update(_))
+        };
+        claims.retain(|claim| !is_releasing(claim) || is_draining(claim));
         let mut workloads = Workloads {
             is_incomplete: true,
             ..Workloads::default()
@@ -107,7 +115,7 @@ impl Inspector {
         Ok(assess(instance, operation, &claims, &workloads))
     }
 
-    /// Returns the claims of a tenant cluster that are not being released. No controller acts on an undecodable one.
+    /// Returns the claims of a tenant cluster. No controller acts on an undecodable one.
     async fn claims(&self, instance: &VirtualClusterInstance) -> Result<Vec<NodeClaim>, ObjectError> {
         let (meta, mut claims) = (&instance.metadata, Vec::new());
         let mut pages = self.objects.pager(&NODE_CLAIMS, meta.namespace.as_deref());
@@ -116,7 +124,7 @@ impl Inspector {
                 .items
                 .iter()
                 .filter_map(|stored| serde_json::from_slice::<NodeClaim>(&stored.value).ok());
-            claims.extend(all.filter(|claim| claim.status.tenant_uid == meta.uid && !is_releasing(claim)));
+            claims.extend(all.filter(|claim| claim.status.tenant_uid == meta.uid));
         }
         Ok(claims)
     }
@@ -129,13 +137,9 @@ impl Inspector {
             &meta.name,
         );
         if let Some(stored) = self.objects.get_local(&key).await? {
-            let report: serde_json::Value = serde_json::from_slice(&stored.value)?;
-            let nodes = report["spec"]["nodes"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter(|node| node["hasLocalVolumes"] == true);
-            into.nodes_with_volumes = nodes.filter_map(|node| node["name"].as_str()).map(printable).collect();
+            let report: NodeObservation = serde_json::from_slice(&stored.value)?;
+            let nodes = report.spec.nodes.into_iter().filter(|node| node.has_local_volumes);
+            into.nodes_with_volumes = nodes.map(|node| node.name).collect();
         }
         let is_stored = InstanceKind::of(instance) == InstanceKind::Tenant && !status.has_state_in_cluster();
         let has_run = !status.kubernetes_version.is_empty() || space::has_condition(instance, space::INITIALIZED);
