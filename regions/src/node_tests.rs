@@ -430,6 +430,27 @@ async fn sweep_releases_orphans_and_replaces_lost_machines() {
 }
 
 #[tokio::test]
+async fn machine_whose_claim_a_recovery_lost_stays_until_an_administrator_releases_it() {
+    let mut world = World::new(in_cloud(), &["eu"]).await;
+    world.sim.cloud.0.lock().machines = [("newer".to_owned(), String::new())].into();
+    hanse_nodes::keep_unclaimed_machines(&world.sim.objects).await.unwrap();
+    world.advance(5).await;
+    assert_eq!(world.sim.cloud.0.lock().machines.len(), 1);
+    let status = world.list(NODE_PROVIDERS).await[0]["status"].to_string();
+    assert!(status.contains("UIDs newer"), "{status}");
+
+    let release = |provider: &mut Value| provider["metadata"]["annotations"] = json!({});
+    world.edit(NODE_PROVIDERS, &ObjectRef::cluster_scoped("dc"), release).await;
+    let is_released = |world: &World, _: &[NodeClaim]| world.sim.cloud.0.lock().machines.is_empty();
+    world.until("the machine is released", is_released).await;
+
+    // A recovery that has lost no claim needs no decision.
+    hanse_nodes::keep_unclaimed_machines(&world.sim.objects).await.unwrap();
+    world.advance(5).await;
+    assert!(world.list(NODE_PROVIDERS).await[0]["metadata"]["annotations"].is_null());
+}
+
+#[tokio::test]
 async fn sleeping_or_deleted_tenant_releases_its_nodes_without_an_agent() {
     for sleeps in [true, false] {
         let mut world = World::new(in_cloud(), &["eu"]).await;

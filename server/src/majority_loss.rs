@@ -204,7 +204,7 @@ impl Survivor {
         Ok(dropped)
     }
 
-    /// Revokes the keys of all other servers, and fences the hosts that they may have chosen.
+    /// Revokes the keys of all other servers, fences the hosts that they may have chosen, and keeps their machines.
     async fn lock_out(&self, deps: &LocalStoreDeps) -> Result<Vec<String>, BoxError> {
         let author = server_author(self.name(), &deps.clock, &deps.rng);
         let objects = Objects::new(LocalStore::open(GroupId::MANAGEMENT, deps.clone())?).with_author(author);
@@ -214,6 +214,7 @@ impl Survivor {
             let server: Server = serde_json::from_slice(&stored.value)?;
             server_join::retire(&objects, deps.rng.as_ref(), &stored.name, server.spec.id).await?;
         }
+        hanse_nodes::keep_unclaimed_machines(&objects).await?;
         host_epochs::raise_all(&objects, tenants.as_ref(), deps.clock.wall()).await
     }
 }

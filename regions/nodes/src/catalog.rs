@@ -15,7 +15,7 @@ use crate::writes::{self, MAX_WRITES, Write};
 
 /// Condition of a provider: it accepts new claims.
 const READY: &str = "Ready";
-/// Condition of a provider: the latest sweep has read its inventory.
+/// Condition of a provider: the latest sweep has read its inventory, and no machine waits for a decision.
 pub(crate) const INVENTORY_READ: &str = "InventoryRead";
 /// Reason of that condition if the provider cannot work with its configuration.
 pub(crate) const INVALID_CONFIGURATION: &str = "InvalidConfiguration";

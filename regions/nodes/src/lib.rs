@@ -47,5 +47,5 @@ pub use inspector::Inspector;
 pub use pools::Pools;
 pub use reservations::Reservations;
 pub use service::{Nodes, Reconcilers};
-pub use sweep::Sweep;
+pub use sweep::{Sweep, keep_unclaimed_machines};
 pub use tenure::{BuildProvider, NodesDeps, SharedSecrets};

@@ -3,6 +3,8 @@
 //! A claim exists before its machine. A machine that was listed before the claims were read, and that has no claim, is
 //! therefore an orphan. Likewise, a claim that was launched before the machines were listed, and that has no machine,
 //! has lost it.
+//!
+//! A recovery breaks the first rule, because it loses the newest claims. Orphans are then only reported.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,9 +17,10 @@ use hanse_api::meta::Object;
 use hanse_api::resources::node_claim::{LAUNCHED, Release};
 use hanse_api::resources::{NodeClaim, NodeProvider};
 use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_providers::{Machine, ProviderError};
+use hanse_providers::ProviderError;
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::timeout;
-use hanse_state::objects::{ObjectKey, StoredObject};
+use hanse_state::objects::{ObjectKey, Objects, Op, StoredObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -42,6 +45,30 @@ const MAX_ORPHANS: usize = 100;
 const PAGE_SIZE: i64 = 100;
 /// The key for logs and credentials. It is not the name of a provider.
 const LEFTOVERS: &str = "(leftovers)";
+/// Annotation of a provider whose orphans are not released. The sweep removes it once there are none.
+const KEEP_UNCLAIMED: &str = "hanse.dev/keep-unclaimed-machines";
+
+/// Keeps the machines whose claims a recovery has lost, until an administrator decides. No controller may be running.
+///
+/// # Errors
+///
+/// Returns an error if a provider cannot be decoded, or the store fails.
+pub async fn keep_unclaimed_machines(objects: &Objects) -> Result<(), BoxError> {
+    let mut pages = objects.pager(&NODE_PROVIDERS, None);
+    while let Some(page) = pages.next().await? {
+        for stored in page.items {
+            let mut provider: Value = serde_json::from_slice(&stored.value)?;
+            provider["metadata"]["annotations"][KEEP_UNCLAIMED] = "true".into();
+            let update = Op::Update {
+                key: ObjectKey::new(&NODE_PROVIDERS, "", &stored.name),
+                value: provider.to_string().into(),
+                expected: stored.revision,
+            };
+            objects.commit(vec![update]).await?;
+        }
+    }
+    Ok(())
+}
 
 /// Reconciler that finds machines without claims, and claims without machines. Its keys are the names of providers.
 pub struct Sweep {
@@ -120,12 +147,8 @@ impl Sweep {
         let listing = async { self.tenure.provider(name).await?.list().await };
         let listed = timeout(ctx.clock.as_ref(), LIST_TIMEOUT, listing).await;
         let listed = listed.unwrap_or_else(|elapsed| Err(ProviderError::Failed(elapsed.to_string())));
-        if let Some(write) = inventory_condition(provider, &listed, ctx.clock.wall()) {
-            writes::commit(ctx, &[write]).await?;
-        }
-        // The condition reports a failure.
-        let Ok(machines) = listed else { return Ok(()) };
-        let mut unclaimed = BTreeSet::from_iter(machines.into_iter().map(|machine| machine.claim_uid));
+        let machines = listed.as_deref().unwrap_or_default();
+        let mut unclaimed = BTreeSet::from_iter(machines.iter().map(|machine| machine.claim_uid.clone()));
         let mut lost = Vec::new();
         for cached in claims.iter().filter(|cached| may_have_machine(&cached.object)) {
             let claim = cached.object.as_ref();
@@ -134,8 +157,17 @@ impl Sweep {
                 lost.push(interrupt(cached, ctx.clock.wall()));
             }
         }
+        if let Some(write) = inventory_condition(provider, listed.as_ref().map(|_| &unclaimed), ctx.clock.wall()) {
+            writes::commit(ctx, &[write]).await?;
+        }
+        // The condition reports a failure.
+        if listed.is_err() {
+            return Ok(());
+        }
         let interrupted = writes::commit_each(ctx, &lost).await;
-        self.release_orphans(ctx, name, unclaimed).await?;
+        if !provider.object.metadata.annotations.contains_key(KEEP_UNCLAIMED) {
+            self.release_orphans(ctx, name, unclaimed).await?;
+        }
         interrupted.map(drop)
     }
 
@@ -195,13 +227,22 @@ fn interrupt(cached: &CachedObject<NodeClaim>, now: Timestamp) -> Write {
     Write::put(NODE_CLAIMS, &claim, Some(cached.revision))
 }
 
-/// Returns the write that shows whether the inventory could be read, if that has changed.
+/// Returns the write that shows whether the inventory could be read and which orphans are kept, if that has changed.
 fn inventory_condition(
     cached: &CachedObject<NodeProvider>,
-    listed: &Result<Vec<Machine>, ProviderError>,
+    unclaimed: Result<&BTreeSet<String>, &ProviderError>,
     now: Timestamp,
 ) -> Option<Write> {
-    let (reason, message) = match listed {
+    let keeps = cached.object.metadata.annotations.contains_key(KEEP_UNCLAIMED);
+    let (reason, message) = match unclaimed {
+        Ok(uids) if keeps && !uids.is_empty() => (
+            "UnclaimedMachines",
+            format!(
+                "machines whose claims were lost in a recovery are kept; save their data, and then remove the \
+                 annotation {KEEP_UNCLAIMED} to release them; the claims had the UIDs {}",
+                Vec::from_iter(uids.iter().map(String::as_str)).join(", ")
+            ),
+        ),
         Ok(_) => (INVENTORY_READ, String::new()),
         Err(ProviderError::Invalid(message)) => (INVALID_CONFIGURATION, message.clone()),
         Err(error) => (
@@ -216,11 +257,12 @@ fn inventory_condition(
     let is_new = conditions::set(
         all,
         (generation, now),
-        (INVENTORY_READ, Some(listed.is_ok())),
+        (INVENTORY_READ, Some(reason == INVENTORY_READ)),
         reason,
         &message,
     );
-    (is_new || is_outdated).then(|| Write::put(NODE_PROVIDERS, &provider, Some(cached.revision)))
+    let is_resolved = reason == INVENTORY_READ && provider.metadata.annotations.remove(KEEP_UNCLAIMED).is_some();
+    (is_new || is_outdated || is_resolved).then(|| Write::put(NODE_PROVIDERS, &provider, Some(cached.revision)))
 }
 
 /// Deletes the logs and credentials of claims and environments whose finalizer was removed by hand.
