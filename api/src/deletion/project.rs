@@ -25,6 +25,14 @@ pub fn is_kept(kind: &KindName) -> bool {
         )
 }
 
+/// Returns true if `project` has members, invitations or quotas. It is then kept even if it contains nothing.
+pub fn is_configured(project: &Value) -> bool {
+    let spec = &project["spec"];
+    !spec["members"][0].is_null()
+        || !spec["invitations"][0].is_null()
+        || spec["quotas"].as_object().is_some_and(|quotas| !quotas.is_empty())
+}
+
 /// Returns the record of a terminating project, which is kept from `now`. The caller sets its UID.
 pub fn record(project: &Value, now: Timestamp, period: Duration) -> DeletedProject {
     Object {

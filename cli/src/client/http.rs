@@ -42,11 +42,17 @@ pub(crate) struct HttpResponse {
     pub(crate) warnings: Vec<String>,
 }
 
+/// Returns the text inside a quoted string (RFC 9110, section 5.6.4).
+fn unescape(quoted: &str) -> String {
+    let mut chars = quoted.chars();
+    std::iter::from_fn(|| chars.next().and_then(|c| if c == '\\' { chars.next() } else { Some(c) })).collect()
+}
+
 impl From<Response<Vec<u8>>> for HttpResponse {
     fn from(response: Response<Vec<u8>>) -> Self {
         let headers = response.headers().get_all("warning").iter();
         let texts = headers.filter_map(|value| value.to_str().ok()?.strip_prefix("299 - \"")?.strip_suffix('"'));
-        let warnings = texts.map(str::to_owned).collect();
+        let warnings = texts.map(unescape).collect();
         Self {
             status: response.status(),
             warnings,
@@ -345,6 +351,13 @@ mod tests {
         let failure = client(port).send_once(&HttpRequest::get("/")).await.unwrap_err();
         assert!(failure.stage.is_before_request(), "{failure:?}");
         server.await.unwrap();
+    }
+
+    #[test]
+    fn warning_is_unescaped() {
+        let response = Response::builder().header("warning", r#"299 - "a \"b\" \\""#);
+        let response = HttpResponse::from(response.body(Vec::<u8>::new()).unwrap());
+        assert_eq!(response.warnings, [r#"a "b" \"#]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use super::delete::remove_tenant_contexts;
 use super::placement_policy::PlacementPolicyArgs;
 use crate::app::App;
 use crate::client::ManagementClient;
+use crate::confirm::with_losses;
 use crate::error::{Error, ErrorClass, Result};
 use crate::flags::{KubeconfigArgs, OutputArgs, TimeoutArgs};
 use crate::kubeconfig::ContextTarget;
@@ -202,24 +203,21 @@ async fn tenants(management: &ManagementClient, project: &str) -> Result<Vec<Val
     management.list(&VIRTUAL_CLUSTER_INSTANCES, Some(&namespace)).await
 }
 
-/// Lists the tenant clusters and spaces that would be deleted, and asks the user to confirm.
+/// Lists what would be deleted, and asks the user to confirm.
 fn confirm(app: &App, args: &ProjectDeleteArgs, tenants: &[Value], spaces: &[Value]) -> Result<()> {
     let contents = [("tenant cluster", tenants), ("space", spaces)]
         .into_iter()
         .filter(|(_, all)| !all.is_empty());
-    let parts = contents.map(|(noun, all)| {
-        format!(
-            "{} {noun}(s) and all their data: {}",
-            all.len(),
-            objects::name_list(all)
-        )
-    });
-    let purged = "all its secrets, snapshots and deleted tenant clusters, with no way to restore anything";
-    let parts = Vec::from_iter(parts.chain(args.purge.then(|| purged.to_owned())));
-    if args.yes || parts.is_empty() {
+    let parts = contents.map(|(noun, all)| format!("{} {noun}(s): {}", all.len(), objects::name_list(all)));
+    let for_good = match args.purge {
+        true => "all its data, secrets, snapshots and deleted tenant clusters, with no way to restore anything",
+        false => "for good: any spaces with their volumes, machines, GPU reservations, and apps on connected clusters",
+    };
+    if args.yes {
         return Ok(());
     }
-    let warning = format!("deleting project {} also deletes {}", args.name, parts.join("; and "));
+    let parts = Vec::from_iter(parts.chain([for_good.to_owned()]));
+    let warning = with_losses(&format!("deleting project {} also deletes:", args.name), &parts);
     app.output.confirm(&warning, "project", &args.name)
 }
 

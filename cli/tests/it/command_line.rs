@@ -497,7 +497,7 @@ fn deleting_a_project_with_tenant_clusters_needs_confirmation() {
     user.log_in(&server);
     let rejected = user.run(&["project", "delete", "default"]);
     assert_eq!(rejected.code, 2, "{rejected:?}");
-    for word in ["1 tenant cluster(s)", "demo", "--yes"] {
+    for word in ["1 tenant cluster(s)", "demo", "machines", "--yes"] {
         assert!(rejected.err.contains(word), "{word}: {rejected:?}");
     }
     let done = user.run(&["project", "delete", "default", "--yes", "--no-wait"]);

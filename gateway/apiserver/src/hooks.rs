@@ -27,8 +27,8 @@ pub struct DeletePlan {
     pub guards: Vec<Op>,
     /// Finalizer to add, for cleanup that must precede the deletion.
     pub finalizer: Option<&'static str>,
-    /// Warning for the client.
-    pub warning: Option<String>,
+    /// Warnings for the client.
+    pub warnings: Vec<String>,
 }
 
 /// Callbacks from the handlers to the owner of the kinds, which has the dependencies that they need.

@@ -397,3 +397,15 @@ async fn deleted_project_keeps_its_name_and_is_restored_without_ended_grants() {
     );
     scoped.get(PROJECT).await.fails(401);
 }
+
+#[tokio::test]
+async fn project_that_has_only_members_can_be_restored() {
+    let fixture = start().await;
+    let admin = fixture.admin();
+    let deleted = admin.delete(PROJECT).await;
+    let warning = deleted.headers["warning"].to_str().unwrap();
+    assert!(warning.contains("no spaces, machines"), "{warning}");
+    admin.wait_for_code(PROJECT, 404).await;
+    admin.post(&format!("{DELETED_PROJECT}/restore"), &json!({})).await.ok();
+    fixture.bob().wait_for_code(PROJECT, 200).await;
+}

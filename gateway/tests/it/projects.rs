@@ -1,7 +1,8 @@
 //! Tests that a terminating project waits for its contents to be deleted, like a Kubernetes namespace.
 
 use crate::fixture::{API, Client, Fixture};
-use hanse_api::kinds::USERS;
+use hanse_api::kinds::{APP_INSTANCES, PROJECTS, USERS};
+use hanse_state::objects::{ObjectKey, Op};
 use hanse_testkit::eventually;
 use serde_json::{Value, json};
 
@@ -172,4 +173,23 @@ async fn deleting_a_project_requires_permission_to_delete_its_contents() {
     bob.delete(SHOP).await.ok();
     finalize_tenant(&admin, "a").await;
     admin.wait_for_code(SHOP, 404).await;
+}
+
+#[tokio::test]
+async fn apps_are_not_uninstalled_from_a_tenant_cluster_whose_deletion_has_failed() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    create_shop(&admin, &["a"]).await;
+    fixture.put(&APP_INSTANCES, "p-shop", "db", json!({})).await;
+    // Without a retention, the secrets are deleted after the apps, and so show that the collector has passed them.
+    let annotate = |key: &str, value: &str| json!({ "metadata": { "annotations": { key: value } } });
+    admin.merge(SHOP, &annotate("limits.hanse.dev/undelete-seconds", "0")).await.ok();
+    let terminating = admin.delete(&format!("{SHOP}?dryRun=All")).await.ok();
+    admin.merge(&format!("{VCIS}/a"), &annotate("loft.sh/non-deletable", "true")).await.ok();
+    let (key, value) = (ObjectKey::new(&PROJECTS, "", "shop"), terminating.to_string().into());
+    let expected = fixture.objects.get(&key).await.unwrap().unwrap().revision;
+    fixture.objects.commit(vec![Op::Update { key, value, expected }]).await.unwrap();
+    admin.wait_for_code(&format!("{SECRETS}/s"), 404).await;
+    let app = admin.get(&format!("{API}/namespaces/p-shop/appinstances/db")).await.ok();
+    assert_eq!(app["metadata"].get("deletionTimestamp"), None);
 }

@@ -99,7 +99,7 @@ pub(crate) async fn delete(
     }
     let deletion = remove(server, ObjectRef::from_request(call), &options, Some(call.principal)).await?;
     let response = delete_response(&server.backend, call, &deletion.previous, deletion.marked)?;
-    Ok(field_validation::add_warnings(response, deletion.warning.as_slice()))
+    Ok(field_validation::add_warnings(response, &deletion.warnings))
 }
 
 /// Handles `DELETE` on a collection. Deletes the selected objects one by one and stops at the first error.
@@ -133,7 +133,7 @@ pub(crate) async fn delete_collection(
         )
         .await
         {
-            Ok(deletion) => warnings.extend(deletion.warning),
+            Ok(deletion) => warnings.extend(deletion.warnings),
             Err(status) if status.reason == Reason::NotFound => {}
             Err(status) => return Err(status),
         }
@@ -147,8 +147,8 @@ pub struct Deletion {
     previous: Value,
     /// The marked object, if finalizers delay its deletion.
     pub(crate) marked: Option<Value>,
-    /// Warning for the client.
-    warning: Option<String>,
+    /// Warnings for the client.
+    warnings: Vec<String>,
 }
 
 /// Deletes an object, or marks it for deletion. `principal` is `None` when the system itself deletes.
@@ -201,7 +201,7 @@ pub async fn prepare(
         let deletion = Deletion {
             marked: Some(current.clone()),
             previous: current,
-            warning: None,
+            warnings: Vec::new(),
         };
         return Ok((deletion, Vec::new()));
     }
@@ -209,7 +209,7 @@ pub async fn prepare(
     let mut deletion = Deletion {
         marked: mark_for_deletion(&server.backend, &current, policy, plan.finalizer),
         previous: current,
-        warning: plan.warning,
+        warnings: plan.warnings,
     };
     if options.dry_run {
         return Ok((deletion, Vec::new()));

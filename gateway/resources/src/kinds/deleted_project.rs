@@ -19,7 +19,6 @@ use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column};
-use hanse_apiserver::object;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::Value;
@@ -91,8 +90,8 @@ impl KindHooks for DeletedProjects {
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
     ) -> Result<DeletePlan, Box<Status>> {
-        let plan = super::project::contents::delete_plan(backend, authz_context, object::name(object)).await?;
-        Ok(DeletePlan { warning: None, ..plan })
+        let plan = super::project::contents::delete_plan(backend, authz_context, object).await?;
+        Ok(DeletePlan { warnings: Vec::new(), ..plan })
     }
 }
 

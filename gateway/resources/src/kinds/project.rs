@@ -198,7 +198,7 @@ impl KindHooks for Projects {
         object: &Value,
     ) -> Result<DeletePlan, Box<Status>> {
         check_deletion_protection(&PROJECTS, object)?;
-        contents::delete_plan(backend, authz_context, object::name(object)).await
+        contents::delete_plan(backend, authz_context, object).await
     }
 }
 

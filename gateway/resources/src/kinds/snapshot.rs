@@ -380,7 +380,7 @@ pub(super) async fn admit_secret_deletion(
     match warning {
         Some(message) if !is_by_user => Err(Box::new(Status::new(Reason::Conflict, message))),
         warning => Ok(DeletePlan {
-            warning,
+            warnings: Vec::from_iter(warning),
             ..DeletePlan::default()
         }),
     }

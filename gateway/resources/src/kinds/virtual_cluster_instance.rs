@@ -231,7 +231,7 @@ impl KindHooks for VirtualClusterInstances {
     ) -> Result<DeletePlan, Box<Status>> {
         check_deletion_protection(&VIRTUAL_CLUSTER_INSTANCES, object)?;
         Ok(DeletePlan {
-            warning: undelete_notice(backend, object).await?,
+            warnings: Vec::from_iter(undelete_notice(backend, object).await?),
             // Earlier versions let an update remove it.
             finalizer: object["status"]["placement"]["epoch"]
                 .is_u64()

@@ -2,7 +2,7 @@
 
 use futures::stream::{self, StreamExt};
 use hanse_api::json;
-use hanse_api::kinds::KindName;
+use hanse_api::kinds::{APP_INSTANCES, KindName};
 use hanse_api::name::project_namespace;
 use hanse_api::ownership::{DeletionState, Propagation, ServedKind};
 use hanse_api::status::Reason;
@@ -22,7 +22,7 @@ const MAX_BATCHES: usize = 50;
 /// Deletes the objects of `kinds` in a terminating project, and returns true if none remain.
 ///
 /// No new objects can be created in the project. Those that remain have finalizers, and the graph queues the project
-/// again when they are gone. A failure to delete one object does not prevent the deletion of the others.
+/// again when they are gone. A failure to delete one object holds back only the deletion of apps.
 pub(super) async fn delete_contents(
     ctx: &StepCtx,
     api_server: &dyn ApiServer,
@@ -34,6 +34,10 @@ pub(super) async fn delete_contents(
     let mut visited = Vec::new();
     for kind in kinds {
         if !kind.names.namespaced || !kind.is_deletable || visited.contains(&kind.stored_as) {
+            continue;
+        }
+        // If a tenant cluster is not terminating yet, its apps would be uninstalled, with volumes that must be kept.
+        if kind.stored_as == APP_INSTANCES && first_error.is_some() {
             continue;
         }
         visited.push(kind.stored_as);

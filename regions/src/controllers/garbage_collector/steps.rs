@@ -92,8 +92,8 @@ pub(super) async fn execute(
     }
 }
 
-/// Empties a terminating project, or a deleted one that is being purged. If the former has objects that are kept, a
-/// `DeletedProject` takes its place in the same commit, so that its name is never free while they exist.
+/// Empties a terminating project, or a deleted one that is being purged. If the former has something to restore, a
+/// `DeletedProject` takes its place in the same commit, so that its name is never free while that exists.
 async fn empty_project(
     ctx: &StepCtx,
     api_server: &dyn ApiServer,
@@ -118,11 +118,12 @@ async fn empty_project(
     if !remove_finalizer(&mut object.value, FINALIZER_CONTENTS) {
         return Ok(StepOutcome::Converged);
     }
+    let is_kept = !is_purge && (project::is_configured(&object.value) || has_contents(ctx, &kept, &namespace).await?);
     let mut record = project::record(&object.value, ctx.clock.wall(), period);
     record.metadata.uid = ctx.rng.uuid();
     let (mut ops, key) = (vec![object.into_op()], ObjectKey::new(&DELETED_PROJECTS, "", name));
     // The record exists if another finalizer has held the project, and it was deleted again.
-    if has_contents(ctx, &kept, &namespace).await? && JsonObject::read(ctx, &key).await?.is_none() {
+    if is_kept && JsonObject::read(ctx, &key).await?.is_none() {
         ops.push(Op::Create {
             key,
             value: encode(&record)?,

@@ -49,7 +49,7 @@ async function deleteProject(project: Project, onDeleted: () => void): Promise<v
   const contents = tenants.length > 0 ? `, including ${plural(tenants.length, 'tenant cluster')}: ${named}` : '';
   confirm({
     title: `Delete project ${name}?`,
-    body: `This deletes the project and everything in it${contents}. Its spaces and machines are gone for good. An administrator can restore its tenant clusters, secrets and snapshots, by default for 24 hours.`,
+    body: `This deletes the project and everything in it${contents}. Its spaces, machines, GPU reservations and apps on connected clusters are gone for good. An administrator can restore its members, tenant clusters, secrets and snapshots, by default for 24 hours.`,
     action: 'Delete project',
     danger: true,
     typeToConfirm: name,

@@ -4,6 +4,7 @@ use crate::admission::AuthzContext;
 use crate::kinds::REGISTRY;
 use crate::kinds::builtin::lease::LEASES;
 use crate::kinds::deletion_protection::check_deletion_protection;
+use hanse_api::deletion::project::is_configured;
 use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_namespace;
@@ -16,6 +17,7 @@ use hanse_apiserver::kind::Kind;
 use hanse_apiserver::object;
 use hanse_apiserver::undecodable::parse_or_placeholder;
 use hanse_state::objects::{Op, Page};
+use serde_json::Value;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -45,8 +47,9 @@ pub(crate) fn is_ephemeral(kind: &dyn Kind) -> bool {
 pub(crate) async fn delete_plan(
     backend: &Backend,
     authz_context: Option<AuthzContext<'_>>,
-    project: &str,
+    stored: &Value,
 ) -> Result<DeletePlan, Box<Status>> {
+    let project = object::name(stored);
     let namespace = project_namespace(project);
     let mut guards = Vec::with_capacity(PROJECT_KINDS.len());
     for kind in PROJECT_KINDS.iter().copied() {
@@ -58,29 +61,32 @@ pub(crate) async fn delete_plan(
                 .await?;
         }
     }
-    if guards.len() == PROJECT_KINDS.len() {
+    if guards.len() == PROJECT_KINDS.len() && !is_configured(stored) {
         return Ok(DeletePlan {
             guards,
             ..DeletePlan::default()
         });
     }
-    let mut warnings = Vec::new();
-    for kind in [InstanceKind::Tenant, InstanceKind::Space] {
-        warnings.extend(instance_warning(backend, kind, project, &namespace).await?);
-    }
-    if !warnings.is_empty() {
+    let tenants = instance_warning(backend, InstanceKind::Tenant, project, &namespace).await?;
+    let spaces = instance_warning(backend, InstanceKind::Space, project, &namespace).await?;
+    let is_restorable = tenants.is_some() || is_configured(stored);
+    let mut warnings = Vec::from_iter(tenants.into_iter().chain(spaces));
+    if is_restorable {
         let limits = crate::limits::load(&backend.objects, &PROJECTS, project).await;
         warnings.push(match limits.map_err(|e| registry_error(&e))?.get(&UNDELETE_SECONDS) {
             0 => "this cannot be undone".to_owned(),
             seconds => {
                 let until = backend.clock.wall().plus(Duration::from_secs(seconds));
-                format!("until {until}, `hanse project undelete {project}` restores tenant clusters, but not spaces")
+                format!(
+                    "until {until}, `hanse project undelete {project}` restores its members and tenant clusters, but \
+                     no spaces, machines, GPU reservations or apps on connected clusters"
+                )
             }
         });
     }
     Ok(DeletePlan {
         finalizer: Some(FINALIZER_CONTENTS),
-        warning: (!warnings.is_empty()).then(|| warnings.join("; ")),
+        warnings,
         ..DeletePlan::default()
     })
 }
