@@ -167,8 +167,11 @@ impl Runner {
             (Some(content), Some(true) | None) => return Ok(self.deploy(&release, content, instance).await?),
             (Some(_), Some(false)) => {
                 let Release { name, namespace, .. } = release;
-                let message =
-                    format!("namespace {namespace} already has a release {name}; remove it or use another name");
+                let message = format!(
+                    "namespace {namespace} already has a release {name}; use another name, or take it over with \
+                     `kubectl label secret -n {namespace} -l owner=helm,name={name} --overwrite \
+                     {LABEL_INSTANCE}={instance}`"
+                );
                 return Err(AppResult::failure("ReleaseExists", message));
             }
         }

@@ -5,18 +5,18 @@
 
 use crate::api_proxy::{ApiTarget, forward_as};
 use hanse_api::access::Principal;
-use hanse_api::tenant_config::objects::DATA_KINDS;
+use hanse_api::tenant_config::objects::{DATA_KINDS, MAX_CLAIMS, may_own_claims};
 use hanse_api::{Reason, Status};
 use hanse_tunnel::empty_body;
-use http::{HeaderValue, Request, StatusCode, Uri};
+use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximum size of an object's metadata in bytes. An object with more is kept.
-const MAX_METADATA_BYTES: usize = 1 << 20;
+/// Maximum size of the metadata of an object, or of all claims that it may own, in bytes. With more, it is kept.
+const MAX_METADATA_BYTES: usize = 4 << 20;
 /// Maximum number of kept objects that are named.
 const MAX_NAMED: usize = 10;
 
@@ -32,25 +32,19 @@ impl DataGuard {
         user: &Principal,
         uri: &Uri,
     ) -> Result<(), Box<Status>> {
-        let Some(object) = data_object(uri.path()) else {
+        let Some((object, claims)) = data_object(uri.path()) else {
             return Ok(());
         };
-        let mut request = Request::new(empty_body());
-        *request.uri_mut() = uri.clone();
-        let accept = HeaderValue::from_static("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1");
-        request.headers_mut().insert(http::header::ACCEPT, accept);
-        let response = forward_as(target, user, request).await?;
-        if response.status() != StatusCode::NOT_FOUND {
-            let body = Limited::new(response.into_body(), MAX_METADATA_BYTES)
-                .collect()
-                .await
-                .ok();
-            let found: Value = body
-                .and_then(|body| serde_json::from_slice(&body.to_bytes()).ok())
-                .unwrap_or_default();
+        if let Some(found) = read(target, user, uri.path(), "PartialObjectMetadata").await? {
             let annotations = &found["metadata"]["annotations"];
             if annotations["hanse.dev/prune"] == "true" || annotations["helm.sh/hook"].is_string() {
                 return Ok(());
+            }
+            if let Some(path) = claims {
+                let claims = read(target, user, &path, "PartialObjectMetadataList").await?;
+                if claims.is_some_and(|claims| owns_none(&found["metadata"]["uid"], &claims)) {
+                    return Ok(());
+                }
             }
             let mut kept = self.0.lock();
             if kept.len() < MAX_NAMED {
@@ -74,22 +68,46 @@ impl DataGuard {
     }
 }
 
-/// Describes the object at `path`, if its kind holds data.
-fn data_object(path: &str) -> Option<String> {
+/// Returns the response to a GET as `kind`. It is null if it cannot be decoded, and `None` if nothing is at `path`.
+async fn read(target: &Arc<ApiTarget>, user: &Principal, path: &str, kind: &str) -> Result<Option<Value>, Box<Status>> {
+    let accept = format!("application/json;as={kind};g=meta.k8s.io;v=v1");
+    let request = Request::get(path).header(http::header::ACCEPT, accept).body(empty_body());
+    let request = request.map_err(|error| Box::new(Status::new(Reason::BadRequest, error.to_string())))?;
+    let response = forward_as(target, user, request).await?;
+    if response.status() == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    let body = Limited::new(response.into_body(), MAX_METADATA_BYTES).collect().await.ok();
+    let found: Option<Value> = body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
+    Ok(Some(found.unwrap_or_default()))
+}
+
+/// Returns true if `claims` is a complete list, and the object with `uid` owns none of them.
+fn owns_none(uid: &Value, claims: &Value) -> bool {
+    let is_complete = claims["kind"] == "PartialObjectMetadataList" && claims["metadata"]["continue"].is_null();
+    let items = claims["items"].as_array().into_iter().flatten();
+    let mut owners = items.filter_map(|claim| claim["metadata"]["ownerReferences"].as_array()).flatten();
+    is_complete && uid.is_string() && owners.all(|owner| owner["uid"] != *uid)
+}
+
+/// Describes the object at `path`, if its kind can hold data. If it does so only by owning volume claims, also returns
+/// the path that lists those.
+fn data_object(path: &str) -> Option<(String, Option<String>)> {
     let segments = Vec::from_iter(path.split('/'));
     let (group, rest) = match segments.as_slice() {
         ["", "api", _, rest @ ..] => ("", rest),
         ["", "apis", group, _, rest @ ..] => (*group, rest),
         _ => return None,
     };
-    let (plural, name) = match rest {
-        ["namespaces", namespace, plural, name] => (plural, format!("{namespace}/{name}")),
-        [plural, name] => (plural, (*name).to_owned()),
+    let (plural, name, scope) = match rest {
+        ["namespaces", namespace, plural, name] => (*plural, format!("{namespace}/{name}"), format!("/namespaces/{namespace}")),
+        [plural, name] => (*plural, (*name).to_owned(), String::new()),
         _ => return None,
     };
-    let singular = plural.strip_suffix('s')?;
-    let (_, kind) = DATA_KINDS
-        .iter()
-        .find(|(of, kind)| *of == group && kind.eq_ignore_ascii_case(singular))?;
-    Some(format!("{kind} {name}"))
+    let singular = plural.strip_suffix('s').unwrap_or(plural);
+    if let Some((_, kind)) = DATA_KINDS.iter().find(|(of, kind)| *of == group && kind.eq_ignore_ascii_case(singular)) {
+        return Some((format!("{kind} {name}"), None));
+    }
+    let claims = format!("/api/v1{scope}/persistentvolumeclaims?limit={MAX_CLAIMS}");
+    may_own_claims(group, singular).then(|| (format!("{plural}.{group} {name}"), Some(claims)))
 }

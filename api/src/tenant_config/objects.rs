@@ -32,12 +32,20 @@ pub const DATA_KINDS: [(&str, &str); 6] = [
     ("snapshot.storage.k8s.io", "VolumeSnapshot"),
     ("snapshot.storage.k8s.io", "VolumeSnapshotContent"),
 ];
+/// Maximum number of volume claims that are searched for an owner. With more, each possible owner is kept.
+pub const MAX_CLAIMS: usize = 1000;
 /// Maximum number of kinds in one definition. The agent has one watch for each.
 pub const MAX_KINDS: usize = 32;
 /// Name of the LimitRange of `policies.limitRange`.
 pub const LIMIT_RANGE_NAME: &str = "hanse-limit-range";
 /// Name of the ConfigMap in `kube-system` that lists the applied objects.
 pub const INVENTORY_NAME: &str = "hanse-applied-objects";
+
+/// Returns true for StatefulSets and custom resources, whose volume claims may be deleted with them. `kind` is compared
+/// without regard to case.
+pub fn may_own_claims(group: &str, kind: &str) -> bool {
+    kind.eq_ignore_ascii_case("StatefulSet") || group.contains('.') && !group.ends_with(".k8s.io")
+}
 
 /// Kinds that others depend on, in the order in which they are applied. All other kinds follow, except [`LAST_KINDS`].
 const FIRST_KINDS: [&str; 13] = [

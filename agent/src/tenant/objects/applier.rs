@@ -7,7 +7,7 @@ use super::api::{APPLIED_LABEL, ApiError, Change, Resource, TenantApi, optional}
 use super::inventory::{self, Inventory, Removal, limit_range_id};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
-use hanse_api::tenant_config::objects::{INVENTORY_NAME, Manifest, ObjectBundle, ObjectId, parse_manifests};
+use hanse_api::tenant_config::objects::{MAX_CLAIMS, INVENTORY_NAME, Manifest, ObjectBundle, ObjectId, parse_manifests};
 use hanse_runtime::clock::timeout;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +15,6 @@ use std::time::Duration;
 
 /// Maximum number of namespaces that get the LimitRange. With more, the sync reports a failure.
 const MAX_NAMESPACES: usize = 1000;
-/// Maximum number of volume claims that are searched for their owners. With more, every possible owner is kept.
-const MAX_CLAIMS: usize = 1000;
 /// Maximum number of retained objects that a report names.
 const MAX_NAMED: usize = 5;
 /// Time after a CustomResourceDefinition is applied during which a missing kind is awaited instead of reported.

@@ -4,7 +4,7 @@
 //! administrator can edit it, and so its entries are validated and bounded.
 
 use hanse_api::tenant_config::objects::{
-    DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId,
+    DATA_KINDS, INVENTORY_NAME, LIMIT_RANGE_NAME, MAX_OBJECTS, Manifest, ObjectId, may_own_claims,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -130,7 +130,7 @@ pub(super) fn removal(stale: &ObjectId, is_namespaced: bool, wanted: &BTreeSet<O
         Removal::Release
     } else if DATA_KINDS.contains(&(stale.group(), stale.kind.as_str())) {
         Removal::OnRequest
-    } else if stale.kind == "StatefulSet" || stale.group().contains('.') && !stale.group().ends_with(".k8s.io") {
+    } else if may_own_claims(stale.group(), &stale.kind) {
         Removal::UnlessOwner
     } else {
         Removal::Delete

@@ -198,13 +198,23 @@ fn check_app_upgrade(installation: &Installation) -> Result<()> {
         let metadata = format!("{{name: {name}, annotations: {{hanse.dev/prune: '{prune}'}}}}");
         format!("---\napiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {metadata}\nspec: {spec}\n")
     };
-    installation.write("db.yaml", claim("old", "false") + &claim("cache", "true"))?;
+    let set = |name: &str| {
+        let pod = "{metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: i}]}}";
+        let spec = format!("{{replicas: 0, selector: {{matchLabels: {{a: b}}}}, template: {pod}}}");
+        format!("---\napiVersion: apps/v1\nkind: StatefulSet\nmetadata: {{name: {name}}}\nspec: {spec}\n")
+    };
+    let first = [claim("old", "false"), claim("cache", "true"), set("owner"), set("other")];
+    installation.write("db.yaml", first.concat())?;
     installation.hanse("app install db --tenant team --manifests db.yaml")?;
+    let uid = installation.kubectl(TENANT, "get statefulset owner -o=jsonpath={.metadata.uid}")?;
+    let owner = format!("{{apiVersion: apps/v1, kind: StatefulSet, name: owner, uid: {uid}}}");
+    installation.write("owner.yaml", format!("metadata: {{ownerReferences: [{owner}]}}"))?;
+    installation.kubectl(TENANT, "patch pvc old --patch-file owner.yaml")?;
     installation.write("db.yaml", claim("new", "false"))?;
     installation.hanse("app upgrade db --manifests db.yaml")?;
     let message = installation.management("get appinstance db -o=jsonpath={.status.message}")?;
     ensure!(
-        message.contains("data: PersistentVolumeClaim default/old;"),
+        message.contains("data: PersistentVolumeClaim default/old, statefulsets.apps default/owner;"),
         "{message}"
     );
     installation.hanse("app uninstall db --yes")?;
