@@ -383,6 +383,15 @@ async fn move_that_loses_a_volume_needs_a_confirmation() {
         true
     );
 
+    edit(&fixture, &VIRTUAL_CLUSTER_INSTANCES, "demo", |restored| {
+        restored["spec"]["clusterRef"] = json!({});
+        restored["status"] = json!({ "helm": helm["helm"], "deletion": { "previousCluster": "eu" } });
+    })
+    .await;
+    let elsewhere = json!({ "spec": { "clusterRef": { "cluster": "us" } } });
+    let refusal = bob.merge(&format!("{TENANTS}/demo"), &elsewhere).await.fails(400);
+    assert_eq!(refusal["details"]["causes"][0], causes[0]);
+
     let plan = format!("{TENANTS}/demo/deletionplan");
     assert_eq!(bob.get(&plan).await.ok()["losses"], json!(["1 volume: shop/data"]));
     fixture.add_viewer("bob").await;

@@ -10,7 +10,7 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
 use hanse_api::resources::VirtualClusterInstance;
-use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
+use hanse_api::resources::virtual_cluster_instance::{definition, host, template_name};
 use hanse_api::sleep::{Client, annotations};
 use hanse_api::status::Status;
 use hanse_apiserver::errors::{method_not_allowed, registry_error};
@@ -53,7 +53,7 @@ pub(super) fn take_code(new: &mut Value) -> String {
     code
 }
 
-/// Admits an update that may be a sleep or a change of pools. `future` is `new` with its template applied.
+/// Admits an update that may be a sleep or a change of host or pools. `future` is `new` with its template applied.
 pub(super) async fn admit_update(
     context: &Context,
     (old, new): (&Value, &mut Value),
@@ -79,7 +79,11 @@ pub(super) async fn admit_update(
         context.backend.clock.wall(),
     );
     let is_redefined = definition(before) != definition(after);
+    // A restored tenant cluster waits for the host that has its volumes, unless it is given another one.
+    let (previous, next) = (before.status.deletion.previous_cluster.as_str(), host(after));
+    let leaves_host = host(before).is_empty() && !previous.is_empty() && !next.is_empty() && next != previous;
     let operation = match after.status.is_asleep() && !before.status.is_asleep() {
+        _ if leaves_host => Operation::Move,
         // A sleep releases the machines of all pools.
         true => Operation::Sleep,
         false if is_redefined => Operation::Update(after),
