@@ -440,7 +440,9 @@ async fn machine_whose_claim_a_recovery_lost_stays_until_an_administrator_releas
     assert!(status.contains("UIDs newer"), "{status}");
 
     let release = |provider: &mut Value| provider["metadata"]["annotations"] = json!({});
-    world.edit(NODE_PROVIDERS, &ObjectRef::cluster_scoped("dc"), release).await;
+    world
+        .edit(NODE_PROVIDERS, &ObjectRef::cluster_scoped("dc"), release)
+        .await;
     let is_released = |world: &World, _: &[NodeClaim]| world.sim.cloud.0.lock().machines.is_empty();
     world.until("the machine is released", is_released).await;
 

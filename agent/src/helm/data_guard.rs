@@ -71,13 +71,18 @@ impl DataGuard {
 /// Returns the response to a GET as `kind`. It is null if it cannot be decoded, and `None` if nothing is at `path`.
 async fn read(target: &Arc<ApiTarget>, user: &Principal, path: &str, kind: &str) -> Result<Option<Value>, Box<Status>> {
     let accept = format!("application/json;as={kind};g=meta.k8s.io;v=v1");
-    let request = Request::get(path).header(http::header::ACCEPT, accept).body(empty_body());
+    let request = Request::get(path)
+        .header(http::header::ACCEPT, accept)
+        .body(empty_body());
     let request = request.map_err(|error| Box::new(Status::new(Reason::BadRequest, error.to_string())))?;
     let response = forward_as(target, user, request).await?;
     if response.status() == StatusCode::NOT_FOUND {
         return Ok(None);
     }
-    let body = Limited::new(response.into_body(), MAX_METADATA_BYTES).collect().await.ok();
+    let body = Limited::new(response.into_body(), MAX_METADATA_BYTES)
+        .collect()
+        .await
+        .ok();
     let found: Option<Value> = body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
     Ok(Some(found.unwrap_or_default()))
 }
@@ -86,7 +91,9 @@ async fn read(target: &Arc<ApiTarget>, user: &Principal, path: &str, kind: &str)
 fn owns_none(uid: &Value, claims: &Value) -> bool {
     let is_complete = claims["kind"] == "PartialObjectMetadataList" && claims["metadata"]["continue"].is_null();
     let items = claims["items"].as_array().into_iter().flatten();
-    let mut owners = items.filter_map(|claim| claim["metadata"]["ownerReferences"].as_array()).flatten();
+    let mut owners = items
+        .filter_map(|claim| claim["metadata"]["ownerReferences"].as_array())
+        .flatten();
     is_complete && uid.is_string() && owners.all(|owner| owner["uid"] != *uid)
 }
 
@@ -100,12 +107,19 @@ fn data_object(path: &str) -> Option<(String, Option<String>)> {
         _ => return None,
     };
     let (plural, name, scope) = match rest {
-        ["namespaces", namespace, plural, name] => (*plural, format!("{namespace}/{name}"), format!("/namespaces/{namespace}")),
+        ["namespaces", namespace, plural, name] => (
+            *plural,
+            format!("{namespace}/{name}"),
+            format!("/namespaces/{namespace}"),
+        ),
         [plural, name] => (*plural, (*name).to_owned(), String::new()),
         _ => return None,
     };
     let singular = plural.strip_suffix('s').unwrap_or(plural);
-    if let Some((_, kind)) = DATA_KINDS.iter().find(|(of, kind)| *of == group && kind.eq_ignore_ascii_case(singular)) {
+    if let Some((_, kind)) = DATA_KINDS
+        .iter()
+        .find(|(of, kind)| *of == group && kind.eq_ignore_ascii_case(singular))
+    {
         return Some((format!("{kind} {name}"), None));
     }
     let claims = format!("/api/v1{scope}/persistentvolumeclaims?limit={MAX_CLAIMS}");

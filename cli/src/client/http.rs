@@ -45,7 +45,12 @@ pub(crate) struct HttpResponse {
 /// Returns the text inside a quoted string (RFC 9110, section 5.6.4).
 fn unescape(quoted: &str) -> String {
     let mut chars = quoted.chars();
-    std::iter::from_fn(|| chars.next().and_then(|c| if c == '\\' { chars.next() } else { Some(c) })).collect()
+    std::iter::from_fn(|| {
+        chars
+            .next()
+            .and_then(|c| if c == '\\' { chars.next() } else { Some(c) })
+    })
+    .collect()
 }
 
 impl From<Response<Vec<u8>>> for HttpResponse {

@@ -183,13 +183,26 @@ async fn apps_are_not_uninstalled_from_a_tenant_cluster_whose_deletion_has_faile
     fixture.put(&APP_INSTANCES, "p-shop", "db", json!({})).await;
     // Without a retention, the secrets are deleted after the apps, and so show that the collector has passed them.
     let annotate = |key: &str, value: &str| json!({ "metadata": { "annotations": { key: value } } });
-    admin.merge(SHOP, &annotate("limits.hanse.dev/undelete-seconds", "0")).await.ok();
+    admin
+        .merge(SHOP, &annotate("limits.hanse.dev/undelete-seconds", "0"))
+        .await
+        .ok();
     let terminating = admin.delete(&format!("{SHOP}?dryRun=All")).await.ok();
-    admin.merge(&format!("{VCIS}/a"), &annotate("loft.sh/non-deletable", "true")).await.ok();
+    admin
+        .merge(&format!("{VCIS}/a"), &annotate("loft.sh/non-deletable", "true"))
+        .await
+        .ok();
     let (key, value) = (ObjectKey::new(&PROJECTS, "", "shop"), terminating.to_string().into());
     let expected = fixture.objects.get(&key).await.unwrap().unwrap().revision;
-    fixture.objects.commit(vec![Op::Update { key, value, expected }]).await.unwrap();
+    fixture
+        .objects
+        .commit(vec![Op::Update { key, value, expected }])
+        .await
+        .unwrap();
     admin.wait_for_code(&format!("{SECRETS}/s"), 404).await;
-    let app = admin.get(&format!("{API}/namespaces/p-shop/appinstances/db")).await.ok();
+    let app = admin
+        .get(&format!("{API}/namespaces/p-shop/appinstances/db"))
+        .await
+        .ok();
     assert_eq!(app["metadata"].get("deletionTimestamp"), None);
 }

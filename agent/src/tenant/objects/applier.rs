@@ -7,7 +7,9 @@ use super::api::{APPLIED_LABEL, ApiError, Change, Resource, TenantApi, optional}
 use super::inventory::{self, Inventory, Removal, limit_range_id};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
-use hanse_api::tenant_config::objects::{MAX_CLAIMS, INVENTORY_NAME, Manifest, ObjectBundle, ObjectId, parse_manifests};
+use hanse_api::tenant_config::objects::{
+    INVENTORY_NAME, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
+};
 use hanse_runtime::clock::timeout;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

@@ -203,7 +203,12 @@ fn check_app_upgrade(installation: &Installation) -> Result<()> {
         let spec = format!("{{replicas: 0, selector: {{matchLabels: {{a: b}}}}, template: {pod}}}");
         format!("---\napiVersion: apps/v1\nkind: StatefulSet\nmetadata: {{name: {name}}}\nspec: {spec}\n")
     };
-    let first = [claim("old", "false"), claim("cache", "true"), set("owner"), set("other")];
+    let first = [
+        claim("old", "false"),
+        claim("cache", "true"),
+        set("owner"),
+        set("other"),
+    ];
     installation.write("db.yaml", first.concat())?;
     installation.hanse("app install db --tenant team --manifests db.yaml")?;
     let uid = installation.kubectl(TENANT, "get statefulset owner -o=jsonpath={.metadata.uid}")?;

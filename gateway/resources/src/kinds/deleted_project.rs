@@ -91,7 +91,10 @@ impl KindHooks for DeletedProjects {
         object: &Value,
     ) -> Result<DeletePlan, Box<Status>> {
         let plan = super::project::contents::delete_plan(backend, authz_context, object).await?;
-        Ok(DeletePlan { warnings: Vec::new(), ..plan })
+        Ok(DeletePlan {
+            warnings: Vec::new(),
+            ..plan
+        })
     }
 }
 
