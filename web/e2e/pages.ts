@@ -40,6 +40,7 @@ export const PAGES: Record<string, string> = {
   'app-create': '/apps/catalog?create=true',
 
   projects: '/projects',
+  'deleted-projects': '/projects?deleted=true',
   'create-project': '/projects?create=true',
   project: '/projects/ml-research',
   'project-members': '/projects/ml-research/members',

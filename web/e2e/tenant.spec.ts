@@ -168,7 +168,7 @@ test('a viewer sees why actions are disabled @slow', async ({ context, page, api
 test('an owner offers a tenant cluster, and the recipient takes it', async ({ context, page, api }) => {
   const read = await createTenant(api, 'offered', { template: {} });
   for (const [user, field] of [
-    [owner, 'Offer to'],
+    [owner, 'Hand over to'],
     [viewer, 'Owner'],
   ] as const) {
     await openAs(context, page, user, 'offered/sharing');

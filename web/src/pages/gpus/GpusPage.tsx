@@ -103,10 +103,11 @@ function Report({ grouping }: { grouping: Grouping }) {
     [grouping, isPartial],
   );
   const isByProject = grouping === 'project';
+  const note = isPartial && !isByProject ? 'These numbers count only the GPUs of your projects.' : NOTES[grouping];
   return (
     <>
       <Text c="dimmed">
-        {isPartial && !isByProject ? 'These numbers count only the GPUs of your projects.' : NOTES[grouping]}{' '}
+        {(isByProject || items.length > 0) && note}{' '}
         {data && (
           <>
             Counted <Age time={new Date(dataUpdatedAt).toISOString()} relative />.

@@ -26,6 +26,7 @@ function InvitationNotice({ metadata: { name }, spec: { project, member, invited
   const answer = useMutation({
     mutationFn: (method: 'PUT' | 'DELETE') => write(apiPath(INVITATIONS, { name }), { method }),
   });
+  if (answer.isSuccess) return null;
   const buttons = (
     <Group gap="xs" wrap="nowrap">
       <Button variant="default" disabled={answer.isPending} onClick={() => answer.mutate('DELETE')}>

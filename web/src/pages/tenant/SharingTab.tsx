@@ -54,7 +54,7 @@ function Offer({ tenant, editor, disabled }: { tenant: Tenant; editor: Editor<Te
   return (
     <>
       <SubjectSelect
-        label="Offer to"
+        label="Hand over to"
         description="This member can then change it, and become its owner on this page."
         project={projectOf(tenant)}
         only="User"

@@ -78,7 +78,8 @@ function DeletionEffect({ tenant }: { tenant: Tenant }) {
   return (
     <Stack gap="xs">
       <Text>
-        The control plane stops, everything in the tenant cluster is deleted, and its kubeconfigs stop working.
+        The control plane stops, its machines are released, everything in it is deleted, and its kubeconfigs stop
+        working.
       </Text>
       <DeletionLosses tenant={tenant} />
       <Text mih="1lh" fw={deadline ? undefined : 600}>

@@ -95,6 +95,9 @@ function BulkButton({ action, tenants, onDone }: Props & { action: BulkAction })
           </Text>
           <Text>{action.effect}</Text>
           {danger && named.map((tenant) => <DeletionLosses key={tenant.metadata.uid} tenant={tenant} />)}
+          {danger && targets.length > MAX_NAMED && (
+            <Text>Only the first {MAX_NAMED} are checked for machines and running work.</Text>
+          )}
           {targets.some(isExternal) && <Text>External ones are only unregistered, and keep running.</Text>}
           {skipped > 0 && (
             <Text c="dimmed">
