@@ -257,8 +257,8 @@ pub(crate) fn status_error(server: &str, reply: &HttpResponse) -> Error {
         .with_hint("log in again with `hanse login URL`"),
         403 => {
             let error = Error::new(ErrorClass::Denied, format!("{server}: {message}"));
-            // No permission would allow this action, and the message already explains why.
-            if message.contains(" is forbidden: ") && !message.contains(" cannot ") {
+            // The message already names a remedy, or explains why no permission would allow this action.
+            if message.contains("`hanse ") || (message.contains(" is forbidden: ") && !message.contains(" cannot ")) {
                 error
             } else {
                 error.with_hint("ask an administrator to grant you the permission")
@@ -341,6 +341,13 @@ mod tests {
             status_error("https://a", &reply(500, "<b>\u{1b}x")).to_string(),
             "https://a: HTTP 500: <b>x"
         );
+    }
+
+    #[test]
+    fn denial_that_names_a_remedy_gets_no_other_hint() {
+        let has_hint = |body: &str| status_error("https://a", &reply(403, body)).hint().is_some();
+        assert!(has_hint("ann cannot list users"));
+        assert!(!has_hint("use `hanse members invite`"));
     }
 
     #[test]

@@ -390,7 +390,7 @@ fn synced_condition(
             .any(|written| upgrades::is_same_apart_from_config(written, &desired))
     });
     if written {
-        return ObservedCondition::yes(SYNCED, "IntentWritten", "the intent for the host's agent is up to date");
+        return ObservedCondition::yes(SYNCED, "IntentWritten", "the agent's configuration is up to date");
     }
     let cluster = &store.spec.cluster;
     let running = cache.intents.get_by_name(cluster).map(|i| &i.object.spec.tenants);

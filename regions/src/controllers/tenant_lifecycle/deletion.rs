@@ -109,7 +109,7 @@ fn deletion_blocker(cache: &ManagementCache, store: &CachedObject<TenantStore>) 
         return Some(ObservedCondition::no(
             CLEANED_UP,
             "IntentPending",
-            "the tenant cluster is being removed from its host's intent",
+            "the tenant cluster is being removed from its host",
         ));
     }
     let observation = cache.observations.get_by_name(&spec.cluster);

@@ -15,7 +15,7 @@ spec:
       defaultValue: "16"
   template:
     helmRelease:
-      # It does not sleep automatically, because that would release the nodes of a job that runs unattended.
+      # It does not sleep automatically, because that would release the nodes of a service that runs unattended.
       values: |
         privateNodes:
           enabled: true
