@@ -5,11 +5,13 @@
 
 use crate::error::AgentError;
 use crate::files;
-use hanse_api::intent::Intent;
-use std::path::PathBuf;
+use hanse_api::intent::{Intent, TenantIntent};
+use std::path::{Path, PathBuf};
 
 /// Maximum size of an intent, in bytes.
 pub const MAX_INTENT_BYTES: usize = hanse_tunnel::frame::INTENT_MAX;
+/// Amount by which a restore or a recovery raises the store's revision (docs/design/0011-backup.md).
+pub const RESTORE_GAP: i64 = 1_000_000_000;
 
 /// Outcome of [`IntentStore::accept`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,6 +96,9 @@ impl IntentStore {
         let intent = parse(bytes, &self.cluster).map_err(malformed)?;
         if !supersedes(&intent, self.last.as_ref()) {
             return Ok(AcceptOutcome::Stale);
+        }
+        for tenant in self.last.iter().flat_map(|old| forgotten(old, &intent)) {
+            files::write_atomic(&forgotten_marker(&self.path, &tenant.tenant), b"")?;
         }
         files::write_atomic(&self.path, bytes)?;
         self.last = Some(intent);

@@ -5,6 +5,7 @@
 //! agent.key.new             new key of a revoked agent that is re-enrolling
 //! servers.json              latest server list
 //! intent.json               latest intent, including tenant keys
+//! forgotten-<hash>          marks a vCluster that a restore has lost, until it is stopped
 //! ports.json                allocated ports
 //! s/<hash>.sock             a tenant's store socket (the path is limited to 107 bytes)
 //! tenants/<id>/pki          keys and certificates

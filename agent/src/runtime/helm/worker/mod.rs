@@ -218,8 +218,11 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
+    /// Deletes the vCluster. One that the servers have forgotten in a restore is only stopped, and keeps its volumes.
     async fn remove(&mut self, cluster: &Cluster<'_>) -> Result<Next, Error> {
-        self.aim_at(Goal::Remove, "");
+        let marker = forgotten_marker(&self.host.info.layout.intent_store(), self.tenant);
+        let is_forgotten = files::read_optional(&marker)?.is_some();
+        self.aim_at(if is_forgotten { Goal::Sleep } else { Goal::Remove }, "");
         // A vCluster that could still write would delete the tenant's objects together with their copies on the host.
         self.grant = None;
         self.record.removing = true;
@@ -228,22 +231,38 @@ impl<'a> Worker<'a> {
         self.report(None);
         self.observe(cluster).await?;
         let is_uninstalled = self.attempt.last_change.is_some() || self.change_backoff.attempts() >= MAX_ATTEMPTS;
-        match plan::remove(&self.observed, is_uninstalled) {
+        let stop = if is_forgotten {
+            self.plan_sleep()
+        } else {
+            plan::remove(&self.observed, is_uninstalled)
+        };
+        match stop {
             Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
             Stop::Wait => Ok(Next::Wait),
             Stop::Done => {
                 Record::remove(&self.host.info.layout, self.tenant)?;
+                if is_forgotten {
+                    files::remove_file(&marker)?;
+                    tracing::warn!(
+                        namespace = self.record.namespace,
+                        "stopped a vCluster that is not in the restored data; save its volumes and delete its namespace"
+                    );
+                }
                 Ok(Next::Exit)
             }
         }
+    }
+
+    fn plan_sleep(&self) -> Stop {
+        let has_deleted_pods = matches!(self.attempt.last_change, Some((Change::DeleteSyncedPods, _)));
+        plan::sleep(&self.observed, has_deleted_pods)
     }
 
     async fn sleep(&mut self, cluster: &Cluster<'_>, intent: &TenantIntent) -> Result<Next, Error> {
         self.aim_at(Goal::Sleep, "");
         self.save()?;
         self.observe(cluster).await?;
-        let has_deleted_pods = matches!(self.attempt.last_change, Some((Change::DeleteSyncedPods, _)));
-        match plan::sleep(&self.observed, has_deleted_pods) {
+        match self.plan_sleep() {
             Stop::Change(change) => Ok(self.try_change(cluster, change, None).await),
             Stop::Wait => Ok(Next::Wait),
             Stop::Done => {

@@ -117,6 +117,14 @@ fn state_in_the_cluster_survives_interruptions_rollback_and_sleep() {
         assert!(harness.instances().is_empty() && suite.agent.status_cache().all().is_empty());
         suite.request_helm(|helm| helm.sleeping = false);
         suite.wait_serving("the wake", &working).await;
+
+        // The servers are restored from a backup without this tenant, and then from one with it.
+        suite.revision += hanse_agent::intent_store::RESTORE_GAP;
+        suite.send(Vec::new());
+        suite.wait("the stop", |report| report.is_none()).await;
+        assert!(harness.instances().is_empty());
+        suite.request(|_| {});
+        suite.wait_serving("the return", &working).await;
         suite.assert_version_and_data(NEW_VERSION).await;
         suite.remove().await;
     });
