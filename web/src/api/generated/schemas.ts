@@ -2162,6 +2162,10 @@ export interface components {
                 };
                 /** @description The limits of its namespace (`grant.limits`), and the most that it uses (`held`). */
                 hostQuota?: Record<string, unknown>;
+                /** @description The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them. */
+                hostRequests?: {
+                    [key: string]: string;
+                };
                 /** @description Message of the first failing condition. */
                 message?: string;
                 /**
@@ -2817,6 +2821,10 @@ export interface components {
                     release?: string;
                     /** @description Version of the chart that is requested, if it is not the one that runs. */
                     targetChartVersion?: string;
+                };
+                /** @description The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them. */
+                hostRequests?: {
+                    [key: string]: string;
                 };
                 /** @description True if reconciliation is suspended. */
                 ignoreReconciliation?: boolean;
