@@ -40,7 +40,7 @@ pub fn supersedes(new: &Intent, old: Option<&Intent>) -> bool {
     old.is_none_or(|old| rank(new) > rank(old))
 }
 
-/// Returns the vClusters that `new` lacks because the servers went back to earlier data. Nobody has deleted them.
+/// Returns the vClusters that `new` lacks because the servers went back to earlier data. No user has deleted them.
 fn forgotten<'a>(old: &'a Intent, new: &'a Intent) -> impl Iterator<Item = &'a TenantIntent> {
     let is_restored = new.revision.saturating_sub(old.revision) >= RESTORE_GAP;
     old.tenants
