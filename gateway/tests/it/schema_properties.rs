@@ -201,7 +201,7 @@ async fn check(
         admin.delete(&format!("{all}/{name}")).await.ok();
     }
     // This covers the base of a rejected update, and tenant clusters, whose finalizer no controller removes here.
-    for kind in [kind.stored_as(), &kinds::DELETED_PROJECTS] {
+    for (kind, namespace) in [(kind.stored_as(), namespace), (&kinds::DELETED_PROJECTS, "")] {
         let key = ObjectKey::new(kind, namespace, name);
         if fixture.objects.get(&key).await.unwrap().is_some() {
             fixture.remove(kind, namespace, name).await;
