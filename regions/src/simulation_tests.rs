@@ -13,7 +13,7 @@ use crate::tenant_hosts::HostCheckError;
 use crate::testing::faulty_store::LinkState;
 use crate::testing::simulation::{AgentBehaviour, Simulation};
 use crate::testing::tenant_ref;
-use hanse_controller::lease::{LeaseWriter, ObservedLease, TTL};
+use hanse_controller::lease::{LeaseWriter, ObservedLease, RENEW_INTERVAL, TTL};
 
 fn condition<'a>(vci: &'a VirtualClusterInstance, kind: &str) -> (&'a str, &'a str) {
     let found = vci.status.conditions.iter().find(|c| c.kind == kind);
@@ -202,7 +202,8 @@ async fn failed_coordinator_is_replaced_and_later_reclaims_its_region() {
     let before = sim.lease(&region("eu")).await;
     assert_eq!(before.0, "eu-1");
     sim.kill("eu");
-    sim.advance(TTL - Duration::from_secs(1)).await;
+    // The lease expires a TTL after its last renewal.
+    sim.advance(TTL - RENEW_INTERVAL - Duration::from_millis(500)).await;
     assert_eq!(
         sim.lease(&region("eu")).await,
         before,

@@ -38,6 +38,9 @@ static SHARES: LazyLock<Shares> = LazyLock::new(|| {
     Shares::new((processors / 2).clamp(1, MAX_THREADS_PER_CUSTOMER))
 });
 
+/// Each poll holds a reference to this until its caller has the result.
+static POLLS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
 /// The customer's budget is spent. The work has not started.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
@@ -84,6 +87,11 @@ where
         value
     };
     run_unmetered(work).await
+}
+
+/// Returns true while any work computes or waits for a thread. A simulated clock must not advance meanwhile.
+pub fn is_busy() -> bool {
+    Arc::strong_count(&POLLS) > 1
 }
 
 struct Shares {
@@ -177,7 +185,7 @@ where
 {
     let (mut work, wakeup) = (Box::pin(work.in_current_span()), Arc::new(Wakeup(Notify::new())));
     loop {
-        let mut permits = Vec::new();
+        let (polling, mut permits) = (Arc::clone(&POLLS), Vec::new());
         for limit in limits {
             permits.push(Arc::clone(limit).acquire_owned().await);
         }
@@ -198,6 +206,7 @@ where
             // The runtime is shutting down.
             Err(Err(_)) => return std::future::pending().await,
         };
+        drop(polling);
         wakeup.0.notified().await;
     }
 }

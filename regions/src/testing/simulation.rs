@@ -379,8 +379,9 @@ impl Simulation {
                 .nodes
                 .values()
                 .any(|node| node.management.is_busy() || node.tenants.is_busy())
+                || hanse_runtime::cpu_shares::is_busy()
             {
-                // The store's log writer runs on its own thread.
+                // The store's log writer and the parsers run on other threads.
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 idle_checks = 0;
             } else {
