@@ -11,6 +11,7 @@ use crate::resources::VirtualClusterInstance;
 use crate::resources::virtual_cluster_instance::definition;
 use crate::sleep::annotations as sleep;
 use crate::status::Cause;
+use data_encoding::HEXLOWER;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -63,7 +64,7 @@ pub fn new_token(uid: &str, secret: &str) -> (String, String) {
 }
 
 fn sha256(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    HEXLOWER.encode(&Sha256::digest(text))
 }
 
 fn has_flag(vci: &VirtualClusterInstance) -> bool {

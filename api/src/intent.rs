@@ -8,6 +8,7 @@ mod space;
 use crate::access::PolicyRule;
 use crate::encryption::EncryptionKeys;
 use crate::time::Timestamp;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,7 +150,7 @@ impl TenantIntent {
 }
 
 fn short_digest(config: &serde_json::Value) -> String {
-    let mut digest = format!("{:x}", Sha256::digest(config.to_string()));
+    let mut digest = HEXLOWER.encode(&Sha256::digest(config.to_string()));
     digest.truncate(CONFIG_DIGEST_LENGTH);
     digest
 }

@@ -12,6 +12,7 @@ use crate::resources::{SpaceInstance, instance_metadata, invalid};
 use crate::sleep::annotations::DELETE_AFTER;
 use crate::status::Cause;
 use crate::tenant_config::objects::{Manifest, ObjectBundle, parse_manifests};
+use data_encoding::HEXLOWER;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ const NO_AUTO_DELETION: &str = "Forbidden: spaces are not deleted automatically;
 /// Returns the default name of a space's namespace.
 pub fn default_namespace(project: &str, name: &str) -> String {
     // Without the hash, the space `b-c` of project `a` would collide with the space `c` of project `a-b`.
-    let hash = format!("{:x}", Sha256::digest(format!("{project}/{name}")));
+    let hash = HEXLOWER.encode(&Sha256::digest(format!("{project}/{name}")));
     let readable = format!("space-{project}-{name}");
     let readable: String = readable.chars().take(LABEL_MAX - NAME_HASH_LENGTH - 1).collect();
     format!("{readable}-{}", &hash[..NAME_HASH_LENGTH])

@@ -17,7 +17,7 @@ use hanse_e2e::{Installation, MANAGEMENT};
 use http::Request;
 use kube::Client;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 use serde_json::json;
 use std::time::{Duration, Instant};

@@ -3,8 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use data_encoding::HEXLOWER;
-use rand::rngs::{OsRng, StdRng};
-use rand::{RngCore, SeedableRng, TryRngCore};
+use rand::rngs::{StdRng, SysRng};
+use rand::{Rng as _, SeedableRng, TryRng};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A source of random bytes. All code outside this crate takes one as an argument.
@@ -65,7 +65,7 @@ impl Rng for SystemRng {
     fn fill(&self, buffer: &mut [u8]) {
         // The kernel's source does not fail after boot. Continuing with weak bytes would be worse than a panic.
         #[expect(clippy::expect_used, reason = "secrets cannot be generated without random bytes")]
-        OsRng
+        SysRng
             .try_fill_bytes(buffer)
             .expect("the operating system gives random bytes");
     }

@@ -8,6 +8,7 @@ use super::error::{HelmError, one_line};
 use crate::egress::{self, Rule};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use data_encoding::HEXLOWER;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::http_client::{Client, FailureStage, TransportError, Trust, Url};
 use http::header::{ACCEPT, AUTHORIZATION, LOCATION, USER_AGENT, WWW_AUTHENTICATE};
@@ -86,7 +87,7 @@ pub(super) async fn download(chart: &RemoteChart, reach: &Reach, clock: &SharedC
         download.find_in_index().await?
     };
     let archive = download.body(&url, MAX_CHART_BYTES).await?;
-    if !digest.is_empty() && digest.trim_start_matches("sha256:") != format!("{:x}", Sha256::digest(&archive)) {
+    if !digest.is_empty() && digest.trim_start_matches("sha256:") != HEXLOWER.encode(&Sha256::digest(&archive)) {
         return Err(unavailable(
             "the archive does not have the digest that the repository lists",
         ));

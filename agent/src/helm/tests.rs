@@ -3,6 +3,7 @@
 use super::endpoint::Endpoint;
 use super::*;
 use crate::api_proxy::{ApiEndpoint, ApiTarget, Token, client_tls};
+use data_encoding::HEXLOWER;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::pki::load_certs;
 use hanse_runtime::rng::SystemRng;
@@ -99,8 +100,8 @@ impl Server {
     async fn repository(archive: Vec<u8>, url: String) -> Self {
         let index = format!(
             "entries:\n  web:\n  - {{version: 1.9.0, digest: abc, urls: [web.tgz]}}\n  - {{version: 2.0.0-rc.1}}\n  \
-             - {{version: 1.10.0, digest: {:x}, urls: ['{url}'], keywords: [a]}}\n",
-            Sha256::digest(&archive)
+             - {{version: 1.10.0, digest: {}, urls: ['{url}'], keywords: [a]}}\n",
+            HEXLOWER.encode(&Sha256::digest(&archive))
         );
         Self::start(move |path, _| match path.strip_prefix("/charts/redirect/") {
             Some(address) => (format!("302 Found\r\nlocation: http://{address}/web.tgz"), Vec::new()),
@@ -152,7 +153,7 @@ async fn chart_from_a_repository_is_verified_and_its_schema_is_checked() {
 
 #[tokio::test]
 async fn registry_is_read_with_the_token_that_it_issues() {
-    let digest = format!("sha256:{:x}", Sha256::digest(chart(SCHEMA)));
+    let digest = format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(chart(SCHEMA))));
     let layer = json!({ "mediaType": "application/vnd.cncf.helm.chart.content.v1.tar+gzip", "digest": digest });
     let server = Server::start(move |path, address| match path.trim_start_matches("/v2/charts/web/") {
         "/token" => ok(r#"{"token": "issued"}"#),

@@ -257,7 +257,10 @@ impl ObjectAccess {
         let mut shares = Grants::new();
         for (users, teams, content) in entries.chain(rules) {
             // A digest, because one large entry can name many subjects.
-            let digest = Value::from(format!("{:.32x}", Sha256::digest(content)));
+            let digest = Value::from(format!(
+                "{:.32}",
+                data_encoding::HEXLOWER.encode(&Sha256::digest(content))
+            ));
             let users = users.iter().cloned().map(Subject::User);
             for subject in users.chain(teams.iter().cloned().map(Subject::Team)) {
                 shares.entry(subject.to_string()).or_default().push(digest.clone());

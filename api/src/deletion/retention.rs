@@ -9,6 +9,7 @@ use crate::resources::deletion::{ANNOTATION_FIRST_OWNER, DeletionStatus};
 use crate::resources::helm_status::HelmStatus;
 use crate::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, TenantStore, VirtualClusterInstance};
 use crate::time::Timestamp;
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ const SLEEP_ANNOTATIONS: [&str; 6] = [
 
 /// Returns the name under which the tenant cluster with this name and UID is retained.
 pub fn record_name(name: &str, uid: &str) -> String {
-    let digest = format!("{:x}", Sha256::digest(uid));
+    let digest = HEXLOWER.encode(&Sha256::digest(uid));
     format!("{name}-{digest:.8}")
 }
 

@@ -2,6 +2,7 @@
 
 use super::{ApplyResult, CONFIG_DIGEST_LENGTH};
 use crate::quota::Amounts;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ impl SpaceIntent {
     pub fn digest(&self) -> String {
         // The fields are listed, so that a new one does not change the digest that an older agent must match.
         let fields = serde_json::json!([self.labels, self.annotations, self.quota, self.sleeping, self.deleting]);
-        let mut digest = format!("{:x}", Sha256::digest(fields.to_string()));
+        let mut digest = HEXLOWER.encode(&Sha256::digest(fields.to_string()));
         digest.truncate(CONFIG_DIGEST_LENGTH);
         digest
     }

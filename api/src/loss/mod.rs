@@ -12,6 +12,7 @@ use crate::nodes::pool::Pool;
 use crate::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
 use crate::status::{Cause, Details, Reason, Status};
 use crate::tenant_config::TenantConfig;
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -204,7 +205,7 @@ pub fn assess(
 }
 
 fn digest(value: &Value) -> String {
-    let digest = format!("{:x}", Sha256::digest(value.to_string()));
+    let digest = HEXLOWER.encode(&Sha256::digest(value.to_string()));
     // With the letter, YAML never takes it for a number.
     format!("c{digest:.11}")
 }

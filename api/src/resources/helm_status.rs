@@ -3,6 +3,7 @@
 use crate::intent::{BackingStore, HelmConfig};
 use crate::meta::ObjectMeta;
 use crate::name::{check_label, project_of_namespace};
+use data_encoding::HEXLOWER;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -55,7 +56,7 @@ pub fn host_namespace(tenant: &ObjectMeta, is_taken: impl Fn(&str) -> bool) -> S
     if check_label(&usual).is_ok() && !is_taken(&usual) {
         return usual;
     }
-    let digest = format!("{:x}", Sha256::digest(&tenant.uid));
+    let digest = HEXLOWER.encode(&Sha256::digest(&tenant.uid));
     format!("{usual:.54}-{digest:.8}")
 }
 

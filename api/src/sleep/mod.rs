@@ -62,8 +62,9 @@ fn bounded(text: &str) -> String {
 
 /// Returns a short digest of some texts.
 fn digest(parts: &[&str]) -> String {
+    use data_encoding::HEXLOWER;
     use sha2::{Digest, Sha256};
-    let mut digest = format!("{:x}", Sha256::digest(parts.join("\0")));
+    let mut digest = HEXLOWER.encode(&Sha256::digest(parts.join("\0")));
     digest.truncate(16);
     digest
 }

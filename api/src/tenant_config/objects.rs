@@ -7,6 +7,7 @@
 use super::reader::printable;
 use crate::name::{SUBDOMAIN_MAX, check_label, check_subdomain};
 use crate::yaml;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -89,7 +90,7 @@ impl ObjectBundle {
             return String::new();
         }
         let parts = [self.limit_range.as_str(), self.manifests.as_str()];
-        format!("{:x}", Sha256::digest(parts.join("\n")))
+        HEXLOWER.encode(&Sha256::digest(parts.join("\n")))
     }
 }
 

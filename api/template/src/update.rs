@@ -2,6 +2,7 @@
 //! these rules.
 
 use crate::{Selected, TemplateError, render, select};
+use data_encoding::HEXLOWER;
 use hanse_api::Cause;
 use hanse_api::name::{label_value_errors, qualified_name_errors};
 use hanse_api::resources::instance_metadata::{self, entries};
@@ -18,7 +19,7 @@ const FOLLOW_UNVERSIONED: &str = "x.x.x";
 const DIGEST_LENGTH: usize = 16;
 
 fn digest(value: &Value) -> String {
-    let mut digest = format!("{:x}", Sha256::digest(value.to_string()));
+    let mut digest = HEXLOWER.encode(&Sha256::digest(value.to_string()));
     digest.truncate(DIGEST_LENGTH);
     digest
 }

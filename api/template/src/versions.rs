@@ -1,6 +1,7 @@
 //! Versions of a template, and the patterns that select them.
 
 use crate::error::{TemplateError, invalid};
+use data_encoding::HEXLOWER;
 use hanse_api::resources::{Parameter, TemplateSpec};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -22,7 +23,7 @@ impl Selected<'_> {
     /// Returns a short digest of the version, the definition and the parameters.
     pub fn digest(&self) -> String {
         let content = json!([self.version, self.definition, self.parameters]).to_string();
-        let mut digest = format!("{:x}", Sha256::digest(content.as_bytes()));
+        let mut digest = HEXLOWER.encode(&Sha256::digest(content.as_bytes()));
         digest.truncate(16);
         digest
     }

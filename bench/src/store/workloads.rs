@@ -9,7 +9,7 @@ use hanse_e2e::store_cluster::StoreCluster;
 use hanse_state::pb;
 use hanse_state::pb::kv_client::KvClient;
 use hanse_state::pb::request_op::Request;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Mutex;
@@ -240,7 +240,7 @@ pub(super) fn key(prefix: &str, number: u64) -> String {
     format!("{prefix}ns-{:04}/name-{number:010}", number % 1000)
 }
 
-pub(super) fn value(rng: &mut impl rand::RngCore) -> Vec<u8> {
+pub(super) fn value(rng: &mut impl rand::Rng) -> Vec<u8> {
     let mut value = vec![0; VALUE_BYTES];
     rng.fill_bytes(&mut value);
     value

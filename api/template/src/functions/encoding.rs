@@ -23,7 +23,7 @@ pub(super) const FUNCTIONS: &[Function] = &[
     }),
     function("sha256sum", 1, 1, |cx, a| {
         let digest = Sha256::digest(cx.str(&a[0])?.as_bytes());
-        cx.new_string(&format!("{digest:x}"))
+        cx.new_string(&data_encoding::HEXLOWER.encode(&digest))
     }),
     function("urlquery", 1, 1, |cx, a| {
         let text = show(cx, &a[0])?;

@@ -28,7 +28,8 @@ async fn webhook(dir: &Path) -> Result<Receiver> {
     let token = dir.join("token");
     fs::write(&token, TOKEN)?;
     fs::set_permissions(&token, fs::Permissions::from_mode(0o600))?;
-    let tls = rustls::ServerConfig::builder()
+    let tls = rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(load_certs(&leaf.cert)?, load_key(&leaf.key)?)?;
     Ok(Receiver::start(tls).await)

@@ -38,7 +38,10 @@ pub(super) async fn start() -> watch::Sender<Fault> {
         ..LeafSpec::default()
     };
     let leaf = ca.issue(&spec, now).unwrap();
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth();
     let tls = tls.with_single_cert(load_certs(&leaf.cert).unwrap(), load_key(&leaf.key).unwrap());
     let tls = tokio_rustls::TlsAcceptor::from(Arc::new(tls.unwrap()));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
