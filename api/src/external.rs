@@ -151,9 +151,5 @@ pub fn validate_change(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
 }
 
 fn forbidden(field: &str, reason: &str) -> Cause {
-    Cause {
-        reason: "FieldValueForbidden".into(),
-        message: format!("Forbidden: {reason}"),
-        field: field.into(),
-    }
+    Cause::forbidden(field, format!("Forbidden: {reason}"))
 }

@@ -36,7 +36,6 @@ mod duration;
 pub mod encryption;
 pub mod external;
 pub mod intent;
-pub mod json;
 pub mod keyring;
 pub mod kinds;
 pub mod kubernetes_version;
@@ -50,6 +49,7 @@ pub mod protobuf;
 pub mod quantity;
 pub mod quorum;
 pub mod quota;
+pub mod registry;
 pub mod resources;
 pub mod retention;
 pub mod secret_sync;
@@ -63,4 +63,6 @@ pub mod tenant_config;
 pub mod version_skew;
 pub mod yaml;
 
-pub use hanse_meta::{Cause, Condition, ObjectMeta, Reason, Status, Timestamp, audit, name, status, time};
+pub use hanse_meta::{
+    ApiResult, Cause, Condition, ObjectMeta, Reason, Resource, Status, Timestamp, audit, json, name, status, time,
+};

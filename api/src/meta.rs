@@ -1,9 +1,62 @@
 //! Object metadata from `hanse-meta`, and helpers that describe preserved fields in a kind's schema.
 
+use hanse_meta::kinds::KindName;
 use schemars::Schema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub use hanse_meta::object::{Condition, Object, ObjectMeta, set_condition};
+pub use hanse_meta::object::{Condition, ObjectMeta, set_condition};
+
+/// An object with a typed spec and status, in the form used for storage and on the wire.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Object<Spec, Stat> {
+    /// Group and version, such as `hanse.dev/v1`.
+    #[serde(default)]
+    pub api_version: String,
+    /// Kind, such as `Region`.
+    #[serde(default)]
+    pub kind: String,
+    /// Standard object metadata.
+    #[serde(default)]
+    pub metadata: ObjectMeta,
+    /// Desired state.
+    #[serde(default)]
+    pub spec: Spec,
+    /// Observed state.
+    #[serde(default)]
+    pub status: Stat,
+}
+
+impl<Spec, Stat: Default> Object<Spec, Stat> {
+    /// Creates an object of `kind` with an empty status. Pass an empty namespace for a cluster-scoped kind.
+    pub fn new(kind: &KindName, namespace: &str, name: impl Into<String>, spec: Spec) -> Self {
+        let metadata = ObjectMeta {
+            name: name.into(),
+            namespace: (!namespace.is_empty()).then(|| namespace.to_owned()),
+            ..ObjectMeta::default()
+        };
+        Self {
+            api_version: kind.api_version(),
+            kind: kind.kind.to_owned(),
+            metadata,
+            spec,
+            status: Stat::default(),
+        }
+    }
+}
+
+impl<Spec, Stat> Object<Spec, Stat> {
+    /// Returns the name.
+    pub fn name(&self) -> &str {
+        &self.metadata.name
+    }
+
+    /// Returns the namespace, which is empty for a cluster-scoped kind.
+    pub fn namespace(&self) -> &str {
+        self.metadata.namespace.as_deref().unwrap_or_default()
+    }
+}
 
 /// Suffix of the description of a field that Hanse does not implement. Setting such a field gives a warning and a
 /// `SpecSupported=False` condition, or an error if the kind has no conditions.

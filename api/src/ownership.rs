@@ -109,11 +109,7 @@ pub fn finalizers_for(existing: &[&str], policy: Option<Propagation>) -> Vec<Str
 
 /// Validates `metadata.ownerReferences`, and returns all errors with Kubernetes' messages.
 pub fn validate(references: &Value) -> Vec<Cause> {
-    let invalid = |part: &str, message: String| Cause {
-        reason: "FieldValueInvalid".into(),
-        message,
-        field: format!("{FIELD_PATH}{part}"),
-    };
+    let invalid = |part: &str, message: String| Cause::invalid(format!("{FIELD_PATH}{part}"), message);
     let items = match references {
         Value::Null => return Vec::new(),
         Value::Array(items) => items,

@@ -90,3 +90,67 @@ pub fn parse(kind: &KindName, bytes: &[u8]) -> Result<Value, Error> {
     check(kind, &object)?;
     Ok(object)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::json::*;
+    use crate::resources::{AccessKey, ClusterRoleTemplate, Region, Team};
+    use serde_json::{Value, json};
+
+    #[test]
+    fn list_is_not_a_struct() {
+        let team = json!({ "spec": { "clusterRoles": [{ "name": "a" }, ["loft-management-admin"]] } });
+        assert_eq!(decode::<Team>(&team).unwrap_err().path, "spec.clusterRoles[1]");
+        let role = json!({ "spec": { "clusterRoleTemplate": [[{ "verbs": ["*"] }]] } });
+        let error = decode::<ClusterRoleTemplate>(&role).unwrap_err();
+        assert_eq!(error.path, "spec.clusterRoleTemplate");
+        assert!(decode::<Team>(&json!([])).is_err());
+    }
+
+    #[test]
+    fn object_is_not_an_enum_name() {
+        let region = |group: Value| decode::<Region>(&json!({ "spec": { "leaderPreference": [group] } }));
+        assert_eq!(region(json!("tenants")).unwrap().spec.leader_preference.len(), 1);
+        let error = region(json!({ "tenants": null })).unwrap_err();
+        assert_eq!(error.path, "spec.leaderPreference[0]");
+    }
+
+    #[test]
+    fn unknown_field_counts_towards_the_depth() {
+        let key = |depth: usize| format!(r#"{{"spec":{{"x":{}{}}}}}"#, "[".repeat(depth), "]".repeat(depth));
+        assert!(from_slice::<AccessKey>(key(MAX_STORED_DEPTH - 2).as_bytes()).is_ok());
+        for depth in [MAX_STORED_DEPTH - 1, 100_000] {
+            assert!(!from_slice::<AccessKey>(key(depth).as_bytes()).unwrap_err().is_syntax);
+        }
+        assert!(parse(b"{").unwrap_err().is_syntax);
+    }
+
+    #[test]
+    fn reserved_key_is_never_interpreted() {
+        let value = json!({ "spec": { "x": { "$serde_json::private::RawValue": "[1]" } } });
+        let text = value.to_string();
+        for text in [text.clone(), text.replace('$', "\\u0024")] {
+            assert_eq!(parse(text.as_bytes()).unwrap_err().path, "spec.x");
+        }
+        assert!(decode::<Team>(&value).is_err());
+    }
+
+    #[test]
+    fn error_does_not_quote_a_value_of_the_wrong_type() {
+        let error = decode::<Team>(&json!({ "spec": { "users": "hunter2" } })).unwrap_err();
+        assert_eq!(error.to_string(), "spec.users: wrong type, expected a sequence");
+    }
+
+    #[test]
+    fn edit_keeps_the_spelling_of_other_fields() {
+        let team = |roles: Value| json!({ "spec": { "displayName": "", "groups": [], "clusterRoles": roles } });
+        let written = team(json!([{ "name": "a" }, { "name": "b", "future": 0 }]));
+        let mut typed: Team = decode(&written).unwrap();
+        assert_eq!(encode_over(&written, &typed).unwrap(), written);
+        typed.spec.cluster_roles.remove(0);
+        assert_eq!(
+            encode_over(&written, &typed).unwrap(),
+            team(json!([{ "name": "b", "future": 0 }]))
+        );
+    }
+}

@@ -11,7 +11,7 @@ use crate::sleep::SleepTracker;
 use crate::state::GatewayState;
 use crate::web_ui::WebUi;
 use hanse_api::ownership::Propagation;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::server::Caches;
 use hanse_audit::proxied::ProxyRecorder;
@@ -123,7 +123,7 @@ impl Gateway {
     /// # Errors
     ///
     /// Returns an error if the store fails.
-    pub async fn is_admin_key(&self, key: &StoredObject) -> Result<bool, Box<Status>> {
+    pub async fn is_admin_key(&self, key: &StoredObject) -> ApiResult<bool> {
         match self.state.context.authenticator.validate_key(key).await {
             Ok(valid) => Ok(is_admin(&valid.principal)),
             Err(error) if error.reason == Reason::Unauthorized => Ok(false),
@@ -145,7 +145,7 @@ impl Gateway {
         key: &ObjectKey,
         revision: Option<i64>,
         policy: Propagation,
-    ) -> Result<Vec<Op>, Box<Status>> {
+    ) -> ApiResult<Vec<Op>> {
         cleanup::prepare_delete(&self.state.context, key, revision, policy).await
     }
 }

@@ -23,7 +23,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::FutureExt;
 use hanse_api::access::Principal;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::{body, response};
 use hanse_audit::context::{AUDIT_ID, AuditContext, denial_reason};
 use hanse_auth::authn::cookie::{CookieDecision, UI_HEADER, changes_cookie};
@@ -316,7 +316,7 @@ pub(crate) fn admit_account(
     account: &Account,
     audit_context: &AuditContext,
     in_flight: InFlightPermit,
-) -> Result<InFlightPermit, Box<Status>> {
+) -> ApiResult<InFlightPermit> {
     if !account.is_limited() {
         return Ok(in_flight);
     }
@@ -333,7 +333,7 @@ async fn impersonate(
     caller: &mut Identity,
     headers: &HeaderMap,
     route: &Route,
-) -> Result<Principal, Box<Status>> {
+) -> ApiResult<Principal> {
     caller.impersonation = parse_headers(headers)?;
     let target = route.cluster_target();
     state
@@ -406,13 +406,13 @@ fn ended_session(state: &GatewayState, audit_context: &AuditContext, status: Box
 }
 
 /// Counts a login request that causes work before authentication. Fails with 429 if its address sends too many.
-pub(crate) fn count_login_request(state: &GatewayState, audit_context: &AuditContext) -> Result<(), Box<Status>> {
+pub(crate) fn count_login_request(state: &GatewayState, audit_context: &AuditContext) -> ApiResult<()> {
     let now = state.deps.clock.mono();
     let result = state.throttle.lock().record_request(audit_context.source, now);
     result.map_err(|exceeded| throttled_error(state, exceeded))
 }
 
-fn count_failure(state: &GatewayState, audit_context: &AuditContext, account: Option<&str>) -> Result<(), Box<Status>> {
+fn count_failure(state: &GatewayState, audit_context: &AuditContext, account: Option<&str>) -> ApiResult<()> {
     state.login_metrics.login_failed();
     let now = state.deps.clock.mono();
     let result = state.throttle.lock().record_failure(audit_context.source, account, now);
@@ -458,7 +458,7 @@ pub(crate) async fn serve_login(
     request: Request<body::Body>,
     login_route: LoginRoute,
     audit_context: Arc<AuditContext>,
-) -> Result<body::Response, Box<Status>> {
+) -> ApiResult<body::Response> {
     if login_route.is_expensive()
         && let Err(status) = count_login_request(state, &audit_context)
     {
@@ -492,8 +492,8 @@ pub(crate) fn count_rejected_login(
     state: &GatewayState,
     audit_context: &AuditContext,
     login_route: &LoginRoute,
-    result: Result<body::Response, Box<Status>>,
-) -> Result<body::Response, Box<Status>> {
+    result: ApiResult<body::Response>,
+) -> ApiResult<body::Response> {
     let code = result
         .as_ref()
         .map_or_else(|status| status.code, |page| page.status().as_u16());

@@ -4,7 +4,7 @@
 //! responses state that age, and writes are rejected before they wait for the store.
 
 use crate::state::GatewayState;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue, WARNING};
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn rejects_writes(stale_age: Duration, has_leader: bool) -> bool {
 
 /// Fails with 503 and `Retry-After` if this server has lost contact with the quorum. Call it before a write has any
 /// effect, because clients repeat the request.
-pub(crate) fn check_writable(state: &GatewayState) -> Result<(), Box<Status>> {
+pub(crate) fn check_writable(state: &GatewayState) -> ApiResult<()> {
     let stale_age = state.context.authenticator.freshness().stale_age();
     let Some(age) = stale_age.filter(|age| rejects_writes(*age, state.deps.objects.store().has_leader())) else {
         return Ok(());

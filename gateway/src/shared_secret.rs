@@ -4,9 +4,8 @@ use crate::gateway::Gateway;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::KindName;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectKey, StoredObject};
 use std::collections::BTreeMap;
 
@@ -16,11 +15,7 @@ impl Gateway {
     /// # Errors
     ///
     /// Returns an error if the kind is not served, or the object cannot be decoded or unsealed.
-    pub fn unseal(
-        &self,
-        kind: &hanse_api::kinds::KindName,
-        stored: &StoredObject,
-    ) -> Result<serde_json::Value, Box<Status>> {
+    pub fn unseal(&self, kind: &hanse_api::kinds::KindName, stored: &StoredObject) -> ApiResult<serde_json::Value> {
         let backend = &self.state.context.backend;
         let served = backend.registry.find(kind.group, kind.version, kind.plural);
         let served = served.ok_or_else(|| Status::not_found(kind.group, kind.plural, &stored.name))?;
@@ -37,10 +32,10 @@ impl Gateway {
         kind: &KindName,
         namespace: &str,
         name: &str,
-    ) -> Result<Option<BTreeMap<String, String>>, Box<Status>> {
+    ) -> ApiResult<Option<BTreeMap<String, String>>> {
         let backend = &self.state.context.backend;
         let stored = backend.objects.get(&ObjectKey::new(kind, namespace, name)).await;
-        let stored = stored.map_err(|error| registry_error(&error))?;
+        let stored = stored?;
         let Some((stored, served)) = stored.zip(backend.registry.find(kind.group, kind.version, kind.plural)) else {
             return Ok(None);
         };

@@ -7,7 +7,7 @@ use crate::limits::{Account, Limiter, QuotaHook, RequestHooks, Reservation};
 use crate::metrics::GatewayMetrics;
 use crate::sleep::SleepTracker;
 use crate::web_ui::WebUi;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_audit::context::AuditContext;
 use hanse_audit::context::writer::AuditWriter;
 use hanse_audit::proxied::ProxyRecorder;
@@ -68,7 +68,7 @@ pub(crate) struct InFlightPermit {
 
 impl InFlightPermit {
     /// Keeps the request out of the reserve for administrators. Fails with 429 if only the reserve is left.
-    pub(crate) fn outside_reserve(self, limiter: &Limiter) -> Result<Self, Box<Status>> {
+    pub(crate) fn outside_reserve(self, limiter: &Limiter) -> ApiResult<Self> {
         Ok(Self {
             _shared: Some(Arc::new(limiter.reserve_request()?)),
             ..self
@@ -91,7 +91,7 @@ pub(crate) struct StreamPermit {
 
 impl GatewayState {
     /// Acquires a permit for a short request, or fails with 429.
-    pub(crate) fn acquire_in_flight_permit(&self) -> Result<InFlightPermit, Box<Status>> {
+    pub(crate) fn acquire_in_flight_permit(&self) -> ApiResult<InFlightPermit> {
         let permit = Arc::clone(&self.requests)
             .try_acquire_owned()
             .map_err(|_| self.too_many_requests())?;
@@ -108,7 +108,7 @@ impl GatewayState {
         caller: &str,
         cost: usize,
         in_flight: InFlightPermit,
-    ) -> Result<Seat, Box<Status>> {
+    ) -> ApiResult<Seat> {
         let permit = controller.acquire(caller, cost).await;
         Ok(Seat {
             _in_flight: in_flight,
@@ -117,7 +117,7 @@ impl GatewayState {
     }
 
     /// Acquires a permit for a long-running request, or fails with 429.
-    pub(crate) fn acquire_stream_permit(&self, account: &Account) -> Result<StreamPermit, Box<Status>> {
+    pub(crate) fn acquire_stream_permit(&self, account: &Account) -> ApiResult<StreamPermit> {
         let reservations = self.limiter.reserve_stream(account)?;
         let permit = Arc::clone(&self.streams)
             .try_acquire_owned()
@@ -149,7 +149,7 @@ impl GatewayState {
     }
 
     /// Records the start of an authorized request in the audit log, unless the audit policy omits it.
-    pub(crate) async fn audit_request_start(&self, audit_context: &AuditContext) -> Result<(), Box<Status>> {
+    pub(crate) async fn audit_request_start(&self, audit_context: &AuditContext) -> ApiResult<()> {
         match audit_context.request_received_event(&self.deps.audit_policy, self.deps.clock.wall()) {
             Some(event) => self.recorder.record(event).await,
             None => Ok(()),

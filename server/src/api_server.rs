@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use hanse_api::kinds::{PLATFORM_NAMESPACE, SHARED_SECRETS};
 use hanse_api::ownership::{Propagation, ServedKind};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_gateway::{Gateway, served_kinds};
 use hanse_nodes::SharedSecrets;
 use hanse_regions::controllers::ApiServer;
@@ -19,12 +19,7 @@ impl ApiServer for LocalApiServer {
         served_kinds()
     }
 
-    async fn prepare_delete(
-        &self,
-        key: &ObjectKey,
-        revision: Option<i64>,
-        policy: Propagation,
-    ) -> Result<Vec<Op>, Box<Status>> {
+    async fn prepare_delete(&self, key: &ObjectKey, revision: Option<i64>, policy: Propagation) -> ApiResult<Vec<Op>> {
         self.0.prepare_delete(key, revision, policy).await
     }
 }

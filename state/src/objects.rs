@@ -3,8 +3,12 @@
 //!
 //! An object's `resourceVersion` is the revision of its last change. It is not part of the stored value.
 
+mod api;
+mod error;
 mod hook;
 
+pub use api::{Api, Conflict, Stored, WatchEvent, retry_on_conflict};
+pub use error::ObjectError;
 pub use hook::CommitHook;
 
 use crate::error::StoreError;
@@ -14,6 +18,7 @@ use crate::store::{Access, Store, WatchItem, WatchRequest};
 use crate::watch::Watch;
 use bytes::Bytes;
 use hanse_meta::kinds::KindName;
+use hanse_meta::{Reason, Status};
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
@@ -314,49 +319,6 @@ impl Pager<'_> {
     }
 }
 
-/// Error returned by registry operations.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ObjectError {
-    /// A precondition of the commit failed, so nothing was changed.
-    #[error("precondition of operation {index} failed: the object is {}", describe_found(.found))]
-    PreconditionFailed {
-        /// Index of the first operation whose precondition failed.
-        index: usize,
-        /// The current object, or `None` if it does not exist.
-        found: Option<StoredObject>,
-    },
-    /// The namespace or name is invalid.
-    #[error("invalid object key {0:?}: check the namespace and name")]
-    InvalidKey(String),
-    /// An update or delete did not specify the expected revision.
-    #[error("update or delete of {0:?} requires an expected revision: read the object first")]
-    MissingRevision(String),
-    /// A [`CommitHook`] rejected the commit with this response, so nothing was changed.
-    #[error("{}", .0.message)]
-    Rejected(Box<hanse_meta::Status>),
-    /// The store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-fn describe_found(found: &Option<StoredObject>) -> String {
-    match found {
-        Some(stored) => format!("at revision {}", stored.revision),
-        None => "absent".to_owned(),
-    }
-}
-
-impl ObjectError {
-    /// Returns true if retrying the same request later may succeed.
-    pub fn retryable(&self) -> bool {
-        match self {
-            Self::Store(error) => error.retryable(),
-            Self::Rejected(status) => status.retryable(),
-            Self::PreconditionFailed { .. } | Self::InvalidKey(_) | Self::MissingRevision(_) => false,
-        }
-    }
-}
-
 /// Produces the audit events for changes made on behalf of one user. Events are canonical JSON in the format of an
 /// `audit.k8s.io/v1` Event.
 pub trait AuditAuthor: Send + Sync {
@@ -373,6 +335,7 @@ pub trait AuditAuthor: Send + Sync {
 #[derive(Clone)]
 pub struct Objects {
     store: Arc<dyn Store>,
+    access: Access,
     author: Option<Arc<dyn AuditAuthor>>,
     hook: Option<Arc<dyn CommitHook>>,
     dry_run: bool,
@@ -389,8 +352,15 @@ impl fmt::Debug for Objects {
 impl Objects {
     /// Creates a handle on top of the management group's store.
     pub fn new(store: Arc<dyn Store>) -> Self {
+        Self::in_key_space(store, Access::registry())
+    }
+
+    /// Creates a handle for the objects in a key space of any store. Only the registry has an audit log, so a commit
+    /// with audit events fails elsewhere.
+    pub fn in_key_space(store: Arc<dyn Store>, access: Access) -> Self {
         Self {
             store,
+            access,
             author: None,
             hook: None,
             dry_run: false,
@@ -494,7 +464,7 @@ impl Objects {
             count_only: true,
             ..Default::default()
         };
-        let response = self.store.range(&Access::registry(), req).await?;
+        let response = self.store.range(&self.access, req).await?;
         Ok(response.header.unwrap_or_default().revision)
     }
 
@@ -508,7 +478,7 @@ impl Objects {
     }
 
     async fn read_one(&self, kind: &KindName, req: pb::RangeRequest) -> Result<Option<StoredObject>, ObjectError> {
-        let response = self.store.range(&Access::registry(), req).await?;
+        let response = self.store.range(&self.access, req).await?;
         response
             .kvs
             .into_iter()
@@ -540,7 +510,7 @@ impl Objects {
             serializable: page.local,
             ..Default::default()
         };
-        let response = self.store.range(&Access::registry(), req).await?;
+        let response = self.store.range(&self.access, req).await?;
         let now = response.header.unwrap_or_default().revision;
         let items = response
             .kvs
@@ -617,8 +587,11 @@ impl Objects {
         let author = self.author.as_ref().filter(|_| !self.dry_run);
         let events = author.map(|author| author.events(&ops));
         let response = match events.filter(|events| !events.is_empty()) {
+            Some(_) if self.access != Access::registry() => {
+                return Err(Status::new(Reason::InternalError, "this key space has no audit log").into());
+            }
             Some(events) => self.store.txn_audited(txn, events).await?,
-            None => self.store.txn(&Access::registry(), txn).await?,
+            None => self.store.txn(&self.access, txn).await?,
         };
         if response.succeeded {
             return Ok(response.header.unwrap_or_default().revision);
@@ -647,7 +620,7 @@ impl Objects {
             progress_notify: true,
             ..Default::default()
         };
-        let watch = self.store.watch(&Access::registry(), req).await?;
+        let watch = self.store.watch(&self.access, req).await?;
         Ok(ObjectWatch {
             kind: *kind,
             watch,

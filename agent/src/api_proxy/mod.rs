@@ -23,7 +23,7 @@ pub use token::Token;
 
 use bytes::Bytes;
 use hanse_api::access::Principal;
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::supervisor::error_chain;
 use hanse_runtime::traces::Span;
@@ -163,7 +163,7 @@ impl ApiProxy {
     }
 
     /// Verifies the request's assertion, applies the impersonation policy, and returns the caller's identity.
-    pub(crate) fn authenticate(&self, head: &RequestHead) -> Result<Arc<VerifiedAssertion>, Box<Status>> {
+    pub(crate) fn authenticate(&self, head: &RequestHead) -> ApiResult<Arc<VerifiedAssertion>> {
         let forbidden = |reason: String| {
             let text = format!("the agent of cluster {:?} refused the request: {reason}", self.cluster);
             Box::new(Status::new(Reason::Forbidden, text))
@@ -193,7 +193,7 @@ impl ApiProxy {
     }
 
     /// Authenticates the caller and resolves the target API server.
-    fn admit(&self, head: &RequestHead) -> Result<(Arc<VerifiedAssertion>, Arc<ApiTarget>, InFlight), Box<Status>> {
+    fn admit(&self, head: &RequestHead) -> ApiResult<(Arc<VerifiedAssertion>, Arc<ApiTarget>, InFlight)> {
         let caller = self.authenticate(head)?;
         match &head.target {
             Target::Cluster => match &self.cluster_api {
@@ -287,7 +287,7 @@ impl ApiProxy {
     }
 }
 
-fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) -> Result<Request<Body>, Box<Status>> {
+fn build_request(head: &RequestHead, principal: &Principal, target: &ApiTarget) -> ApiResult<Request<Body>> {
     let path = head.path_and_query.as_str();
     if !path.starts_with('/') {
         let text = "the path of the request does not start with /";
@@ -309,7 +309,7 @@ pub(crate) async fn forward_as(
     target: &Arc<ApiTarget>,
     principal: &Principal,
     request: Request<Body>,
-) -> Result<Response<Body>, Box<Status>> {
+) -> ApiResult<Response<Body>> {
     check_policy(principal).map_err(|reason| Box::new(Status::new(Reason::Forbidden, reason)))?;
     let (head, body) = request.into_parts();
     let mut request = Request::new(body);
@@ -334,7 +334,7 @@ pub(crate) fn incoming_body(body: Incoming) -> Body {
 }
 
 /// Adds the host of `target`, and the agent's token for it.
-fn address_to(target: &ApiTarget, mut request: Request<Body>) -> Result<Request<Body>, Box<Status>> {
+fn address_to(target: &ApiTarget, mut request: Request<Body>) -> ApiResult<Request<Body>> {
     request.headers_mut().insert(http::header::HOST, target.host().clone());
     let authorization = target
         .authorization()

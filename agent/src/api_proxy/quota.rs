@@ -2,7 +2,7 @@
 //!
 //! The store enforces these quotas, and kube-apiserver reports every error of its store as a 500.
 
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, full_body};
 use http::header::CONTENT_LENGTH;
 use http::{Method, Response, StatusCode};
@@ -24,7 +24,7 @@ pub(super) fn may_be_denial<B>(method: &Method, response: &Response<B>) -> bool 
 }
 
 /// Returns a buffered response unchanged, or the 403 status to send instead.
-pub(super) async fn translate(response: Response<Body>) -> Result<Response<Body>, Box<Status>> {
+pub(super) async fn translate(response: Response<Body>) -> ApiResult<Response<Body>> {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     match message(&body)

@@ -8,7 +8,7 @@ use super::forward_proxy::ForwardProxy;
 use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
-use hanse_api::Status;
+use hanse_api::ApiResult;
 use hanse_api::intent::{KeyPair, TenantPki};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::{load_certs, load_key};
@@ -177,7 +177,7 @@ impl DeferredTarget {
         self.target.send_modify(|current| *current = target);
     }
 
-    pub(super) fn get(&self) -> Result<Arc<ApiTarget>, Box<Status>> {
+    pub(super) fn get(&self) -> ApiResult<Arc<ApiTarget>> {
         let target = self.target.borrow().clone();
         target.map_err(|reason| unavailable(&self.display_name, &reason))
     }

@@ -6,7 +6,7 @@
 use crate::api_proxy::{ApiTarget, forward_as};
 use hanse_api::access::Principal;
 use hanse_api::tenant_config::objects::{DATA_KINDS, MAX_CLAIMS, may_own_claims};
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::empty_body;
 use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
@@ -26,12 +26,7 @@ pub(crate) struct DataGuard(Mutex<BTreeSet<String>>);
 
 impl DataGuard {
     /// Fails with 404 if the object at `uri` holds data, unless it is a hook or its annotation allows the deletion.
-    pub(super) async fn admit_delete(
-        &self,
-        target: &Arc<ApiTarget>,
-        user: &Principal,
-        uri: &Uri,
-    ) -> Result<(), Box<Status>> {
+    pub(super) async fn admit_delete(&self, target: &Arc<ApiTarget>, user: &Principal, uri: &Uri) -> ApiResult<()> {
         let Some((object, claims)) = data_object(uri.path()) else {
             return Ok(());
         };
@@ -69,7 +64,7 @@ impl DataGuard {
 }
 
 /// Returns the response to a GET as `kind`. It is null if it cannot be decoded, and `None` if nothing is at `path`.
-async fn read(target: &Arc<ApiTarget>, user: &Principal, path: &str, kind: &str) -> Result<Option<Value>, Box<Status>> {
+async fn read(target: &Arc<ApiTarget>, user: &Principal, path: &str, kind: &str) -> ApiResult<Option<Value>> {
     let accept = format!("application/json;as={kind};g=meta.k8s.io;v=v1");
     let request = Request::get(path)
         .header(http::header::ACCEPT, accept)

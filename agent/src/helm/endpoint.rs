@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use hanse_api::access::Principal;
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::pki::{Ca, LeafSpec, load_certs, load_key, sha256_hex};
@@ -58,7 +58,7 @@ impl Destination {
         }
     }
 
-    async fn forward(&self, request: Request<Incoming>) -> Result<Response<Body>, Box<Status>> {
+    async fn forward(&self, request: Request<Incoming>) -> ApiResult<Response<Body>> {
         if let Some(guard) = self.guard.as_ref().filter(|_| request.method() == http::Method::DELETE) {
             guard.admit_delete(&self.target, &self.identity, request.uri()).await?;
         }

@@ -7,7 +7,7 @@ use crate::error::AgentError;
 use crate::tenant::Host;
 use async_trait::async_trait;
 use hanse_api::intent::{TenantIntent, TenantReport, TenantState};
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, RequestHead};
 use http::Response;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ impl TenantRuntime for DisabledRuntime {
         self.0.status_cache.remove(tenant);
     }
 
-    async fn logs(&self, _tenant: &str, _head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
+    async fn logs(&self, _tenant: &str, _head: &RequestHead) -> ApiResult<Response<Body>> {
         Err(Box::new(Status::new(Reason::NotFound, MESSAGE)))
     }
 }

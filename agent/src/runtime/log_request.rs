@@ -3,7 +3,7 @@
 
 use crate::plan::Component;
 use crate::tenant::render::check_tenant;
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, RequestHead};
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response};
@@ -76,7 +76,7 @@ impl LogOptions {
 }
 
 /// Validates a request for a log of `tenant`. Returns its options, and a permit to hold while the log is read.
-pub(super) fn admit(tenant: &str, head: &RequestHead) -> Result<(LogOptions, OwnedSemaphorePermit), Box<Status>> {
+pub(super) fn admit(tenant: &str, head: &RequestHead) -> ApiResult<(LogOptions, OwnedSemaphorePermit)> {
     let reject = |reason, message: String| Box::new(Status::new(reason, message));
     if head.method != Method::GET {
         return Err(reject(Reason::MethodNotAllowed, "logs can only be read".to_owned()));

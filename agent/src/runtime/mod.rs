@@ -14,7 +14,7 @@ pub mod process;
 
 use crate::error::AgentError;
 use async_trait::async_trait;
-use hanse_api::Status;
+use hanse_api::ApiResult;
 use hanse_api::intent::TenantIntent;
 use hanse_api::kubernetes_version::Version;
 use hanse_tunnel::{Body, RequestHead};
@@ -67,5 +67,5 @@ pub trait TenantRuntime: std::fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns the status for the client if the request is invalid or the log cannot be read.
-    async fn logs(&self, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>>;
+    async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>>;
 }

@@ -94,27 +94,6 @@ pub fn set_condition(conditions: &mut Vec<Condition>, mut new: Condition) {
     }
 }
 
-/// An object with a typed spec and status, in the form used for storage and on the wire.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Object<Spec, Stat> {
-    /// Group and version, such as `hanse.dev/v1`.
-    #[serde(default)]
-    pub api_version: String,
-    /// Kind, such as `Region`.
-    #[serde(default)]
-    pub kind: String,
-    /// Standard object metadata.
-    #[serde(default)]
-    pub metadata: ObjectMeta,
-    /// Desired state.
-    #[serde(default)]
-    pub spec: Spec,
-    /// Observed state.
-    #[serde(default)]
-    pub status: Stat,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

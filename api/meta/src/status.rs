@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
+/// The result of an API operation.
+pub type ApiResult<T> = Result<T, Box<Status>>;
+
 /// Machine-readable class of a failure, with Kubernetes' spelling and HTTP code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reason {
@@ -99,6 +102,52 @@ pub struct Cause {
     /// Path of the field, such as `spec.clusterRef.cluster`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub field: String,
+}
+
+impl Cause {
+    /// Creates a cause with any `metav1.CauseType`.
+    pub fn new(reason: &str, field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+            message: message.into(),
+            field: field.into(),
+        }
+    }
+
+    /// Reports that `field` has an invalid value.
+    pub fn invalid(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueInvalid", field, message)
+    }
+
+    /// Reports that `field` must not have this value here.
+    pub fn forbidden(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueForbidden", field, message)
+    }
+
+    /// Reports that `field` is missing.
+    pub fn required(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueRequired", field, message)
+    }
+
+    /// Reports that `field` has none of the supported values.
+    pub fn not_supported(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueNotSupported", field, message)
+    }
+
+    /// Reports that `field` refers to something that does not exist.
+    pub fn not_found(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueNotFound", field, message)
+    }
+
+    /// Reports that `field` exceeds its size limit.
+    pub fn too_long(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueTooLong", field, message)
+    }
+
+    /// Reports that `field` has the wrong type.
+    pub fn type_invalid(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueTypeInvalid", field, message)
+    }
 }
 
 /// Details that identify the object of a failure.
@@ -228,6 +277,30 @@ impl Status {
         );
         status.details.get_or_insert_default().causes = causes;
         status
+    }
+
+    /// Returns the 410 error for a compacted revision.
+    pub fn expired() -> Self {
+        Self::new(
+            Reason::Expired,
+            "The resourceVersion for the provided list or watch is too old.",
+        )
+    }
+
+    /// Returns the 504 error by which client-go recognizes that it is ahead of the server. The wording must match
+    /// Kubernetes.
+    pub fn too_large_version(requested: i64, current: i64) -> Self {
+        let details = Details {
+            causes: vec![Cause {
+                reason: "ResourceVersionTooLarge".into(),
+                message: "Too large resource version".into(),
+                field: String::new(),
+            }],
+            retry_after_seconds: Some(1),
+            ..Details::default()
+        };
+        let message = format!("Timeout: Too large resource version: {requested}, current: {current}");
+        Self::new(Reason::Timeout, message).with_details(details)
     }
 
     fn for_object(reason: Reason, message: String, group: &str, kind: &str, name: &str) -> Self {

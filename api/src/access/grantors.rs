@@ -3,7 +3,7 @@
 //! The server keeps it in an annotation. A grant without a record comes from an earlier version, and has no grantor.
 
 use super::object::Owner;
-use crate::status::{Reason, Status};
+use crate::status::{ApiResult, Reason, Status};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -123,7 +123,7 @@ impl Grantors {
     /// # Errors
     ///
     /// Returns 403 if there are too many records.
-    pub fn write_to(&self, object: &mut Value) -> Result<(), Box<Status>> {
+    pub fn write_to(&self, object: &mut Value) -> ApiResult<()> {
         let text = serde_json::json!(self.0).to_string();
         if text.len() > MAX_BYTES {
             let message = format!(

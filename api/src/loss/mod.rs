@@ -10,7 +10,7 @@ mod tests;
 
 use crate::nodes::pool::Pool;
 use crate::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
-use crate::status::{Cause, Details, Reason, Status};
+use crate::status::{ApiResult, Cause, Details, Reason, Status};
 use crate::tenant_config::TenantConfig;
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
@@ -251,7 +251,7 @@ impl Loss {
         instance: &VirtualClusterInstance,
         operation: Operation<'_>,
         (place, code): (&str, &str),
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         if self.is_empty() {
             return Ok(());
         }

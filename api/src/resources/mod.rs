@@ -90,9 +90,5 @@ pub use virtual_cluster_instance::{ClusterRef, Phase, VciSpec, VciStatus, Virtua
 use crate::status::Cause;
 
 pub(crate) fn invalid(field: &str, message: impl Into<String>) -> Cause {
-    Cause {
-        reason: "FieldValueInvalid".into(),
-        message: message.into(),
-        field: field.into(),
-    }
+    Cause::invalid(field, message)
 }

@@ -208,14 +208,13 @@ pub fn validate(project: &Project) -> Vec<Cause> {
     }
     for (i, member) in project.spec.members.iter().enumerate() {
         if !matches!(member.kind.as_str(), "User" | "Team") {
-            errors.push(Cause {
-                reason: "FieldValueNotSupported".into(),
-                message: format!(
+            errors.push(Cause::not_supported(
+                format!("spec.members[{i}].kind"),
+                format!(
                     "Unsupported value: {:?}: supported values: \"User\", \"Team\"",
                     member.kind
                 ),
-                field: format!("spec.members[{i}].kind"),
-            });
+            ));
         }
     }
     errors.extend(validate_invitations(&project.spec.invitations));

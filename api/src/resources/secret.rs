@@ -80,11 +80,7 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
     }
     if bytes > MAX_SECRET_BYTES {
         let message = format!("Too long: may not be more than {MAX_SECRET_BYTES} bytes");
-        errors.push(Cause {
-            reason: "FieldValueTooLong".into(),
-            message,
-            field: "spec.data".into(),
-        });
+        errors.push(Cause::too_long("spec.data", message));
     }
     errors
 }

@@ -37,11 +37,7 @@ impl TemplateError {
 }
 
 pub(crate) fn invalid(field: impl Into<String>, message: impl Into<String>) -> Cause {
-    Cause {
-        reason: "FieldValueInvalid".into(),
-        message: message.into(),
-        field: field.into(),
-    }
+    Cause::invalid(field, message)
 }
 
 /// Limits the number and length of field errors, which may contain text that the caller chose.

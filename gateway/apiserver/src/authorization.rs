@@ -6,7 +6,7 @@ use crate::request_info::RequestInfo;
 use async_trait::async_trait;
 use hanse_api::access::{Principal, Target};
 use hanse_api::kinds::KindName;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::{Page, StoredObject};
 use serde_json::Value;
 
@@ -48,7 +48,7 @@ pub trait AccessControl: Send + Sync {
     /// # Errors
     ///
     /// Returns 403 if a verb is denied.
-    async fn authorize(&self, principal: &Principal, verbs: &[&str], target: &Target<'_>) -> Result<(), Box<Status>>;
+    async fn authorize(&self, principal: &Principal, verbs: &[&str], target: &Target<'_>) -> ApiResult<()>;
 
     /// Returns the treatment of a request that [`AccessControl::authorize`] has denied.
     async fn fallback(&self, principal: &Principal, kind: &dyn Kind, info: &RequestInfo) -> Fallback;
@@ -78,10 +78,6 @@ pub trait ObjectFilter: Send {
     /// # Errors
     ///
     /// Returns an error if the store fails.
-    async fn plan_list(
-        &mut self,
-        kind: &dyn Kind,
-        namespace: Option<&str>,
-        page: &Page,
-    ) -> Result<Option<ListPlan>, Box<Status>>;
+    async fn plan_list(&mut self, kind: &dyn Kind, namespace: Option<&str>, page: &Page)
+    -> ApiResult<Option<ListPlan>>;
 }

@@ -2,7 +2,6 @@
 
 mod secret_fields;
 
-use crate::errors::{registry_error, too_large_version};
 use crate::kind::{Kind, api_version};
 use crate::object;
 use crate::registry::KindRegistry;
@@ -10,7 +9,7 @@ use bytes::Bytes;
 use hanse_api::json;
 use hanse_api::kinds::KindName;
 use hanse_api::meta::ObjectMeta;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -52,16 +51,16 @@ impl Backend {
     /// # Errors
     ///
     /// Returns 500 if the stored bytes are not JSON, or are nested too deeply.
-    pub fn parse(stored: &StoredObject) -> Result<Value, Box<Status>> {
+    pub fn parse(stored: &StoredObject) -> ApiResult<Value> {
         Self::with_revision(stored, json::parse_stored(&stored.value))
     }
 
     /// Like [`Backend::parse`], but also fails if the object does not match the type of `kind`.
-    pub(crate) fn decode(kind: &KindName, stored: &StoredObject) -> Result<Value, Box<Status>> {
+    pub(crate) fn decode(kind: &KindName, stored: &StoredObject) -> ApiResult<Value> {
         Self::with_revision(stored, hanse_api::stored::parse(kind, &stored.value))
     }
 
-    fn with_revision(stored: &StoredObject, parsed: Result<Value, json::Error>) -> Result<Value, Box<Status>> {
+    fn with_revision(stored: &StoredObject, parsed: Result<Value, json::Error>) -> ApiResult<Value> {
         let mut value = parsed.map_err(|e| Self::decode_error(stored, &e))?;
         object::meta_mut(&mut value).insert("resourceVersion".into(), stored.revision.to_string().into());
         Ok(value)
@@ -87,7 +86,7 @@ impl Backend {
     /// # Errors
     ///
     /// Returns 500 if a sealed field cannot be opened.
-    pub fn present(&self, kind: &dyn Kind, parsed: Value) -> Result<Value, Box<Status>> {
+    pub fn present(&self, kind: &dyn Kind, parsed: Value) -> ApiResult<Value> {
         secret_fields::open(self, kind, parsed).map(|object| kind.present(object))
     }
 
@@ -96,7 +95,7 @@ impl Backend {
     /// # Errors
     ///
     /// Returns 500 if a secret field cannot be sealed.
-    pub fn encode(&self, kind: &dyn Kind, object: &Value) -> Result<Bytes, Box<Status>> {
+    pub fn encode(&self, kind: &dyn Kind, object: &Value) -> ApiResult<Bytes> {
         let stored = kind.stored_as();
         if stored == kind.names() {
             return secret_fields::encode(self, kind, object);
@@ -108,7 +107,7 @@ impl Backend {
     }
 
     /// Waits until this server has applied `revision`.
-    pub(crate) async fn wait_for_revision(&self, revision: i64) -> Result<(), Box<Status>> {
+    pub(crate) async fn wait_for_revision(&self, revision: i64) -> ApiResult<()> {
         let store = self.objects.store();
         let wait = async {
             while store.revision() < revision {
@@ -117,7 +116,7 @@ impl Backend {
         };
         timeout(self.clock.as_ref(), CATCH_UP_TIMEOUT, wait)
             .await
-            .map_err(|_| too_large_version(revision, store.revision()))
+            .map_err(|_| Status::too_large_version(revision, store.revision()).into())
     }
 
     /// Fails with 409 if any object of `kind` satisfies `uses`. The error message starts with `prefix`.
@@ -130,9 +129,9 @@ impl Backend {
         kind: &KindName,
         prefix: &str,
         uses: impl Fn(&Value) -> bool + Send,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         let mut pages = self.objects.pager(kind, None);
-        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        while let Some(list) = pages.next().await? {
             for stored in &list.items {
                 if Self::parse(stored).is_ok_and(|object| uses(&object)) {
                     let namespaced = if stored.namespace.is_empty() {
@@ -165,7 +164,7 @@ pub fn new_meta(backend: &Backend, name: &str) -> ObjectMeta {
 /// # Errors
 ///
 /// Returns 500 if the object cannot be serialized.
-pub fn stored_json(object: &impl serde::Serialize) -> Result<bytes::Bytes, Box<Status>> {
+pub fn stored_json(object: &impl serde::Serialize) -> ApiResult<bytes::Bytes> {
     serde_json::to_vec(object)
         .map(Into::into)
         .map_err(|e| Box::new(Status::new(Reason::InternalError, format!("cannot encode object: {e}"))))
@@ -180,12 +179,8 @@ pub async fn get_typed<T: serde::de::DeserializeOwned>(
     backend: &Backend,
     kind: &hanse_api::kinds::KindName,
     name: &str,
-) -> Result<T, Box<Status>> {
-    let stored = backend
-        .objects
-        .get(&ObjectKey::new(kind, "", name))
-        .await
-        .map_err(|e| registry_error(&e))?;
+) -> ApiResult<T> {
+    let stored = backend.objects.get(&ObjectKey::new(kind, "", name)).await?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
     json::decode(&Backend::parse(&stored)?).map_err(|e| {
         Box::new(Status::new(

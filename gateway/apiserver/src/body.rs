@@ -1,7 +1,7 @@
 //! Request and response bodies.
 
 use bytes::{Bytes, BytesMut};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
 use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
@@ -70,7 +70,7 @@ impl http_body::Body for ChunkedBody {
 /// # Errors
 ///
 /// Returns 413 if the body exceeds `limit` bytes, or 400 if it cannot be read.
-pub async fn read(headers: &HeaderMap, mut body: Body, limit: usize) -> Result<Bytes, Box<Status>> {
+pub async fn read(headers: &HeaderMap, mut body: Body, limit: usize) -> ApiResult<Bytes> {
     let content_length = headers
         .get(CONTENT_LENGTH)
         .and_then(|v| v.to_str().ok())

@@ -3,7 +3,7 @@
 use crate::kind::Kind;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::Op;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -47,14 +47,14 @@ pub trait Hooks: Send + Sync {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>>;
+    ) -> ApiResult<()>;
 
     /// Applies the defaults of a new object that depend on other objects. It runs before validation.
     ///
     /// # Errors
     ///
     /// Returns an error if the store fails.
-    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> Result<(), Box<Status>>;
+    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> ApiResult<()>;
 
     /// Admits a create or update that `principal` is authorized to make. `old` is `None` for a create.
     ///
@@ -67,7 +67,7 @@ pub trait Hooks: Send + Sync {
         principal: &Principal,
         old: Option<&Value>,
         new: &Value,
-    ) -> Result<(), Box<Status>>;
+    ) -> ApiResult<()>;
 
     /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
     /// this is called again.
@@ -75,7 +75,7 @@ pub trait Hooks: Send + Sync {
     /// # Errors
     ///
     /// Returns the reason why the object may not be created.
-    async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> Result<Vec<Op>, Box<Status>>;
+    async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> ApiResult<Vec<Op>>;
 
     /// Decides how the object is deleted. `principal` is `None` when the system itself deletes.
     ///
@@ -87,14 +87,14 @@ pub trait Hooks: Send + Sync {
         kind: &dyn Kind,
         principal: Option<&Principal>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>>;
+    ) -> ApiResult<DeletePlan>;
 
     /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
     ///
     /// # Errors
     ///
     /// Returns an error if the deletion fails.
-    async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> Result<bool, Box<Status>>;
+    async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> ApiResult<bool>;
 
     /// Adds computed fields to objects before they are returned.
     async fn decorate(&self, kind: &dyn Kind, caller: Caller<'_>, objects: &mut [Value]);

@@ -9,7 +9,7 @@ use hanse_api::Timestamp;
 use hanse_api::access::Principal;
 use hanse_api::json;
 use hanse_api::kinds::KindName;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_state::objects::{ObjectKey, Objects};
 use schema::KindSchemas;
 use serde::de::DeserializeOwned;
@@ -284,11 +284,7 @@ pub fn typed<T: DeserializeOwned>(object: &Value) -> Result<T, Cause> {
 
 /// Converts a decoding error into a validation error.
 pub(crate) fn decode_cause(error: json::Error) -> Cause {
-    Cause {
-        reason: "FieldValueTypeInvalid".into(),
-        message: format!("Invalid value: {}", error.message),
-        field: error.path,
-    }
+    Cause::type_invalid(error.path, format!("Invalid value: {}", error.message))
 }
 
 /// Decodes an object as `T` and runs `check` on it.
@@ -347,7 +343,7 @@ pub struct BuiltinTraits {
 #[async_trait]
 pub trait VirtualStorage: Send + Sync {
     /// Returns the objects in `namespace`, or in all namespaces if it is empty, sorted by namespace and name.
-    async fn list(&self, objects: &Objects, namespace: &str) -> Result<Vec<Value>, Box<Status>>;
+    async fn list(&self, objects: &Objects, namespace: &str) -> ApiResult<Vec<Value>>;
 
     /// Returns a fixed revision if the objects are constant for this binary. Only such kinds can be watched.
     fn revision(&self) -> Option<i64> {

@@ -1,9 +1,8 @@
 //! A plan for a filtered list, which reads only some namespaces and objects instead of the whole collection.
 
 use crate::backend::Backend;
-use crate::errors::registry_error;
 use hanse_api::kinds::KindName;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::{List, ObjectKey, Page, StoredObject};
 use std::collections::BTreeMap;
 
@@ -78,7 +77,7 @@ impl ListPlan {
     }
 
     /// Reads the next page. `more` is true if ranges remain, even though they may be empty.
-    pub(crate) async fn next(&mut self, backend: &Backend) -> Result<List, Box<Status>> {
+    pub(crate) async fn next(&mut self, backend: &Backend) -> ApiResult<List> {
         let items = match self.ranges.first_key_value().map(|(_, range)| range.clone()) {
             Some(Range::Namespace(ns, after)) => self.read_namespace(backend, ns, after).await?,
             Some(Range::Object(..)) => self.read_objects(backend).await?,
@@ -97,7 +96,7 @@ impl ListPlan {
         backend: &Backend,
         ns: String,
         after: Option<String>,
-    ) -> Result<Vec<StoredObject>, Box<Status>> {
+    ) -> ApiResult<Vec<StoredObject>> {
         let page = Page {
             limit: self.limit,
             after: after.map(|name| (ns.clone(), name)),
@@ -105,7 +104,7 @@ impl ListPlan {
             local: true,
         };
         let list = backend.objects.list(self.kind, Some(&ns), page).await;
-        let list = list.map_err(|e| registry_error(&e))?;
+        let list = list?;
         self.ranges.pop_first();
         if let Some(last) = list.items.last().filter(|_| list.more) {
             let rest = Range::Namespace(ns.clone(), Some(last.name.clone()));
@@ -114,7 +113,7 @@ impl ListPlan {
         Ok(list.items)
     }
 
-    async fn read_objects(&mut self, backend: &Backend) -> Result<Vec<StoredObject>, Box<Status>> {
+    async fn read_objects(&mut self, backend: &Backend) -> ApiResult<Vec<StoredObject>> {
         let mut items = Vec::new();
         while items.len() < BATCH_SIZE
             && let Some(range) = self.ranges.first_entry()
@@ -123,7 +122,7 @@ impl ListPlan {
             let key = ObjectKey::new(self.kind, ns.as_str(), name.as_str());
             range.remove();
             let stored = backend.objects.get_at(&key, self.revision).await;
-            items.extend(stored.map_err(|e| registry_error(&e))?);
+            items.extend(stored?);
         }
         Ok(items)
     }

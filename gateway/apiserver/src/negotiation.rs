@@ -2,7 +2,7 @@
 
 use crate::errors::body_error;
 use hanse_api::json::{self, Verbatim};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
@@ -28,7 +28,7 @@ pub enum ResponseFormat {
 
 /// Returns the first supported format in the `Accept` header. Aggregated discovery is considered only if `discovery` is
 /// true.
-pub(crate) fn response_format(headers: &HeaderMap, discovery: bool) -> Result<ResponseFormat, Box<Status>> {
+pub(crate) fn response_format(headers: &HeaderMap, discovery: bool) -> ApiResult<ResponseFormat> {
     let values: Vec<&str> = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok()).collect();
     let mut ranges = values
         .iter()
@@ -106,7 +106,7 @@ pub fn content_type(headers: &HeaderMap) -> String {
 /// # Errors
 ///
 /// Returns an error if the media type is unsupported or the body is malformed.
-pub fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Status>> {
+pub fn decode(headers: &HeaderMap, body: &[u8]) -> ApiResult<Value> {
     match content_type(headers).as_str() {
         media @ ("application/json" | "application/yaml") => decode_as(media, body),
         other => Err(unsupported(other, "application/json, application/yaml")),
@@ -114,7 +114,7 @@ pub fn decode(headers: &HeaderMap, body: &[u8]) -> Result<Value, Box<Status>> {
 }
 
 /// Decodes an object as JSON or, for any other media type, as YAML.
-pub(crate) fn decode_as(media: &str, body: &[u8]) -> Result<Value, Box<Status>> {
+pub(crate) fn decode_as(media: &str, body: &[u8]) -> ApiResult<Value> {
     const PREFIX: &str = "the object provided is unrecognized (must be of type Object)";
     let bad_request = |reason: String| Box::new(Status::new(Reason::BadRequest, format!("{PREFIX}: {reason}")));
     let value: Value = match media {

@@ -193,11 +193,7 @@ pub fn bump_generation(object: &mut Value) {
 /// Validates the parts of `metadata` that are common to all kinds.
 pub fn validate_metadata(object: &Value) -> Vec<Cause> {
     let meta = &object["metadata"];
-    let invalid = |field: String, message: String| Cause {
-        reason: "FieldValueInvalid".into(),
-        message,
-        field,
-    };
+    let invalid = |field: String, message: String| Cause::invalid(field, message);
     let mut errors = Vec::new();
     for key in ["labels", "annotations"] {
         let map = &meta[key];
@@ -215,11 +211,10 @@ pub fn validate_metadata(object: &Value) -> Vec<Cause> {
         .map(|m| m.iter().map(|(k, v)| k.len() + v.as_str().map_or(0, str::len)).sum())
         .unwrap_or_default();
     if size > MAX_ANNOTATION_BYTES {
-        errors.push(Cause {
-            reason: "FieldValueTooLong".into(),
-            message: format!("Too long: may not be more than {MAX_ANNOTATION_BYTES} bytes"),
-            field: "metadata.annotations".into(),
-        });
+        errors.push(Cause::too_long(
+            "metadata.annotations",
+            format!("Too long: may not be more than {MAX_ANNOTATION_BYTES} bytes"),
+        ));
     }
     let list = &meta["finalizers"];
     let is_valid = list.is_null()
@@ -248,11 +243,7 @@ pub fn validate_metadata(object: &Value) -> Vec<Cause> {
 /// Validates label keys and values, annotation keys and finalizer names, with Kubernetes' wording.
 fn validate_names(meta: &Value) -> Vec<Cause> {
     let causes = |field: &str, bad: &str, reason: Vec<String>| -> Vec<Cause> {
-        let cause = |reason| Cause {
-            reason: "FieldValueInvalid".into(),
-            message: format!("Invalid value: {bad:?}: {reason}"),
-            field: format!("metadata.{field}"),
-        };
+        let cause = |reason| Cause::invalid(format!("metadata.{field}"), format!("Invalid value: {bad:?}: {reason}"));
         reason.into_iter().map(cause).collect()
     };
     let mut errors = Vec::new();
@@ -294,13 +285,12 @@ pub(crate) fn validate_finalizer_update(old: &Value, new: &Value) -> Vec<Cause> 
     let existing = finalizers(old);
     let added: Vec<&str> = finalizers(new).into_iter().filter(|f| !existing.contains(f)).collect();
     if is_terminating(old) && !added.is_empty() {
-        return vec![Cause {
-            reason: "FieldValueForbidden".into(),
-            message: format!(
+        return vec![Cause::forbidden(
+            "metadata.finalizers",
+            format!(
                 "Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers {added:?}"
             ),
-            field: "metadata.finalizers".into(),
-        }];
+        )];
     }
     Vec::new()
 }

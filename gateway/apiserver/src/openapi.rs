@@ -7,7 +7,7 @@ use crate::kind::schema::{self, OBJECT_META, PRESERVE_UNKNOWN};
 use crate::registry::KindRegistry;
 use crate::{negotiation, patch, protobuf, response};
 use bytes::Bytes;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_runtime::pki::sha256_hex;
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
@@ -86,7 +86,7 @@ impl OpenApi {
     }
 
     /// Returns the OpenAPI v2 document at `/openapi/v2`, in the format that `headers` accept.
-    pub(crate) fn serve_v2(&self, headers: &HeaderMap) -> Result<Response, Box<Status>> {
+    pub(crate) fn serve_v2(&self, headers: &HeaderMap) -> ApiResult<Response> {
         let [text, binary] = self.v2.get_or_init(|| build_v2(self.registry));
         if protobuf::openapi::is_requested(headers) {
             let mut response = document_response(binary.clone());

@@ -4,7 +4,7 @@ use crate::query::Query;
 use crate::selector::Selector;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl ListOptions {
     /// # Errors
     ///
     /// Returns an error that names the invalid parameter.
-    pub fn read(query: &Query, watch: bool, selectable: &[&str]) -> Result<Self, Box<Status>> {
+    pub fn read(query: &Query, watch: bool, selectable: &[&str]) -> ApiResult<Self> {
         let selector = Selector::parse(
             query.non_empty("labelSelector"),
             query.non_empty("fieldSelector"),
@@ -136,7 +136,7 @@ impl WriteOptions {
     /// # Errors
     ///
     /// Returns an error that names the invalid parameter.
-    pub fn read(query: &Query, verb: &str, is_apply: bool) -> Result<Self, Box<Status>> {
+    pub fn read(query: &Query, verb: &str, is_apply: bool) -> ApiResult<Self> {
         let validation = FieldValidation::parse(query.first("fieldValidation").unwrap_or_default());
         let dry_runs: Vec<&str> = query.all("dryRun").collect();
         let kind = match verb {
@@ -233,7 +233,7 @@ fn invalid(field: &str, message: &str) -> Box<Status> {
     Box::new(Status::invalid("meta.k8s.io", "ListOptions", "", vec![error]))
 }
 
-fn parse_number(query: &Query, key: &str) -> Result<Option<i64>, Box<Status>> {
+fn parse_number(query: &Query, key: &str) -> ApiResult<Option<i64>> {
     let Some(text) = query.non_empty(key) else {
         return Ok(None);
     };
@@ -251,12 +251,7 @@ pub(crate) fn parse_resource_version(text: &str) -> Option<i64> {
     if is_canonical { text.parse().ok() } else { None }
 }
 
-fn parse_read_version(
-    query: &Query,
-    watch: bool,
-    continued: bool,
-    initial: Option<bool>,
-) -> Result<ReadVersion, Box<Status>> {
+fn parse_read_version(query: &Query, watch: bool, continued: bool, initial: Option<bool>) -> ApiResult<ReadVersion> {
     let text = query.non_empty("resourceVersion");
     let revision = match text {
         Some(text) => {
@@ -337,7 +332,7 @@ impl FieldValidation {
 }
 
 /// Checks that a watch sets `resourceVersionMatch` if and only if it sets `sendInitialEvents`.
-fn check_watch_version_match(initial: Option<bool>, version_match: Option<&str>) -> Result<(), Box<Status>> {
+fn check_watch_version_match(initial: Option<bool>, version_match: Option<&str>) -> ApiResult<()> {
     let reason = match (initial, version_match) {
         (Some(_), Some("NotOlderThan")) | (None, None) => return Ok(()),
         (Some(_), _) => "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
@@ -350,11 +345,11 @@ fn check_watch_version_match(initial: Option<bool>, version_match: Option<&str>)
 mod tests {
     use super::*;
 
-    fn list(text: &str) -> Result<ListOptions, Box<Status>> {
+    fn list(text: &str) -> ApiResult<ListOptions> {
         ListOptions::read(&Query::parse(text).unwrap(), false, &[])
     }
 
-    fn watch(text: &str) -> Result<ListOptions, Box<Status>> {
+    fn watch(text: &str) -> ApiResult<ListOptions> {
         ListOptions::read(&Query::parse(text).unwrap(), true, &[])
     }
 

@@ -6,7 +6,7 @@ use crate::errors::body_error;
 use crate::kind::schema::SchemaNode;
 use crate::negotiation::unsupported;
 use hanse_api::json;
-use hanse_api::status::{Details, Reason, Status};
+use hanse_api::status::{ApiResult, Details, Reason, Status};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -48,7 +48,7 @@ pub(crate) enum Operation {
 
 impl Patch {
     /// Parses a patch according to its media type.
-    pub(crate) fn read(media: &str, body: &[u8]) -> Result<Self, Box<Status>> {
+    pub(crate) fn read(media: &str, body: &[u8]) -> ApiResult<Self> {
         const SUPPORTED: &str =
             "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
         match media {
@@ -69,7 +69,7 @@ impl Patch {
     }
 
     /// Like `read`, for a built-in kind with the schema `node`. Also accepts strategic merge patches.
-    pub(crate) fn read_native(media: &str, body: &[u8], node: &'static SchemaNode) -> Result<Self, Box<Status>> {
+    pub(crate) fn read_native(media: &str, body: &[u8], node: &'static SchemaNode) -> ApiResult<Self> {
         const SUPPORTED: &str = "application/json-patch+json, application/merge-patch+json, \
                              application/strategic-merge-patch+json, application/apply-patch+yaml";
         match media {
@@ -99,7 +99,7 @@ impl Patch {
     }
 
     /// Returns the result of applying the patch to `target`.
-    pub(crate) fn apply(&self, target: &Value) -> Result<Value, Box<Status>> {
+    pub(crate) fn apply(&self, target: &Value) -> ApiResult<Value> {
         let mut out = target.clone();
         let bad_request = |e| Box::new(Status::new(Reason::BadRequest, e));
         match self {
@@ -127,7 +127,7 @@ fn malformed(reason: &dyn std::fmt::Display) -> Box<Status> {
     Box::new(Status::new(Reason::BadRequest, format!("{DECODE_ERROR}: {reason}")))
 }
 
-fn parse_object(body: &[u8]) -> Result<Value, Box<Status>> {
+fn parse_object(body: &[u8]) -> ApiResult<Value> {
     let value = json::parse(body).map_err(|e| body_error(DECODE_ERROR, e))?;
     if value.is_object() {
         Ok(value)
@@ -136,7 +136,7 @@ fn parse_object(body: &[u8]) -> Result<Value, Box<Status>> {
     }
 }
 
-fn parse_operations(body: &[u8]) -> Result<Vec<Operation>, Box<Status>> {
+fn parse_operations(body: &[u8]) -> ApiResult<Vec<Operation>> {
     let value = json::parse(body).map_err(|e| body_error(DECODE_ERROR, e))?;
     // A tagged enum would also be decoded from a list.
     if !value.as_array().is_some_and(|list| list.iter().all(Value::is_object)) {
@@ -180,7 +180,7 @@ struct PatchCost {
 }
 
 impl PatchCost {
-    fn charge_moves(&mut self, values: usize) -> Result<(), Box<Status>> {
+    fn charge_moves(&mut self, values: usize) -> ApiResult<()> {
         self.moved += values;
         if self.moved > MAX_MOVED_VALUES {
             let message = format!("the operations of the patch move more than {MAX_MOVED_VALUES} values");
@@ -189,7 +189,7 @@ impl PatchCost {
         Ok(())
     }
 
-    fn charge_copy(&mut self, bytes: usize) -> Result<(), Box<Status>> {
+    fn charge_copy(&mut self, bytes: usize) -> ApiResult<()> {
         self.copied += bytes;
         if self.copied > MAX_COPIED_BYTES {
             let message = format!("the copies of the patch add more than {MAX_COPIED_BYTES} bytes");
@@ -199,7 +199,7 @@ impl PatchCost {
     }
 
     /// Fails if `value` would be nested too deeply at `path`.
-    fn check_depth(&mut self, path: &str, value: &Value) -> Result<(), Box<Status>> {
+    fn check_depth(&mut self, path: &str, value: &Value) -> ApiResult<()> {
         let (levels, values) = measure(value);
         self.charge_moves(values)?;
         if path.matches('/').count() + levels > MAX_DEPTH {
@@ -211,7 +211,7 @@ impl PatchCost {
     }
 }
 
-fn apply_operation(doc: &mut Value, operation: &Operation, cost: &mut PatchCost) -> Result<(), Box<Status>> {
+fn apply_operation(doc: &mut Value, operation: &Operation, cost: &mut PatchCost) -> ApiResult<()> {
     let missing = |path: &str| patch_error(format!("path {path:?} does not exist"));
     match operation {
         Operation::Add { path, value } => {
@@ -262,7 +262,7 @@ fn measure(value: &Value) -> (usize, usize) {
 }
 
 /// Returns the container of the path's last segment, and that segment unescaped.
-fn parent<'a>(doc: &'a mut Value, path: &str) -> Result<(&'a mut Value, String), Box<Status>> {
+fn parent<'a>(doc: &'a mut Value, path: &str) -> ApiResult<(&'a mut Value, String)> {
     let (head, last) = path
         .rsplit_once('/')
         .ok_or_else(|| patch_error(format!("path {path:?} does not begin with /")))?;
@@ -273,7 +273,7 @@ fn parent<'a>(doc: &'a mut Value, path: &str) -> Result<(&'a mut Value, String),
 }
 
 /// Replaces a value. As in Kubernetes, a missing member is created, but a missing list item is an error.
-fn replace(doc: &mut Value, path: &str, value: Value) -> Result<(), Box<Status>> {
+fn replace(doc: &mut Value, path: &str, value: Value) -> ApiResult<()> {
     if let Some(slot) = doc.pointer_mut(path) {
         *slot = value;
         return Ok(());
@@ -293,7 +293,7 @@ fn parse_index(text: &str, len: usize) -> Option<usize> {
     text.parse().ok().filter(|i| is_canonical && *i < len)
 }
 
-fn add(doc: &mut Value, path: &str, value: Value, cost: &mut PatchCost) -> Result<(), Box<Status>> {
+fn add(doc: &mut Value, path: &str, value: Value, cost: &mut PatchCost) -> ApiResult<()> {
     if path.is_empty() {
         *doc = value;
         return Ok(());
@@ -319,7 +319,7 @@ fn add(doc: &mut Value, path: &str, value: Value, cost: &mut PatchCost) -> Resul
     Ok(())
 }
 
-fn remove(doc: &mut Value, path: &str, cost: &mut PatchCost) -> Result<Value, Box<Status>> {
+fn remove(doc: &mut Value, path: &str, cost: &mut PatchCost) -> ApiResult<Value> {
     let missing = || patch_error(format!("path {path:?} does not exist"));
     let (parent, last) = parent(doc, path)?;
     match parent {
@@ -341,7 +341,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn patched(media: &str, target: Value, patch: &Value) -> Result<Value, Box<Status>> {
+    fn patched(media: &str, target: Value, patch: &Value) -> ApiResult<Value> {
         Patch::read(media, patch.to_string().as_bytes())?.apply(&target)
     }
 

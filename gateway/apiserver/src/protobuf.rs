@@ -11,7 +11,7 @@ pub(crate) mod transcode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use descriptors::{FieldType, LIST_META, Message, decode_base64, parse_time};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
@@ -25,7 +25,7 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// # Errors
 ///
 /// Returns 400 if the body is malformed.
-pub fn decode(message: &Message, body: &[u8]) -> Result<Value, Box<Status>> {
+pub fn decode(message: &Message, body: &[u8]) -> ApiResult<Value> {
     let bad_request = || {
         Box::new(Status::new(
             Reason::BadRequest,

@@ -3,7 +3,7 @@
 use crate::encoding::raw;
 use crate::kind::Kind;
 use hanse_api::name;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::StoredObject;
 use serde_json::Value;
 
@@ -104,7 +104,7 @@ impl Selector {
     }
 
     /// Like `matches`, for a kind that is served as stored. Such kinds have no kind-specific selectable fields.
-    pub(crate) fn matches_stored(&self, stored: &StoredObject) -> Result<bool, Box<Status>> {
+    pub(crate) fn matches_stored(&self, stored: &StoredObject) -> ApiResult<bool> {
         if !self.matches_name(&stored.namespace, &stored.name) {
             return Ok(false);
         }

@@ -8,7 +8,7 @@ use crate::kind::{Kind, api_version};
 use crate::object;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{ANNOTATION_UNDECODABLE, KindName};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_runtime::cache::GenerationalCache;
 use hanse_state::objects::StoredObject;
 use parking_lot::Mutex;
@@ -58,7 +58,7 @@ pub fn parse_or_placeholder(kind: &KindName, stored: &StoredObject) -> Value {
 }
 
 /// Returns an object as clients see it. Fails if it cannot be decoded or unsealed.
-pub(crate) fn try_present(backend: &Backend, kind: &dyn Kind, stored: &StoredObject) -> Result<Value, Box<Status>> {
+pub(crate) fn try_present(backend: &Backend, kind: &dyn Kind, stored: &StoredObject) -> ApiResult<Value> {
     backend.present(kind, Backend::decode(kind.stored_as(), stored)?)
 }
 

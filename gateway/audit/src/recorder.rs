@@ -10,7 +10,7 @@
 
 use crate::aggregator::DenialAggregator;
 use crate::context::Denial;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
@@ -118,7 +118,7 @@ impl Recorder {
     /// # Errors
     ///
     /// Returns 503 if the queue stays full.
-    pub async fn record(&self, event: String) -> Result<(), Box<Status>> {
+    pub async fn record(&self, event: String) -> ApiResult<()> {
         let Shared { clock, counters, .. } = self.shared.as_ref();
         let permit = timeout(clock.as_ref(), CONFIRM_TIMEOUT, self.queue.reserve()).await;
         let Ok(Ok(permit)) = permit else {

@@ -5,7 +5,7 @@
 //! acknowledged before the read started (Ongaro, "Consensus: Bridging Theory and Practice", section 6.4). The replica's
 //! age is the monotonic time since then. It is unknown after a restart, so the replica starts as expired.
 
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::{IntGauge, Registry, gauge, register};
@@ -87,7 +87,7 @@ impl Freshness {
     /// # Errors
     ///
     /// Returns 503 if the replica has expired.
-    pub async fn check(&self) -> Result<(), Box<Status>> {
+    pub async fn check(&self) -> ApiResult<()> {
         if !self.is_expired() {
             return Ok(());
         }

@@ -11,8 +11,7 @@ use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{
     ClusterAccess, ClusterAccessSpec, ClusterRoleTemplate, EntityInfo, RoleName, Team, TeamSpec, User,
 };
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::cache::GenerationalCache;
 use hanse_state::objects::{ObjectKey, Objects};
 use parking_lot::{Mutex, RwLock};
@@ -239,7 +238,7 @@ impl RbacCache {
     /// # Errors
     ///
     /// Returns 404 if the user or team does not exist, or an error from the store.
-    pub async fn principal_of(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
+    pub async fn principal_of(&self, owner: &Owner) -> ApiResult<Principal> {
         let snapshot = self.snapshot().await?;
         let (kind, name) = match owner.team.as_str() {
             "" => (USERS, &owner.user),
@@ -258,7 +257,7 @@ impl RbacCache {
             Ok(None) => self.objects.get(&key).await,
             stored => stored,
         };
-        let stored = stored.map_err(|e| registry_error(&e))?.ok_or_else(not_found)?;
+        let stored = stored?.ok_or_else(not_found)?;
         hanse_api::json::from_slice(&stored.value)
             .map(|user| snapshot.user_principal(user))
             .map_err(|error| {
@@ -275,7 +274,7 @@ impl RbacCache {
     /// # Errors
     ///
     /// Returns an error if the store fails or holds too many objects of a kind.
-    pub async fn snapshot(&self) -> Result<Arc<RbacSnapshot>, Box<Status>> {
+    pub async fn snapshot(&self) -> ApiResult<Arc<RbacSnapshot>> {
         // Read the generation before listing, so that a concurrent change makes the next caller reload.
         let generation = self.generation.current();
         if let (Some(generation), Some((cached_generation, cached))) = (generation, self.cached.read().as_ref())
@@ -290,7 +289,7 @@ impl RbacCache {
         Ok(snapshot)
     }
 
-    async fn load(&self) -> Result<RbacSnapshot, Box<Status>> {
+    async fn load(&self) -> ApiResult<RbacSnapshot> {
         let mut snapshot = RbacSnapshot::default();
         for team in self.list_all::<Team>(&TEAMS).await? {
             if team.metadata.deletion_timestamp.is_none() {
@@ -319,10 +318,10 @@ impl RbacCache {
         Ok(snapshot)
     }
 
-    async fn list_all<T: DeserializeOwned>(&self, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
+    async fn list_all<T: DeserializeOwned>(&self, kind: &KindName) -> ApiResult<Vec<T>> {
         let mut objects = Vec::new();
         let mut pages = self.objects.pager(kind, None).local();
-        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        while let Some(list) = pages.next().await? {
             for stored in &list.items {
                 match hanse_api::json::from_slice(&stored.value) {
                     Ok(object) => objects.push(object),

@@ -5,8 +5,7 @@ use futures::stream::{self, StreamExt};
 use hanse_api::access::references::{Cleanup, REFERRING_KINDS, remove_references};
 use hanse_api::access::{Owner, Subject};
 use hanse_api::kinds::KindName;
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use serde_json::Value;
@@ -24,7 +23,7 @@ const MAX_ATTEMPTS: usize = 10;
 /// # Errors
 ///
 /// Returns an error if the store fails or an object keeps changing. A retry continues with the remaining objects.
-pub async fn remove_all(objects: &Objects, owner: &Owner, revision: i64) -> Result<(), Box<Status>> {
+pub async fn remove_all(objects: &Objects, owner: &Owner, revision: i64) -> ApiResult<()> {
     let (owner_kind, name) = owner.kind_and_name();
     let removal = &Removal {
         objects,
@@ -37,7 +36,7 @@ pub async fn remove_all(objects: &Objects, owner: &Owner, revision: i64) -> Resu
     };
     for kind in &REFERRING_KINDS {
         let mut pages = objects.pager(kind, None);
-        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        while let Some(list) = pages.next().await? {
             let clean = move |stored: StoredObject| removal.clean(kind, stored);
             let mut results = stream::iter(list.items)
                 .map(clean)
@@ -62,7 +61,7 @@ struct Removal<'a> {
 
 impl Removal<'_> {
     /// Updates or deletes one object. Returns false if the user or team has changed.
-    async fn clean(&self, kind: &KindName, mut stored: StoredObject) -> Result<bool, Box<Status>> {
+    async fn clean(&self, kind: &KindName, mut stored: StoredObject) -> ApiResult<bool> {
         for _ in 0..MAX_ATTEMPTS {
             let Some(op) = self.operation(kind, &stored) else {
                 return Ok(true);
@@ -75,7 +74,7 @@ impl Removal<'_> {
                 Err(ObjectError::PreconditionFailed { index: 0, .. }) => return Ok(false),
                 Err(ObjectError::PreconditionFailed { found: Some(found), .. }) => stored = found,
                 Ok(_) | Err(ObjectError::PreconditionFailed { found: None, .. }) => return Ok(true),
-                Err(error) => return Err(registry_error(&error)),
+                Err(error) => return Err(error.into()),
             }
         }
         let (name, kind) = (&self.key.name, kind.kind);

@@ -4,7 +4,7 @@ use crate::error::{LoginError, render_error};
 use crate::handler::{LoginHandler, MAX_BODY_BYTES};
 use crate::login::password;
 use crate::route::LoginRoute;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::body::{self, Body, Response};
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::query::Query;
@@ -15,11 +15,7 @@ use http::{HeaderMap, Method, Request};
 /// # Errors
 ///
 /// Returns the status to send to the client, unless the error is rendered as a page.
-pub async fn serve(
-    handler: LoginHandler<'_>,
-    route: LoginRoute,
-    request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+pub async fn serve(handler: LoginHandler<'_>, route: LoginRoute, request: Request<Body>) -> ApiResult<Response> {
     if let LoginRoute::Issuer(endpoint) = route {
         let (head, body) = request.into_parts();
         let result = handler.handle_issuer_request(endpoint, &head, body).await;
@@ -59,6 +55,6 @@ fn wants_html(route: &LoginRoute, headers: &HeaderMap) -> bool {
 /// # Errors
 ///
 /// Returns `status` itself if the client expects JSON.
-pub fn render_rejection(route: &LoginRoute, headers: &HeaderMap, status: Box<Status>) -> Result<Response, Box<Status>> {
+pub fn render_rejection(route: &LoginRoute, headers: &HeaderMap, status: Box<Status>) -> ApiResult<Response> {
     render_error(LoginError::Status(status), wants_html(route, headers))
 }

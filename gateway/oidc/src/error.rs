@@ -1,7 +1,7 @@
 //! Errors of logins and of their configuration.
 
 use crate::pages;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_auth::authn::id_token::ProviderError;
 use http::StatusCode;
@@ -16,6 +16,12 @@ pub(crate) enum LoginError {
     Status(Box<Status>),
 }
 
+impl From<hanse_state::objects::ObjectError> for LoginError {
+    fn from(error: hanse_state::objects::ObjectError) -> Self {
+        Self::Status(error.into())
+    }
+}
+
 impl From<Box<Status>> for LoginError {
     fn from(status: Box<Status>) -> Self {
         Self::Status(status)
@@ -23,7 +29,7 @@ impl From<Box<Status>> for LoginError {
 }
 
 /// Renders an error as an HTML page if `as_html` is set, and returns it as a `Status` otherwise.
-pub(crate) fn render_error(error: LoginError, as_html: bool) -> Result<Response, Box<Status>> {
+pub(crate) fn render_error(error: LoginError, as_html: bool) -> ApiResult<Response> {
     use hanse_api::status::Reason;
     let status = match error {
         LoginError::Status(status) => status,

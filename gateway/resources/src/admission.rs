@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use hanse_api::access::{PolicyRule, Principal, Roles, Target};
 use hanse_api::json;
 use hanse_api::kinds::KindName;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Statuses};
 use hanse_apiserver::kind::Kind;
@@ -28,7 +28,7 @@ pub(crate) trait KindHooks: Kind {
         _principal: &Principal,
         _old: Option<&Value>,
         _new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         Ok(())
     }
 
@@ -39,13 +39,13 @@ pub(crate) trait KindHooks: Kind {
         _authz_context: AuthzContext<'_>,
         _old: Option<&Value>,
         _new: &Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         Ok(())
     }
 
     /// Returns the preconditions for creating the object. They are committed in the same transaction; if one fails,
     /// this is called again.
-    async fn admit_create(&self, _backend: &Backend, _object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, _backend: &Backend, _object: &Value) -> ApiResult<Vec<Op>> {
         Ok(Vec::new())
     }
 
@@ -56,12 +56,12 @@ pub(crate) trait KindHooks: Kind {
         _backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         _object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         Ok(DeletePlan::default())
     }
 
     /// Performs a deletion that involves more than removing the object. Returns true if that also removed the object.
-    async fn custom_delete(&self, _context: &Context, _object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, _context: &Context, _object: &Value) -> ApiResult<bool> {
         Ok(false)
     }
 
@@ -83,7 +83,7 @@ pub(crate) struct TypedChange<T> {
 
 impl<T: DeserializeOwned + Default> TypedChange<T> {
     /// Decodes the arguments of [`KindHooks::admit_change`].
-    pub(crate) fn decode(old: Option<&Value>, new: &Value) -> Result<Self, Box<Status>> {
+    pub(crate) fn decode(old: Option<&Value>, new: &Value) -> ApiResult<Self> {
         let invalid = |error| Box::new(Status::new(Reason::Invalid, format!("the object is invalid: {error}")));
         Ok(Self {
             old: old.and_then(|old| json::decode(old).ok()).unwrap_or_default(),
@@ -129,7 +129,7 @@ impl<'a> AuthzContext<'a> {
         kind: &KindName,
         subresource: Option<&str>,
         (namespace, name): (&str, Option<&str>),
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         let target = Target::Resource {
             group: kind.group,
             resource: kind.plural,
@@ -141,7 +141,7 @@ impl<'a> AuthzContext<'a> {
     }
 
     /// Fails with 403 unless the caller may use the API of a tenant cluster, a space or a connected cluster.
-    pub(crate) async fn require_use(&self, target: &Target<'_>) -> Result<(), Box<Status>> {
+    pub(crate) async fn require_use(&self, target: &Target<'_>) -> ApiResult<()> {
         self.authorizer.authorize(self.principal, &["use"], target).await
     }
 
@@ -152,7 +152,7 @@ impl<'a> AuthzContext<'a> {
     }
 
     /// Fails with 403 unless both the caller and `project` may use `target`, to which the caller writes a reference.
-    pub(crate) async fn require_reference(&self, project: &str, target: &Target<'_>) -> Result<(), Box<Status>> {
+    pub(crate) async fn require_reference(&self, project: &str, target: &Target<'_>) -> ApiResult<()> {
         self.require_use(target).await?;
         self.authorizer.authorize_project(project, target).await
     }

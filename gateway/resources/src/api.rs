@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::custom_handlers;
 use crate::kinds::dispatch::api_server;
 use crate::request::ManagementRequest;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::handlers;
 use hanse_apiserver::options::WriteOptions;
@@ -14,7 +14,7 @@ use hanse_apiserver::options::WriteOptions;
 /// # Errors
 ///
 /// Returns the status to send to the client if the request fails.
-pub async fn serve(context: &Context, request: ManagementRequest<'_>) -> Result<Response, Box<Status>> {
+pub async fn serve(context: &Context, request: ManagementRequest<'_>) -> ApiResult<Response> {
     let info = request.api.info;
     if !info.is_resource || !custom_handlers::is_special(info) {
         return handlers::serve(&api_server(context), request.api).await;

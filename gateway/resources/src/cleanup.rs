@@ -6,7 +6,7 @@ use crate::kinds::REGISTRY;
 use crate::kinds::dispatch::api_server;
 use crate::kinds::project::contents::is_ephemeral;
 use hanse_api::ownership::{Propagation, ServedKind};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::handlers::delete::{self, DeleteOptions, ObjectRef};
 use hanse_apiserver::kind::Kind;
 use hanse_state::objects::{ObjectKey, Op};
@@ -36,7 +36,7 @@ pub async fn prepare_delete(
     key: &ObjectKey,
     revision: Option<i64>,
     policy: Propagation,
-) -> Result<Vec<Op>, Box<Status>> {
+) -> ApiResult<Vec<Op>> {
     let mut kinds = REGISTRY.kinds.iter().copied();
     let Some(kind) = kinds.find(|kind| is_deletable(*kind) && *kind.stored_as() == key.kind) else {
         let message = format!("{} cannot be deleted", key.kind.plural);

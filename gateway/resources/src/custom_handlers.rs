@@ -22,7 +22,7 @@ use crate::request::{ManagementRequest, SpecialRequest};
 use crate::request_schemas;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::target;
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_apiserver::handlers::ApiRequest;
@@ -99,7 +99,7 @@ pub fn is_write(info: &RequestInfo) -> bool {
 }
 
 /// Handles a request for which `is_special` is true.
-pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> Result<body::Response, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> ApiResult<body::Response> {
     let ManagementRequest {
         api: request,
         uri,
@@ -162,7 +162,7 @@ pub(crate) async fn serve(context: &Context, request: ManagementRequest<'_>) -> 
     Ok(response::json(code, &value))
 }
 
-async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let SpecialRequest { info, principal, .. } = *request;
     match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
         ("deletedprojects", "restore", "create") => Box::pin(deleted_project::restore(context, request)).await,
@@ -212,7 +212,7 @@ async fn dispatch(context: &Context, request: &SpecialRequest<'_>) -> Result<Val
 }
 
 /// Handles administrative actions on Hanse's own kinds.
-async fn admin_action(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+async fn admin_action(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let SpecialRequest { info, principal, .. } = *request;
     let body = request.json()?;
     match info.verb.as_str() {
@@ -230,7 +230,7 @@ async fn get_subresource(
     principal: &Principal,
     info: &RequestInfo,
     origin: (&HeaderMap, &Uri),
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     let name = info.name.as_str();
     let address = || credentials::request_base_url(origin.0, origin.1);
     match (info.resource.as_str(), info.subresource.as_str()) {
@@ -252,7 +252,7 @@ async fn tenant_credentials(
     request: ApiRequest<'_>,
     identity: &Identity,
     uri: &Uri,
-) -> Result<body::Response, Box<Status>> {
+) -> ApiResult<body::Response> {
     let info = request.info;
     let tenant = TenantRef::new(&info.namespace, &info.name)?;
     let is_key = info.subresource == "accesskey";

@@ -8,8 +8,7 @@ use hanse_api::limits::{
     self, ANNOTATION_PREFIX, DEFAULTS_NAME, LimitScope, LimitValues, PERMISSION_RESOURCE, StringMap, tenant,
 };
 use hanse_api::name::{check_subdomain, project_of_namespace};
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use serde_json::Value;
@@ -68,18 +67,18 @@ pub async fn load(objects: &Objects, kind: &KindName, name: &str) -> Result<Limi
     Ok(LimitScope::of(kind).map(resolve).unwrap_or_default())
 }
 
-async fn load_project_of(objects: &Objects, object: &Value) -> Result<LimitValues, Box<Status>> {
+async fn load_project_of(objects: &Objects, object: &Value) -> ApiResult<LimitValues> {
     let project = project_of_namespace(meta_str(object, "namespace")).unwrap_or_default();
-    load(objects, &PROJECTS, project).await.map_err(|e| registry_error(&e))
+    load(objects, &PROJECTS, project).await.map_err(Box::<Status>::from)
 }
 
 /// Adds the defaults of its project to a new tenant cluster. `kind` is the stored kind.
-pub(crate) async fn set_defaults(objects: &Objects, kind: &KindName, object: &mut Value) -> Result<(), Box<Status>> {
+pub(crate) async fn set_defaults(objects: &Objects, kind: &KindName, object: &mut Value) -> ApiResult<()> {
     if *kind != VIRTUAL_CLUSTER_INSTANCES {
         return Ok(());
     }
     // The project may just have been changed through another server.
-    objects.revision().await.map_err(|e| registry_error(&e))?;
+    objects.revision().await?;
     let project = load_project_of(objects, object).await?;
     for (key, text) in tenant::defaults(&project, &annotations(object)) {
         object::member_mut(&mut object["metadata"], "annotations").insert(key.into(), text.into());
@@ -92,7 +91,7 @@ fn is_defaults(kind: &KindName, object: &Value) -> bool {
 }
 
 /// Fails with 403 unless the caller may change limits. `action` completes "cannot".
-async fn require_permission(authz_context: AuthzContext<'_>, action: &str) -> Result<(), Box<Status>> {
+async fn require_permission(authz_context: AuthzContext<'_>, action: &str) -> ApiResult<()> {
     let result = authz_context.require("update", &PERMISSION, None, ("", None)).await;
     result.map_err(|status| match status.reason {
         Reason::Forbidden => {
@@ -113,7 +112,7 @@ pub(crate) async fn admit_change(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let (before, after) = (old.map(annotations), annotations(new));
     let mut errors = Vec::new();
     let none = StringMap::new();
@@ -155,9 +154,9 @@ pub(crate) async fn admit_change(
 pub(crate) async fn admit_template_annotations(
     authz_context: AuthzContext<'_>,
     annotations: &StringMap,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let defaults = load(&authz_context.backend.objects, &PROJECTS, "").await;
-    match tenant::check(&defaults.map_err(|e| registry_error(&e))?, None, annotations) {
+    match tenant::check(&defaults?, None, annotations) {
         Ok(()) => Ok(()),
         Err(action) => require_permission(authz_context, &action).await,
     }
@@ -168,7 +167,7 @@ pub(crate) async fn admit_delete(
     authz_context: Option<AuthzContext<'_>>,
     kind: &KindName,
     object: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     match authz_context.filter(|_| is_defaults(kind, object)) {
         Some(authz_context) => require_permission(authz_context, "delete the installation's limits").await,
         None => Ok(()),

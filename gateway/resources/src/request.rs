@@ -2,7 +2,7 @@
 
 use crate::request_schemas;
 use hanse_api::access::Principal;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::handlers::ApiRequest;
 use hanse_apiserver::negotiation::{content_type, decode};
 use hanse_apiserver::protobuf;
@@ -26,7 +26,7 @@ pub(crate) struct SpecialRequest<'a> {
 
 impl SpecialRequest<'_> {
     /// Decodes the request body and checks it against its schema.
-    pub(crate) fn json(&self) -> Result<Value, Box<Status>> {
+    pub(crate) fn json(&self) -> ApiResult<Value> {
         if self.body.is_empty() {
             return Ok(json!({}));
         }

@@ -5,14 +5,14 @@
 
 use hanse_api::resources::AccessKeySpec;
 use hanse_api::resources::node_claim::NodeClaimSpec;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::kind::schema::{self, KindSchemas};
 use hanse_apiserver::kind::type_check::type_errors;
 use hanse_apiserver::request_info::RequestInfo;
 use serde_json::{Map, Value, json};
 
 /// Fails with 422 if `body` does not match the schema of the request.
-pub(crate) fn check(info: &RequestInfo, body: &Value) -> Result<(), Box<Status>> {
+pub(crate) fn check(info: &RequestInfo, body: &Value) -> ApiResult<()> {
     let errors = type_errors(&schema_of(&info.resource, &info.subresource), body);
     if errors.is_empty() {
         return Ok(());

@@ -13,9 +13,9 @@ use hanse_api::access::Target;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::resources::{TenantStore, VirtualClusterInstance};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{Body, Response};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authz::long_running::{Grant, OwnedTarget};
@@ -41,7 +41,7 @@ pub(crate) async fn serve(
     Ok(backup(state, caller, &request).await?)
 }
 
-async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts) -> Result<Response, Box<Status>> {
+async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts) -> ApiResult<Response> {
     let Authenticated {
         audit: audit_context,
         identity,
@@ -74,7 +74,7 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
             "timed out waiting for the backup to start",
         ))
     })?;
-    let stream = started.map_err(|error| registry_error(&ObjectError::Store(error)))?;
+    let stream = started.map_err(|error| Box::<Status>::from(ObjectError::Store(error)))?;
     tracing::info!(user = principal.user, ?scope, "streaming backup");
     let grant = Grant::new(identity, principal, "get", OwnedTarget::Path(PATH));
     let mut response = response::text_response(StatusCode::OK, "application/octet-stream", String::new());
@@ -84,7 +84,7 @@ async fn backup(state: Arc<GatewayState>, caller: Authenticated, request: &Parts
     Ok(response)
 }
 
-async fn requested_scope(state: &GatewayState, query: &Query) -> Result<BackupScope, Box<Status>> {
+async fn requested_scope(state: &GatewayState, query: &Query) -> ApiResult<BackupScope> {
     let (project, name) = match (query.non_empty("project"), query.non_empty("name")) {
         (None, None) => return Ok(BackupScope::Everything),
         (Some(project), Some(name)) if check_label(project).is_ok() && check_label(name).is_ok() => (project, name),
@@ -97,18 +97,9 @@ async fn requested_scope(state: &GatewayState, query: &Query) -> Result<BackupSc
 }
 
 /// Returns the ID of a tenant cluster's key space. Fails if its state is elsewhere, because a backup would be empty.
-pub(crate) async fn tenant_key_space_id(
-    state: &GatewayState,
-    project: &str,
-    name: &str,
-) -> Result<String, Box<Status>> {
+pub(crate) async fn tenant_key_space_id(state: &GatewayState, project: &str, name: &str) -> ApiResult<String> {
     let key = ObjectKey::new(&TENANT_STORES, project_namespace(project), name);
-    let stored = state
-        .deps
-        .objects
-        .get(&key)
-        .await
-        .map_err(|error| registry_error(&error))?;
+    let stored = state.deps.objects.get(&key).await?;
     let kind = VIRTUAL_CLUSTER_INSTANCES;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, name)))?;
     let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|error| {
@@ -116,7 +107,7 @@ pub(crate) async fn tenant_key_space_id(
         Box::new(Status::new(Reason::InternalError, "the tenant's store cannot be read"))
     })?;
     let key = ObjectKey::new(&kind, project_namespace(project), name);
-    let instance = state.deps.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let instance = state.deps.objects.get(&key).await?;
     let instance = instance.and_then(|stored| serde_json::from_slice::<VirtualClusterInstance>(&stored.value).ok());
     if instance.is_some_and(|instance| instance.status.has_state_in_cluster()) {
         let message = format!("the state of tenant cluster {name:?} is in its host cluster; use `vcluster snapshot`");

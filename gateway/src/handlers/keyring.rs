@@ -8,7 +8,7 @@ use hanse_api::access::Target;
 use hanse_api::keyring::{KEYRING_PATH, KeyringStep};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::{method_not_allowed, registry_error, unknown_path};
+use hanse_apiserver::errors::{method_not_allowed, unknown_path};
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authz::{forbidden, is_admin};
@@ -62,7 +62,7 @@ fn parse_step(query: &str) -> Option<(KeyringStep, u64, bool)> {
 fn to_status(error: KeyringError) -> Box<Status> {
     match error {
         KeyringError::Rejected(reason) => Box::new(Status::new(Reason::Conflict, reason)),
-        KeyringError::Store(error) => registry_error(&error),
+        KeyringError::Store(error) => error.into(),
         KeyringError::Internal(error) => {
             tracing::error!(error = error_chain(&*error), "cannot update the keyring");
             Box::new(Status::new(

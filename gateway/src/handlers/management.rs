@@ -13,7 +13,7 @@ use futures::FutureExt;
 use hanse_api::access::{Principal, Target};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::project_of_namespace;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 use hanse_apiserver::body::{self, Body, Response};
 use hanse_apiserver::errors::{method_not_allowed, unknown_path};
@@ -58,7 +58,7 @@ async fn serve_api(
     caller: Authenticated,
     path: &str,
     request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let Authenticated {
         audit,
         identity,
@@ -119,7 +119,7 @@ fn adapt_to_partition(
     info: &RequestInfo,
     query: Query,
     text: Option<&str>,
-) -> Result<Query, Box<Status>> {
+) -> ApiResult<Query> {
     if is_write(info) {
         partition::check_writable(state)?;
     }
@@ -145,11 +145,7 @@ fn timed_out(limit: Duration) -> Box<Status> {
 }
 
 /// Serves the version and the health probes, which kubeconfigs reach under this prefix, and passes on everything else.
-async fn dispatch(
-    state: &GatewayState,
-    context: &Context,
-    request: ManagementRequest<'_>,
-) -> Result<Response, Box<Status>> {
+async fn dispatch(state: &GatewayState, context: &Context, request: ManagementRequest<'_>) -> ApiResult<Response> {
     let ApiRequest {
         method,
         info,
@@ -207,7 +203,7 @@ struct Call {
 impl Call {
     /// Reads the body and serves the request. Anything but a plain read may parse, patch or render what a customer has
     /// written, so all of it runs off the async workers, within the share of `account`.
-    async fn receive_and_serve(self: Box<Self>, account: &Account, body: Body) -> Result<Response, Box<Status>> {
+    async fn receive_and_serve(self: Box<Self>, account: &Account, body: Body) -> ApiResult<Response> {
         let bytes = match http_body::Body::is_end_stream(&body) {
             true => None,
             false => Some(body::read(&self.head.headers, body, self.state.deps.limits.body).await?),
@@ -231,7 +227,7 @@ impl Call {
     ///
     /// A request with a body is authorized for the caller's current principal: a client could otherwise hold back a
     /// write that restores its access until that access has been revoked.
-    async fn serve(mut self: Box<Self>, bytes: Option<bytes::Bytes>) -> Result<Response, Box<Status>> {
+    async fn serve(mut self: Box<Self>, bytes: Option<bytes::Bytes>) -> ApiResult<Response> {
         let (state, head) = (&self.state, &self.head);
         if let Some(bytes) = &bytes {
             let max_bytes = self.audit.body_limit(&state.deps.audit_policy);
@@ -268,7 +264,7 @@ fn watch_terminator(
     identity: &Identity,
     principal: &Principal,
     account: &Account,
-) -> Result<WatchTerminator, Box<Status>> {
+) -> ApiResult<WatchTerminator> {
     if !info.is_resource || info.verb != "watch" {
         return Ok(Box::new(|_filtered| futures::future::pending().boxed()));
     }

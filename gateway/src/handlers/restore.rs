@@ -16,9 +16,9 @@ use futures::StreamExt as _;
 use hanse_api::access::Target;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{Body, Response};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::object::is_terminating;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
@@ -52,11 +52,7 @@ pub(crate) async fn serve(
     Ok(restore(state, caller, request.map(request_body)).await?)
 }
 
-async fn restore(
-    state: Arc<GatewayState>,
-    caller: Authenticated,
-    request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+async fn restore(state: Arc<GatewayState>, caller: Authenticated, request: Request<Body>) -> ApiResult<Response> {
     let Authenticated {
         audit: audit_context,
         identity,
@@ -124,10 +120,10 @@ async fn restore(
 }
 
 /// Rejects the restore of a tenant cluster that is being deleted, whose data would be removed again.
-async fn reject_if_terminating(state: &GatewayState, project: &str, name: &str) -> Result<(), Box<Status>> {
+async fn reject_if_terminating(state: &GatewayState, project: &str, name: &str) -> ApiResult<()> {
     let key = ObjectKey::new(&VIRTUAL_CLUSTER_INSTANCES, project_namespace(project), name);
     let stored = state.deps.objects.get(&key).await;
-    let stored = stored.map_err(|error| registry_error(&error))?;
+    let stored = stored?;
     let instance = stored.and_then(|stored| serde_json::from_slice::<Value>(&stored.value).ok());
     if instance.is_some_and(|instance| is_terminating(&instance)) {
         let message = format!("tenant cluster {name} is being deleted, so it cannot be restored");
@@ -138,7 +134,7 @@ async fn reject_if_terminating(state: &GatewayState, project: &str, name: &str) 
 
 fn receive_error(error: BackupError) -> Box<Status> {
     match error {
-        BackupError::Store(error) => registry_error(&ObjectError::Store(error)),
+        BackupError::Store(error) => Box::<Status>::from(ObjectError::Store(error)),
         BackupError::Io(error) => {
             tracing::error!(%error, "cannot stage the uploaded backup");
             let message = format!("the file could not be received: {error}");
@@ -164,7 +160,7 @@ struct RestoreTask {
 
 impl RestoreTask {
     /// Records the start of the restore (`code` is `None`) or its result in the audit log.
-    async fn record(&self, code: Option<u16>) -> Result<(), Box<Status>> {
+    async fn record(&self, code: Option<u16>) -> ApiResult<()> {
         let now = self.state.deps.clock.wall();
         let event = self.audit_context.restore_event(&self.target, &self.object, code, now);
         self.state.recorder.record(event).await

@@ -10,9 +10,9 @@ use crate::state::{GatewayState, InFlightPermit};
 use axum::extract::{Request, State};
 use futures::FutureExt as _;
 use hanse_api::kinds::ACCESS_KEYS;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{self, Body, Response};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::response;
 use hanse_audit::context::AuditContext;
 use hanse_auth::authn::Identity;
@@ -74,10 +74,7 @@ fn no_store(mut response: Response) -> Response {
 }
 
 /// Runs `work` within the timeout of a short request.
-async fn with_timeout<T>(
-    state: &GatewayState,
-    work: impl Future<Output = Result<T, Box<Status>>>,
-) -> Result<T, Box<Status>> {
+async fn with_timeout<T>(state: &GatewayState, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
     let limit = state.deps.limits.request;
     let result = timeout(state.deps.clock.as_ref(), limit, work).await;
     result.unwrap_or_else(|_| {
@@ -110,7 +107,7 @@ pub(crate) async fn serve(State(state): State<Arc<GatewayState>>, request: Reque
 }
 
 impl SessionRequest {
-    async fn sign_in(self, body: Body) -> Result<Response, Box<Status>> {
+    async fn sign_in(self, body: Body) -> ApiResult<Response> {
         let bad_request = || {
             let message = "the body must be JSON with either username and password, or accessKey, or code";
             Box::new(Status::new(Reason::BadRequest, message))
@@ -140,7 +137,7 @@ impl SessionRequest {
         Ok(response)
     }
 
-    async fn with_password(self, body: Body) -> Result<Response, Box<Status>> {
+    async fn with_password(self, body: Body) -> ApiResult<Response> {
         let Some(oidc) = self.state.deps.oidc.as_deref() else {
             let message = "password login is disabled; use another login method";
             return Err(Box::new(Status::new(Reason::NotFound, message)));
@@ -149,7 +146,7 @@ impl SessionRequest {
         serve_login(&self.state, oidc, request, LoginRoute::PasswordSession, self.audit).await
     }
 
-    async fn with_access_key(self, key: &str) -> Result<Response, Box<Status>> {
+    async fn with_access_key(self, key: &str) -> ApiResult<Response> {
         count_login_request(&self.state, &self.audit)?;
         let (state, ttl) = (Arc::clone(&self.state), self.session_ttl());
         state.context.authenticator.freshness().check().await?;
@@ -158,11 +155,11 @@ impl SessionRequest {
         let account = self.admit(&identity).await?;
         let session = session_from_key(&state.context.backend, &identity, ttl)?;
         let committed = commit(&state, &self.audit, &account, session.ops).await;
-        committed.map_err(|error| registry_error(&error))?;
+        committed?;
         Ok(signed_in(&identity.principal.user, &session.secret, session.lifetime))
     }
 
-    async fn with_link(self, code: &str) -> Result<Response, Box<Status>> {
+    async fn with_link(self, code: &str) -> ApiResult<Response> {
         count_login_request(&self.state, &self.audit)?;
         let (state, ttl) = (Arc::clone(&self.state), self.session_ttl());
         let link = state.context.authenticator.authenticate_link(code).await;
@@ -173,7 +170,7 @@ impl SessionRequest {
         match commit(&state, &self.audit, &account, session.ops).await {
             Ok(()) => Ok(signed_in(&user, &session.secret, session.lifetime)),
             Err(ObjectError::PreconditionFailed { .. }) => Err(forbidden(INVALID_LINK)),
-            Err(error) => Err(registry_error(&error)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -184,7 +181,7 @@ impl SessionRequest {
 
     /// Attributes the request to `identity`, and applies its limits. The limits of logins do not apply, so that a
     /// stolen key can neither end its user's other sessions nor keep the user from logging in.
-    async fn admit(&self, identity: &Identity) -> Result<Account, Box<Status>> {
+    async fn admit(&self, identity: &Identity) -> ApiResult<Account> {
         let (state, principal) = (&self.state, &identity.principal);
         self.audit.set_user(principal, &identity.key, principal);
         let account = state.limiter.account(identity, principal, self.head.version).await?;
@@ -193,7 +190,7 @@ impl SessionRequest {
     }
 
     /// Revokes the session, if it is still valid, and removes the cookie.
-    async fn sign_out(self) -> Result<Response, Box<Status>> {
+    async fn sign_out(self) -> ApiResult<Response> {
         let request = self.state.browser_request(&self.head);
         if !request.is_from_ui() {
             return Err(forbidden("only the web UI can end its session"));
@@ -211,7 +208,7 @@ impl SessionRequest {
         Ok(response)
     }
 
-    async fn revoke(&self, session: &Identity) -> Result<(), Box<Status>> {
+    async fn revoke(&self, session: &Identity) -> ApiResult<()> {
         self.audit
             .set_user(&session.principal, &session.key, &session.principal);
         let objects = self
@@ -220,10 +217,10 @@ impl SessionRequest {
             .backend
             .objects;
         let key = ObjectKey::new(&ACCESS_KEYS, "", &session.key);
-        if let Some(stored) = objects.get(&key).await.map_err(|e| registry_error(&e))? {
+        if let Some(stored) = objects.get(&key).await? {
             let expected = stored.revision;
             let deleted = objects.commit(vec![Op::Delete { key, expected }]).await;
-            deleted.map_err(|e| registry_error(&e))?;
+            deleted?;
         }
         Ok(())
     }
@@ -260,7 +257,7 @@ pub(crate) async fn link(
     let ops = link.ops;
     let store = async {
         let committed = commit(&state, &caller.audit, &caller.account, ops).await;
-        committed.map_err(|error| registry_error(&error))
+        committed.map_err(Box::<Status>::from)
     };
     with_timeout(&state, store.boxed()).await?;
     let value = json!({ "code": link.secret, "expiresInSeconds": link.lifetime.as_secs() });

@@ -6,9 +6,8 @@ use crate::deps::GatewayDeps;
 use hanse_api::access::{GROUP_ADMINS, GROUP_TEAM_PREFIX, Owner, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, PROJECTS, TEAMS, USERS};
 use hanse_api::limits::{AUDIT_EVENTS_PER_MINUTE, Limit, LimitValues, REQUEST_BYTES, RESPONSE_BYTES, STREAMS};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::registry_error;
 use hanse_audit::budget::{EventBudget, Priority};
 use hanse_audit::context::AuditContext;
 use hanse_audit::policy::AuditPolicy;
@@ -237,7 +236,7 @@ impl Limiter {
         caller: &Identity,
         effective: &Principal,
         version: Version,
-    ) -> Result<Account, Box<Status>> {
+    ) -> ApiResult<Account> {
         // The holder of the credential pays, so that neither team keys nor impersonation multiply a limit. Only an
         // administrator who impersonates a user acts on that user's account.
         // A key for Argo CD may belong to an administrator, but a project's administrators can read it.
@@ -263,7 +262,7 @@ impl Limiter {
 
     /// Returns the account that all service accounts of a project's tenant clusters share. Users can create more of
     /// both, so neither may have limits of its own.
-    pub(crate) async fn service_accounts(&self, project: &str, version: Version) -> Result<Account, Box<Status>> {
+    pub(crate) async fn service_accounts(&self, project: &str, version: Version) -> ApiResult<Account> {
         let name = format!("{SERVICE_ACCOUNTS_PREFIX}{project}");
         Ok(Account {
             limited: Some((self.cached_limits(&name).await?, self.usage(&name))),
@@ -273,11 +272,11 @@ impl Limiter {
     }
 
     /// Returns the user who created a team's key or the key that it derives from, unless that is an administrator.
-    async fn creator_of_team_key(&self, key: &str) -> Result<Option<String>, Box<Status>> {
+    async fn creator_of_team_key(&self, key: &str) -> ApiResult<Option<String>> {
         let mut name = key.to_owned();
         for _ in 0..MAX_KEY_CHAIN {
             let stored = self.objects.get_local(&ObjectKey::new(&ACCESS_KEYS, "", name)).await;
-            let stored = stored.map_err(|e| registry_error(&e))?;
+            let stored = stored?;
             let key: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.value).ok());
             let text = |pointer| Some(key.as_ref()?.pointer(pointer)?.as_str()?.to_owned());
             if let Some(user) = text("/spec/binding/creator/user").or_else(|| text("/spec/user")) {
@@ -296,12 +295,12 @@ impl Limiter {
         Ok(None)
     }
 
-    async fn cached_limits(&self, name: &str) -> Result<Arc<LimitValues>, Box<Status>> {
+    async fn cached_limits(&self, name: &str) -> ApiResult<Arc<LimitValues>> {
         let version = self.rbac.version();
         if let Some(limits) = self.limits.get(name.as_bytes(), version) {
             return Ok(limits);
         }
-        let limits = Arc::new(load_limits(&self.objects, name).await.map_err(|e| registry_error(&e))?);
+        let limits = Arc::new(load_limits(&self.objects, name).await?);
         self.limits.put(name.into(), version, Arc::clone(&limits));
         Ok(limits)
     }
@@ -344,7 +343,7 @@ impl Limiter {
         Box::new(Status::new(Reason::TooManyRequests, message).retry_after(retry_after))
     }
 
-    fn reserve_shared(&self, shared: &SharedPool, amount: u64) -> Result<Reservation, Box<Status>> {
+    fn reserve_shared(&self, shared: &SharedPool, amount: u64) -> ApiResult<Reservation> {
         shared.pool.reserve(amount, shared.max).map_err(|_| {
             self.count_rejection("administrator-reserve");
             let message = "this server is handling too many requests; try again later";
@@ -353,13 +352,13 @@ impl Limiter {
     }
 
     /// Reserves a short request of a caller other than an administrator, or fails with 429.
-    pub(crate) fn reserve_request(&self) -> Result<Reservation, Box<Status>> {
+    pub(crate) fn reserve_request(&self) -> ApiResult<Reservation> {
         self.reserve_shared(&self.requests, 1)
     }
 
     /// Reserves a request to a login endpoint, or fails with 429. Anyone can keep such a request open by withholding
     /// its body.
-    pub(crate) fn reserve_login(&self, source: IpAddr) -> Result<[Reservation; 2], Box<Status>> {
+    pub(crate) fn reserve_login(&self, source: IpAddr) -> ApiResult<[Reservation; 2]> {
         let usage = self.usage(&format!("address/{}", network(source)));
         let own = usage.streams.reserve(1, MAX_LOGINS_PER_ADDRESS).map_err(|_| {
             self.count_rejection("logins-in-flight");
@@ -370,7 +369,7 @@ impl Limiter {
     }
 
     /// Reserves a long-running request, or fails with 429.
-    pub(crate) fn reserve_stream(&self, account: &Account) -> Result<Vec<Reservation>, Box<Status>> {
+    pub(crate) fn reserve_stream(&self, account: &Account) -> ApiResult<Vec<Reservation>> {
         let Some((limits, usage)) = &account.limited else {
             return Ok(Vec::new());
         };
@@ -393,7 +392,7 @@ impl Limiter {
         account: &Account,
         body: &impl http_body::Body,
         max_body: usize,
-    ) -> Result<Vec<Reservation>, Box<Status>> {
+    ) -> ApiResult<Vec<Reservation>> {
         let Some((limits, usage)) = account.limited.as_ref().filter(|_| !body.is_end_stream()) else {
             return Ok(Vec::new());
         };
@@ -414,7 +413,7 @@ impl Limiter {
     }
 
     /// Fails with 429 if the account's unread responses have reached their limit.
-    pub(crate) fn check_unread_responses(&self, account: &Account) -> Result<(), Box<Status>> {
+    pub(crate) fn check_unread_responses(&self, account: &Account) -> ApiResult<()> {
         let Some((limits, usage)) = &account.limited else {
             return Ok(());
         };
@@ -470,12 +469,7 @@ impl Limiter {
     }
 
     /// Makes the account pay for the audit events of a request. Fails with 429 if it would cause one and cannot pay.
-    pub(crate) fn admit_audited(
-        &self,
-        account: &Account,
-        audit: &AuditContext,
-        policy: &AuditPolicy,
-    ) -> Result<(), Box<Status>> {
+    pub(crate) fn admit_audited(&self, account: &Account, audit: &AuditContext, policy: &AuditPolicy) -> ApiResult<()> {
         let Some((limits, usage)) = &account.limited else {
             return Ok(());
         };

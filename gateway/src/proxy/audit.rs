@@ -3,7 +3,7 @@
 use crate::state::GatewayState;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{Body, Response};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_audit::event_class::EventClass;
@@ -33,8 +33,8 @@ pub(super) async fn record(
     state: &GatewayState,
     mut event: PendingEvent,
     info: &RequestInfo,
-    exchange: impl Future<Output = Result<Response, Box<Status>>> + Send + 'static,
-) -> Result<Response, Box<Status>> {
+    exchange: impl Future<Output = ApiResult<Response>> + Send + 'static,
+) -> ApiResult<Response> {
     let is_protected = event.class() == EventClass::Protected;
     let (needs_name, clock) = (is_named_by_response(info), state.deps.clock.clone());
     let recorded = async move {

@@ -9,7 +9,7 @@ use crate::sleep::TrackedRequest;
 use crate::state::{GatewayState, StreamPermit};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 use hanse_apiserver::body::{Body, Response};
 use hanse_runtime::clock::timeout;
@@ -25,11 +25,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Time for which the previous host may still respond to a request after the tenant cluster has moved.
 const PREVIOUS_HOST_GRACE: Duration = Duration::from_secs(2);
 
-pub(super) async fn serve(
-    state: Arc<GatewayState>,
-    mut outgoing: UpstreamRequest,
-    body: Body,
-) -> Result<Response, Box<Status>> {
+pub(super) async fn serve(state: Arc<GatewayState>, mut outgoing: UpstreamRequest, body: Body) -> ApiResult<Response> {
     state.limiter.check_unread_responses(&outgoing.account)?;
     let is_long_running = outgoing.info.long_running();
     let stream_permit = if is_long_running {
@@ -109,7 +105,7 @@ async fn send(
     state: &GatewayState,
     outgoing: &UpstreamRequest,
     body: &RetryableBody,
-) -> Result<http::Response<hanse_tunnel::Body>, Box<Status>> {
+) -> ApiResult<http::Response<hanse_tunnel::Body>> {
     let started = state.deps.clock.mono();
     let safe = is_safe(outgoing);
     let mut attempts = 0;
@@ -141,7 +137,7 @@ async fn send(
 }
 
 /// Classifies a tunnel error for the retry policy. Errors that are final are returned as a `Status`.
-pub(super) fn classify(error: &TunnelError) -> Result<Failure, Box<Status>> {
+pub(super) fn classify(error: &TunnelError) -> ApiResult<Failure> {
     match error {
         TunnelError::PolicyDenied { .. } => Err(Box::new(Status::new(
             Reason::Forbidden,
@@ -186,11 +182,7 @@ pub(super) fn timed_out(outgoing: &UpstreamRequest, limit: Duration) -> Box<Stat
 }
 
 /// Rejects upstream responses that must not reach the caller, with a 502, and rewrites `Location` in the others.
-pub(super) fn check_response(
-    outgoing: &UpstreamRequest,
-    status: StatusCode,
-    headers: &mut HeaderMap,
-) -> Result<(), Box<Status>> {
+pub(super) fn check_response(outgoing: &UpstreamRequest, status: StatusCode, headers: &mut HeaderMap) -> ApiResult<()> {
     let reject = |message: String| {
         tracing::warn!(
             audit_id = outgoing.head.request_id,

@@ -7,7 +7,7 @@
 use super::sign_assertion;
 use crate::state::GatewayState;
 use hanse_api::access::Principal;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_auth::authn::service_account::split_user_name;
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::{RequestHead, Target, full_body};
@@ -78,7 +78,7 @@ pub(super) async fn review(
     request_id: &str,
     (caller, requested): (&Principal, &Principal),
     destination: (&str, &Target),
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let head = RequestHead {
         request_id: request_id.to_owned(),
         target: destination.1.clone(),

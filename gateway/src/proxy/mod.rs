@@ -33,10 +33,10 @@ use hanse_api::access::grantors::Tokens;
 use hanse_api::kinds::{CLUSTERS, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::TenantStore;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::{Body, Response};
-use hanse_apiserver::errors::{registry_error, unknown_path};
+use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::request_info::{self, RequestInfo};
 use hanse_audit::context::{AuditContext, is_sensitive};
@@ -135,7 +135,7 @@ pub(crate) fn bad_request(message: impl Into<String>) -> Box<Status> {
 }
 
 /// Returns true if the request is a protocol upgrade. Returns 400 if its upgrade headers are ambiguous.
-pub(crate) fn wants_upgrade(headers: &HeaderMap, version: Version) -> Result<bool, Box<Status>> {
+pub(crate) fn wants_upgrade(headers: &HeaderMap, version: Version) -> ApiResult<bool> {
     upgrade::requested_protocol(headers, version)
         .map(|p| p.is_some())
         .map_err(bad_request)
@@ -177,7 +177,7 @@ pub(crate) async fn forward(
     upstream: Upstream,
     path: &str,
     request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let Authenticated {
         audit,
         identity,
@@ -238,7 +238,7 @@ async fn authorize_again(
     headers: &HeaderMap,
     info: &RequestInfo,
     upstream: &Upstream,
-) -> Result<ProxyAuthorization, Box<Status>> {
+) -> ApiResult<ProxyAuthorization> {
     let mut identity = state.context.authenticator.authenticate(headers).await?;
     identity.impersonation = parse_headers(headers)?;
     let (authorizer, verbs) = (&state.context.authorizer, info.verbs());
@@ -257,11 +257,7 @@ fn is_write(info: &RequestInfo) -> bool {
 }
 
 /// Forwards an admitted request. A response that may contain tokens is held back until their grantor is recorded.
-async fn dispatch(
-    state: Arc<GatewayState>,
-    admitted: AdmittedRequest,
-    request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+async fn dispatch(state: Arc<GatewayState>, admitted: AdmittedRequest, request: Request<Body>) -> ApiResult<Response> {
     let token_request = token_grants::TokenRequest::of(&state, &admitted);
     let mut response = send_audited(state, admitted, request).await?;
     if let Some(token_request) = token_request {
@@ -275,7 +271,7 @@ async fn send_audited(
     state: Arc<GatewayState>,
     admitted: AdmittedRequest,
     request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     // The objects of a space are not in Hanse's store.
     if admitted.target != Target::Cluster && admitted.tracked.is_some() && is_write(&admitted.info) {
         partition::check_writable(&state)?;
@@ -295,11 +291,7 @@ async fn send_audited(
     Ok(response)
 }
 
-async fn send(
-    state: Arc<GatewayState>,
-    admitted: AdmittedRequest,
-    mut request: Request<Body>,
-) -> Result<Response, Box<Status>> {
+async fn send(state: Arc<GatewayState>, admitted: AdmittedRequest, mut request: Request<Body>) -> ApiResult<Response> {
     let (audit, info, protocol) = (admitted.audit, admitted.info, admitted.protocol);
     if is_sensitive(&info) {
         state.audit_request_start(&audit).boxed().await?;
@@ -367,7 +359,7 @@ fn sign_assertion(
     request_id: &str,
     principal: Principal,
     destination: (&str, &Target),
-) -> Result<Vec<u8>, Box<Status>> {
+) -> ApiResult<Vec<u8>> {
     let now = deps.clock.wall();
     let signed = if deps.hub.shares_assertions(destination.0) {
         deps.signer.sign_shared(principal, destination, now)
@@ -387,7 +379,7 @@ fn sign_assertion(
     })
 }
 
-fn parse_request(path: &str, request: &Request<Body>) -> Result<RequestInfo, Box<Status>> {
+fn parse_request(path: &str, request: &Request<Body>) -> ApiResult<RequestInfo> {
     let parse = |query: &Query| request_info::parse(path, request.method(), query).map_err(|e| bad_request(e.0));
     match Query::parse(request.uri().query().unwrap_or_default()) {
         Ok(query) => parse(&query),
@@ -400,7 +392,7 @@ fn parse_request(path: &str, request: &Request<Body>) -> Result<RequestInfo, Box
     }
 }
 
-fn path_and_query(info: &RequestInfo, query: Option<&str>) -> Result<PathAndQuery, Box<Status>> {
+fn path_and_query(info: &RequestInfo, query: Option<&str>) -> ApiResult<PathAndQuery> {
     let text = query.map_or_else(|| info.path.clone(), |query| format!("{}?{query}", info.path));
     text.parse()
         .map_err(|e| bad_request(format!("the path cannot be forwarded: {e}")))
@@ -453,7 +445,7 @@ async fn locate(
     upstream: &Upstream,
     info: &RequestInfo,
     identity: &mut Principal,
-) -> Result<(String, Target), Box<Status>> {
+) -> ApiResult<(String, Target)> {
     match upstream {
         Upstream::Space { project, name } => {
             let cluster = space::confine(state, (project, name), info, identity).boxed().await?;
@@ -478,7 +470,7 @@ async fn locate(
 }
 
 /// Returns the connected cluster that hosts a tenant cluster, and the tenant's ID.
-async fn find_host(state: &GatewayState, project: &str, name: &str) -> Result<(String, String), Box<Status>> {
+async fn find_host(state: &GatewayState, project: &str, name: &str) -> ApiResult<(String, String)> {
     let cache_key = format!("{project}/{name}").into_bytes();
     let (backend, hosts) = (&state.context.backend, &state.hosts);
     let version = state.context.authorizer.rbac().version();
@@ -487,7 +479,7 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> Result<(S
     }
     let namespace = project_namespace(project);
     let key = ObjectKey::new(&TENANT_STORES, &namespace, name);
-    let stored = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get_local(&key).await?;
     if let Some(host) = stored.as_ref().map(decode_host).transpose()?.flatten() {
         hosts.put(cache_key, version, host.clone());
         return Ok(host);
@@ -495,7 +487,7 @@ async fn find_host(state: &GatewayState, project: &str, name: &str) -> Result<(S
     find_host_linearizable(backend, &namespace, name).boxed().await
 }
 
-fn decode_host(stored: &StoredObject) -> Result<Option<(String, String)>, Box<Status>> {
+fn decode_host(stored: &StoredObject) -> ApiResult<Option<(String, String)>> {
     let store: TenantStore = serde_json::from_slice(&stored.value).map_err(|error| {
         tracing::error!(%error, name = stored.name, "failed to decode a stored TenantStore");
         Box::new(Status::new(
@@ -511,33 +503,23 @@ fn decode_host(stored: &StoredObject) -> Result<Option<(String, String)>, Box<St
 ///
 /// A linearizable read distinguishes three cases: the cluster does not exist (404), it is not placed yet (503), or the
 /// local replica is behind (the host is returned).
-async fn find_host_linearizable(
-    backend: &Backend,
-    namespace: &str,
-    name: &str,
-) -> Result<(String, String), Box<Status>> {
+async fn find_host_linearizable(backend: &Backend, namespace: &str, name: &str) -> ApiResult<(String, String)> {
     let kind = VIRTUAL_CLUSTER_INSTANCES;
     let key = ObjectKey::new(&kind, namespace, name);
-    if backend
-        .objects
-        .get(&key)
-        .await
-        .map_err(|e| registry_error(&e))?
-        .is_none()
-    {
+    if backend.objects.get(&key).await?.is_none() {
         return Err(Box::new(Status::not_found(kind.group, kind.plural, name)));
     }
     let key = ObjectKey::new(&TENANT_STORES, namespace, name);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     stored.as_ref().map(decode_host).transpose()?.flatten().ok_or_else(|| {
         let message = format!("tenant cluster {name:?} has no host yet; try again");
         Box::new(Status::new(Reason::ServiceUnavailable, message).retry_after(1))
     })
 }
 
-async fn get_local_first(backend: &Backend, key: &ObjectKey) -> Result<Option<StoredObject>, Box<Status>> {
-    match backend.objects.get_local(key).await.map_err(|e| registry_error(&e))? {
+async fn get_local_first(backend: &Backend, key: &ObjectKey) -> ApiResult<Option<StoredObject>> {
+    match backend.objects.get_local(key).await? {
         Some(stored) => Ok(Some(stored)),
-        None => backend.objects.get(key).await.map_err(|e| registry_error(&e)),
+        None => backend.objects.get(key).await.map_err(Box::<Status>::from),
     }
 }

@@ -13,7 +13,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures::FutureExt as _;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body;
 use hanse_apiserver::errors::unknown_path;
 use hanse_auth::authn::impersonation_headers::{ImpersonationRequest, parse_headers};
@@ -109,7 +109,7 @@ async fn verify_again(
     headers: &HeaderMap,
     project: &str,
     name: &str,
-) -> Result<ServiceAccountCaller, Box<Status>> {
+) -> ApiResult<ServiceAccountCaller> {
     state.context.authenticator.freshness().check().await?;
     let caller = state.service_accounts.verify(headers, project, name).await;
     let caller = caller.ok_or_else(|| Box::new(Status::new(Reason::Unauthorized, "Unauthorized")))?;

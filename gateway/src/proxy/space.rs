@@ -10,7 +10,7 @@ use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::SpaceInstance;
 use hanse_api::space;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::objects::ObjectKey;
 
@@ -30,7 +30,7 @@ pub(super) async fn confine(
     (project, name): (&str, &str),
     info: &RequestInfo,
     identity: &mut Principal,
-) -> Result<String, Box<Status>> {
+) -> ApiResult<String> {
     let key = ObjectKey::new(&SPACE_INSTANCES, project_namespace(project), name);
     let stored = get_local_first(&state.context.backend, &key).await?;
     let found = stored.and_then(|stored| hanse_api::json::from_slice::<SpaceInstance>(&stored.value).ok());

@@ -14,7 +14,7 @@ use super::upgrade::{Protocol, is_granted};
 use crate::limits::Delivery;
 use crate::state::{GatewayState, StreamPermit};
 use futures::future::BoxFuture;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{self, Response};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;
@@ -45,7 +45,7 @@ pub(super) async fn serve(
     mut outgoing: UpstreamRequest,
     protocol: Protocol,
     client: OnUpgrade,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let stream_permit = state.acquire_stream_permit(&outgoing.account)?;
     outgoing.permit = None;
     let limit = state.deps.limits.proxy_head;
@@ -84,7 +84,7 @@ async fn end_or_abort(end: BoxFuture<'static, StreamEnd>, delivery: Option<Arc<D
 }
 
 /// Sends the upgrade request to the agent. Retries only if it was certainly not delivered.
-async fn request_upgrade(state: &GatewayState, outgoing: &UpstreamRequest) -> Result<UpgradeOutcome, Box<Status>> {
+async fn request_upgrade(state: &GatewayState, outgoing: &UpstreamRequest) -> ApiResult<UpgradeOutcome> {
     let started = state.deps.clock.mono();
     let mut attempts = 0;
     loop {
@@ -122,7 +122,7 @@ async fn forward_rejection(
     state: &GatewayState,
     outgoing: &UpstreamRequest,
     upstream: http::Response<hanse_tunnel::Body>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let (mut head, body) = upstream.into_parts();
     check_response(outgoing, head.status, &mut head.headers)?;
     let read = Limited::new(body, MAX_REJECTION_BYTES).collect();

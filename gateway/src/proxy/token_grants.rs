@@ -10,10 +10,9 @@ use hanse_api::access::GROUP_ADMINS;
 use hanse_api::access::grantors::{Grantors, Tokens};
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::name::{check_label, project_namespace};
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::backend::{Backend, stored_json};
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use http::HeaderMap;
@@ -62,7 +61,7 @@ impl TokenRequest {
     }
 
     /// Records the caller, unless the API server has rejected the request. A token passes on its own grantors.
-    pub(super) async fn record(&self, response: Response) -> Result<Response, Box<Status>> {
+    pub(super) async fn record(&self, response: Response) -> ApiResult<Response> {
         if response.status().as_u16() >= 300 {
             return Ok(response);
         }
@@ -70,7 +69,7 @@ impl TokenRequest {
         let objects = &context.backend.objects;
         let mut current = match (&self.credential, &self.account) {
             // The local replica may not have the grantors of a new token yet.
-            (Credential::Token(_), Some(_)) => objects.get(key).await.map_err(|error| registry_error(&error))?,
+            (Credential::Token(_), Some(_)) => objects.get(key).await?,
             _ => super::get_local_first(&context.backend, key).await?,
         };
         for _ in 0..MAX_ATTEMPTS {
@@ -97,7 +96,7 @@ impl TokenRequest {
             match objects.commit(vec![update]).await {
                 Ok(_) => return Ok(response),
                 Err(ObjectError::PreconditionFailed { found, .. }) => current = found,
-                Err(error) => return Err(registry_error(&error)),
+                Err(error) => return Err(error.into()),
             }
         }
         Err(Box::new(Status::conflict(key.kind.group, key.kind.plural, &key.name)))

@@ -9,8 +9,7 @@ use futures::FutureExt as _;
 use hanse_api::access::Principal;
 use hanse_api::resources::InstanceKind;
 use hanse_api::sleep::{self, Client, NO_ACTIVITY_HEADER, client_digest};
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authn::Identity;
 use hanse_runtime::clock::timeout;
@@ -78,14 +77,14 @@ pub(super) async fn check(
     (upstream, host): (&Upstream, &str),
     identity: &Identity,
     (info, headers): (&RequestInfo, &HeaderMap),
-) -> Result<(Option<TrackedRequest>, Option<Hold>), Box<Status>> {
+) -> ApiResult<(Option<TrackedRequest>, Option<Hold>)> {
     let (kind, project, name) = match upstream {
         Upstream::Tenant { project, name } | Upstream::Logs { project, name } => (InstanceKind::Tenant, project, name),
         Upstream::Space { project, name } => (InstanceKind::Space, project, name),
         Upstream::Cluster { .. } => return Ok((None, None)),
     };
     let tenant = state.sleep.tenant_on(kind, project, name, host).await;
-    let tenant = tenant.map_err(|error| registry_error(&error))?;
+    let tenant = tenant?;
     let current = tenant.state();
     if matches!(upstream, Upstream::Logs { .. }) {
         if !current.sleep.is_stopped() {
@@ -128,9 +127,9 @@ pub(super) async fn check_token(
     (project, name, host): (&str, &str, &str),
     principal: &Principal,
     (info, headers): (&RequestInfo, &HeaderMap),
-) -> Result<(TrackedRequest, Option<Hold>), Box<Status>> {
+) -> ApiResult<(TrackedRequest, Option<Hold>)> {
     let tenant = state.sleep.tenant_on(InstanceKind::Tenant, project, name, host).await;
-    let tenant = tenant.map_err(|error| registry_error(&error))?;
+    let tenant = tenant?;
     if tenant.state().is_asleep() {
         return Err(reject_passive(state, &tenant, "service account tokens never wake it"));
     }
@@ -163,7 +162,7 @@ impl Hold {
         state: &GatewayState,
         account: &Account,
         seat: Seat,
-    ) -> Result<(Seat, Option<OwnedSemaphorePermit>), Box<Status>> {
+    ) -> ApiResult<(Seat, Option<OwnedSemaphorePermit>)> {
         let _stream_permit = state.acquire_stream_permit(account)?;
         drop(seat);
         let (clock, metrics) = (&state.deps.clock, &state.sleep.metrics);
@@ -187,7 +186,7 @@ impl Hold {
         Ok((seat.await?, permit))
     }
 
-    async fn wake(&self, state: &GatewayState) -> Result<(), Box<Status>> {
+    async fn wake(&self, state: &GatewayState) -> ApiResult<()> {
         if let Some(waker) = &self.waker {
             let woken = state.sleep.wake(&self.tenant, waker).await;
             woken.inspect_err(|status| {

@@ -8,8 +8,7 @@ use super::tenant::TrackedTenant;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::sleep::{self, ActivityInfo, Client, WakeCause};
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_state::objects::{AuditAuthor, ObjectError, Op};
 use std::sync::Arc;
 
@@ -53,7 +52,7 @@ impl SleepTracker {
     }
 
     /// Wakes `tenant`, unless it is awake or the request may not wake it. The caller checks the resulting state.
-    pub(crate) async fn wake(&self, tenant: &TrackedTenant, request: &WakeRequest) -> Result<(), Box<Status>> {
+    pub(crate) async fn wake(&self, tenant: &TrackedTenant, request: &WakeRequest) -> ApiResult<()> {
         let arrived = self.clock.mono();
         let mut last_failure = tenant.wake_lock.lock().await;
         if let Some((_, status)) = last_failure.as_ref().filter(|(time, _)| *time > arrived) {
@@ -66,7 +65,7 @@ impl SleepTracker {
                 Ok(()) => return Ok(()),
                 Err(ObjectError::PreconditionFailed { .. }) => {}
                 Err(error) => {
-                    failure = registry_error(&error);
+                    failure = error.into();
                     break;
                 }
             }

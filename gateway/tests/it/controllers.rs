@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use hanse_api::ownership::{Propagation, ServedKind};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_controller::lease::{LeaseWriter, ObservedLease};
 use hanse_controller::{Controller, Fence, NoCache, Scope, SharedStats, StepCtx};
 use hanse_gateway::{Gateway, GatewayDeps, served_kinds};
@@ -20,12 +20,7 @@ impl ApiServer for LocalApiServer {
         served_kinds()
     }
 
-    async fn prepare_delete(
-        &self,
-        key: &ObjectKey,
-        revision: Option<i64>,
-        policy: Propagation,
-    ) -> Result<Vec<Op>, Box<Status>> {
+    async fn prepare_delete(&self, key: &ObjectKey, revision: Option<i64>, policy: Propagation) -> ApiResult<Vec<Op>> {
         self.0.prepare_delete(key, revision, policy).await
     }
 }

@@ -18,7 +18,7 @@ use hanse_api::resources::{
     ClusterSpec, ClusterStatus, ProjectSpec, ProjectStatus, RegionSpec, RegionStatus, ServerSpec, ServerStatus,
     TenantStoreSpec, VirtualClusterInstance,
 };
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_controller::{ObjectRef, RawObject};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
@@ -66,7 +66,7 @@ impl ApiServer for NoApiServer {
         Vec::new()
     }
 
-    async fn prepare_delete(&self, _: &ObjectKey, _: Option<i64>, _: Propagation) -> Result<Vec<Op>, Box<Status>> {
+    async fn prepare_delete(&self, _: &ObjectKey, _: Option<i64>, _: Propagation) -> ApiResult<Vec<Op>> {
         Ok(Vec::new())
     }
 }

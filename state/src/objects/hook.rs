@@ -1,7 +1,6 @@
 //! Interception of commits, for rules that must hold whichever code path writes, such as quotas.
 
 use super::{ObjectError, ObjectKey, Objects, Op};
-use crate::store::Access;
 use crate::{keys, pb};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -54,7 +53,7 @@ impl Objects {
             serializable: true,
             ..Default::default()
         };
-        let response = self.store.range(&Access::registry(), req).await?;
+        let response = self.store.range(&self.access, req).await?;
         Ok(response.kvs.into_iter().next().map(|kv| kv.value))
     }
 }

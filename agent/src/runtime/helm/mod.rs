@@ -37,7 +37,7 @@ use async_trait::async_trait;
 use cluster::Cluster;
 use error::Error;
 use hanse_api::intent::TenantIntent;
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::{Body, RequestHead, TunnelError};
 use http::Response;
@@ -164,7 +164,7 @@ impl TenantRuntime for HelmRuntime {
         }
     }
 
-    async fn logs(&self, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
+    async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
         let (options, permit) = log_request::admit(tenant, head)?;
         if options.component == Component::Kwok {
             let message = "container: Invalid value: \"kwok\": a vCluster has no simulated nodes";

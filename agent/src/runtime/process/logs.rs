@@ -8,7 +8,7 @@ use crate::runtime::log_request;
 use crate::tenant::Host;
 use bytes::Bytes;
 use futures::stream;
-use hanse_api::{Reason, Status};
+use hanse_api::{ApiResult, Reason, Status};
 use hanse_runtime::clock::SharedClock;
 use hanse_tunnel::{Body, RequestHead, TunnelError};
 use http::Response;
@@ -27,7 +27,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// Interval at which a followed log is polled for new data.
 const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Serves a log request for `tenant`. The caller must already be authorized.
-pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
+pub(super) async fn read(host: &Host, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
     let reject = |reason, message: String| Box::new(Status::new(reason, message));
     let (options, permit) = log_request::admit(tenant, head)?;
     let dir = host.info.layout.tenant(tenant);

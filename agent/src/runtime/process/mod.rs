@@ -17,7 +17,7 @@ use crate::error::AgentError;
 use crate::files;
 use crate::tenant::Host;
 use async_trait::async_trait;
-use hanse_api::Status;
+use hanse_api::ApiResult;
 use hanse_api::intent::TenantIntent;
 use hanse_tunnel::{Body, RequestHead};
 use http::Response;
@@ -61,7 +61,7 @@ impl TenantRuntime for ProcessRuntime {
         Worker::new(self, tenant, desired).run().await;
     }
 
-    async fn logs(&self, tenant: &str, head: &RequestHead) -> Result<Response<Body>, Box<Status>> {
+    async fn logs(&self, tenant: &str, head: &RequestHead) -> ApiResult<Response<Body>> {
         logs::read(&self.host, tenant, head).await
     }
 }

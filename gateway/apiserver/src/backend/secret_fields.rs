@@ -12,7 +12,7 @@ use crate::object;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::seal::SealError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -54,7 +54,7 @@ fn seal_error(kind: &dyn Kind, object: &Value, error: &dyn std::fmt::Display) ->
 }
 
 /// Encodes an object for storage, with its secrets sealed.
-pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> Result<Bytes, Box<Status>> {
+pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> ApiResult<Bytes> {
     let Some(field) = kind.secret_field() else {
         return Ok(object.to_string().into());
     };
@@ -77,7 +77,7 @@ pub(crate) fn encode(backend: &Backend, kind: &dyn Kind, object: &Value) -> Resu
 }
 
 /// Restores the secrets of a stored object.
-pub(crate) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> Result<Value, Box<Status>> {
+pub(crate) fn open(backend: &Backend, kind: &dyn Kind, mut object: Value) -> ApiResult<Value> {
     let Some(field) = kind.secret_field() else {
         return Ok(object);
     };

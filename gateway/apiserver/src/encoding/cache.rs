@@ -8,7 +8,7 @@ use crate::negotiation::ResponseFormat;
 use bytes::Bytes;
 use hanse_api::Timestamp;
 use hanse_api::kinds::KindName;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::StoredObject;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -75,8 +75,8 @@ impl EncodeCache {
         &self,
         key: LineKey,
         stored: &Bytes,
-        encode: impl FnOnce() -> Result<Bytes, Box<Status>>,
-    ) -> Result<Bytes, Box<Status>> {
+        encode: impl FnOnce() -> ApiResult<Bytes>,
+    ) -> ApiResult<Bytes> {
         if let Some(cached) = self.lines.lock().get(stored, &key) {
             return Ok(cached);
         }
@@ -88,7 +88,7 @@ impl EncodeCache {
     }
 
     /// Returns the cached result of [`Backend::parse`] for a stored object.
-    pub(crate) fn object(&self, stored: &StoredObject) -> Result<Arc<Value>, Box<Status>> {
+    pub(crate) fn object(&self, stored: &StoredObject) -> ApiResult<Arc<Value>> {
         if let Some(cached) = self.objects.lock().get(&stored.value, &stored.revision) {
             return Ok(cached);
         }

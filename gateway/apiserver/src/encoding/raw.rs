@@ -4,7 +4,7 @@
 use crate::backend::Backend;
 use crate::kind::{Kind, api_version};
 use crate::object;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::StoredObject;
 use memchr::memmem;
 use serde::Deserialize;
@@ -30,7 +30,7 @@ impl Item {
     /// # Errors
     ///
     /// Returns 500 if the stored bytes are not JSON.
-    pub fn value(self) -> Result<Value, Box<Status>> {
+    pub fn value(self) -> ApiResult<Value> {
         match self {
             Self::Stored(stored) => Backend::parse(&stored),
             Self::Decoded(value) => Ok(value),
@@ -109,7 +109,7 @@ struct Metadata {
 }
 
 /// Decodes only the labels of a stored object.
-pub(crate) fn labels(stored: &StoredObject) -> Result<BTreeMap<String, String>, Box<Status>> {
+pub(crate) fn labels(stored: &StoredObject) -> ApiResult<BTreeMap<String, String>> {
     match serde_json::from_slice::<Labelled>(&stored.value) {
         Ok(object) => Ok(object.metadata.labels.unwrap_or_default()),
         Err(error) => Err(Backend::decode_error(stored, &error)),

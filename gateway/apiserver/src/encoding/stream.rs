@@ -8,7 +8,7 @@ use crate::negotiation::ResponseFormat;
 use crate::response;
 use bytes::Bytes;
 use hanse_api::Timestamp;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use http::StatusCode;
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ impl Encoder {
         }
     }
 
-    fn element(&self, item: Item, now: Timestamp, out: &mut Vec<u8>) -> Result<(), Box<Status>> {
+    fn element(&self, item: Item, now: Timestamp, out: &mut Vec<u8>) -> ApiResult<()> {
         if self.try_copy(&item, out) {
             return Ok(());
         }
@@ -46,13 +46,7 @@ impl Encoder {
     }
 
     /// Encodes one line of a watch. `first` is true for the first event.
-    pub(crate) fn event(
-        &self,
-        event_type: &str,
-        item: Item,
-        first: bool,
-        now: Timestamp,
-    ) -> Result<Bytes, Box<Status>> {
+    pub(crate) fn event(&self, event_type: &str, item: Item, first: bool, now: Timestamp) -> ApiResult<Bytes> {
         let mut line = Vec::with_capacity(item.size() + 64);
         line.extend_from_slice(br#"{"type":""#);
         line.extend_from_slice(event_type.as_bytes());
@@ -65,7 +59,7 @@ impl Encoder {
     }
 }
 
-fn write(value: &Value, out: &mut Vec<u8>) -> Result<(), Box<Status>> {
+fn write(value: &Value, out: &mut Vec<u8>) -> ApiResult<()> {
     serde_json::to_writer(out, value).map_err(|error| {
         let message = format!("cannot encode object: {error}");
         Box::new(Status::new(Reason::InternalError, message))
@@ -73,17 +67,13 @@ fn write(value: &Value, out: &mut Vec<u8>) -> Result<(), Box<Status>> {
 }
 
 /// Builds the response for a list.
-pub(crate) async fn list_response(
-    renderer: Renderer,
-    list: ListResult,
-    now: Timestamp,
-) -> Result<Response, Box<Status>> {
+pub(crate) async fn list_response(renderer: Renderer, list: ListResult, now: Timestamp) -> ApiResult<Response> {
     let chunks = encode_chunks(&Encoder::new(renderer), list, now).await?;
     let body = body::chunks(chunks);
     Ok(response::with_body(StatusCode::OK, "application/json", body))
 }
 
-async fn encode_chunks(encoder: &Encoder, list: ListResult, now: Timestamp) -> Result<Vec<Bytes>, Box<Status>> {
+async fn encode_chunks(encoder: &Encoder, list: ListResult, now: Timestamp) -> ApiResult<Vec<Bytes>> {
     let (mut chunks, mut chunk) = (Vec::new(), encoder.renderer.list_prefix(&list.meta).into_bytes());
     for (index, item) in list.items.into_iter().enumerate() {
         if chunk.len() + item.size() > CHUNK_SIZE {

@@ -9,7 +9,7 @@ use crate::negotiation::decode_as;
 use crate::object;
 use crate::options::MAX_MANAGER_LEN;
 use hanse_api::Timestamp;
-use hanse_api::status::{Cause, Details, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Details, Reason, Status};
 use http::header::USER_AGENT;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(crate) struct ApplyRequest {
 }
 
 /// Parses an apply request. Returns it with the warnings for the client.
-pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(ApplyRequest, Vec<String>), Box<Status>> {
+pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<(ApplyRequest, Vec<String>)> {
     let (mut config, warnings) = field_validation::check(call, decode_as(MEDIA_TYPE, body)?, Vec::new())?;
     crate::object::drop_nulls(&mut config);
     let bad_request = |message: &str| Err(Box::new(Status::new(Reason::BadRequest, message)));
@@ -114,7 +114,7 @@ pub(crate) fn track_update(
     live: Option<&Value>,
     new: &mut Value,
     now: Timestamp,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let tracked = match live {
         // An object without managed fields stays untracked until its first apply.
         Some(_) if base.is_empty() => base,
@@ -163,7 +163,7 @@ pub(crate) fn apply_to(
     apply: &ApplyRequest,
     live: &Value,
     now: Timestamp,
-) -> Result<(Value, ManagedFields), Box<Status>> {
+) -> ApiResult<(Value, ManagedFields)> {
     let managed = ManagedFields::decode(entries(live)).unwrap_or_default();
     let stripped = without_managed_fields(live);
     let outcome = managed.apply(

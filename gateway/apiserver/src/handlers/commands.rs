@@ -4,17 +4,12 @@ use super::ResourceRequest;
 use crate::kind::WriteInfo;
 use crate::object;
 use hanse_api::Timestamp;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use http::header::USER_AGENT;
 use serde_json::Value;
 
 /// Calls [`crate::kind::Kind::apply_commands`], and fails with 422 if it returns errors. `old` is null for a create.
-pub(super) fn apply(
-    call: &ResourceRequest<'_>,
-    old: &Value,
-    new: &mut Value,
-    now: Timestamp,
-) -> Result<(), Box<Status>> {
+pub(super) fn apply(call: &ResourceRequest<'_>, old: &Value, new: &mut Value, now: Timestamp) -> ApiResult<()> {
     if call.is_status() {
         return Ok(());
     }

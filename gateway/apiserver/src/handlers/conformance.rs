@@ -7,7 +7,7 @@ use crate::kind::type_check::type_errors;
 use crate::kind::{decode_cause, schema};
 use crate::object;
 use bytes::Bytes;
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::{json, stored};
 use hanse_state::mvcc::MAX_REQUEST_BYTES;
 use serde_json::Value;
@@ -28,7 +28,7 @@ fn invalid(call: &ResourceRequest<'_>, object: &Value, errors: Vec<Cause>) -> Bo
 
 /// Fails with 422 if the object that a client asks for is nested too deeply or has a field of the wrong type. It must
 /// run before defaulting, which overwrites such fields.
-pub(super) fn check(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+pub(super) fn check(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
     let errors = match json::check_shape(object, MAX_DEPTH) {
         Ok(()) => type_errors(&schema::for_kind(call.kind).json, object),
         Err(error) => vec![decode_cause(error)],
@@ -46,7 +46,7 @@ pub(super) fn encode(
     call: &ResourceRequest<'_>,
     object: &Value,
     previous_bytes: usize,
-) -> Result<Bytes, Box<Status>> {
+) -> ApiResult<Bytes> {
     let undecodable = |error| invalid(call, object, vec![decode_cause(error)]);
     json::check_shape(object, MAX_DEPTH).map_err(undecodable)?;
     let bytes = backend.encode(call.kind, object)?;

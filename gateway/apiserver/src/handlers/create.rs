@@ -5,14 +5,13 @@ use super::delete::ObjectRef;
 use super::{ResourceRequest, conformance, field_validation, ignored_fields, owner_references, unsupported_fields};
 use crate::backend::Backend;
 use crate::body::Response;
-use crate::errors::registry_error;
 use crate::kind::api_version;
 use crate::managed_fields::managers::ManagedFields;
 use crate::object::{self, drop_nulls};
 use crate::options::cause;
 use crate::response;
 use crate::server::ApiServer;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_runtime::rng::Rng;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
@@ -28,11 +27,7 @@ const NAME_SUFFIX_LEN: usize = 5;
 const MAX_NAME_PREFIX_LEN: usize = 58;
 
 /// Handles `POST` on a collection.
-pub(crate) async fn create(
-    server: &ApiServer,
-    call: &ResourceRequest<'_>,
-    body: &[u8],
-) -> Result<Response, Box<Status>> {
+pub(crate) async fn create(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
     let renderer = call.renderer()?;
     let (mut object, mut warnings) = field_validation::read(call, body)?;
     drop_nulls(&mut object);
@@ -54,7 +49,7 @@ pub(crate) async fn create_named(
     call: &ResourceRequest<'_>,
     object: Value,
     apply: Option<&ApplyRequest>,
-) -> Result<Option<Value>, Box<Status>> {
+) -> ApiResult<Option<Value>> {
     match insert(server, call, object, apply).await {
         Ok(created) => Ok(Some(created)),
         Err(status) if status.reason == Reason::AlreadyExists => Ok(None),
@@ -67,7 +62,7 @@ async fn insert(
     call: &ResourceRequest<'_>,
     mut object: Value,
     apply: Option<&ApplyRequest>,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     check_meta(call, &mut object)?;
     let generated = object::name(&object).is_empty();
     let mut attempts = 0;
@@ -117,14 +112,14 @@ async fn already_exists(backend: &Backend, call: &ResourceRequest<'_>, name: &st
 }
 
 /// Rejects a body whose type differs from that of the URL.
-pub(crate) fn check_type(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+pub(crate) fn check_type(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
     check_version(call, object)?;
     check_kind(call, object)?;
     check_values(call, object)
 }
 
 /// Rejects values of the wrong type in built-in kinds, which Kubernetes would fail to decode.
-pub(crate) fn check_values(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+pub(crate) fn check_values(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
     let errors = call.kind.native().map(|native| native.message.type_errors(object, ""));
     let Some(error) = errors.into_iter().flatten().next() else {
         return Ok(());
@@ -141,7 +136,7 @@ pub(crate) fn check_values(call: &ResourceRequest<'_>, object: &Value) -> Result
 }
 
 /// Rejects a body whose group or version differs from that of the URL.
-pub(crate) fn check_version(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+pub(crate) fn check_version(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
     let names = call.kind.names();
     let version = api_version(names);
     let actual = object["apiVersion"].as_str().unwrap_or_default();
@@ -155,7 +150,7 @@ pub(crate) fn check_version(call: &ResourceRequest<'_>, object: &Value) -> Resul
 
 /// Rejects a body whose kind differs from that of the URL. This is a validation error (422), reported after URL
 /// mismatches.
-pub(crate) fn check_kind(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+pub(crate) fn check_kind(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
     let names = call.kind.names();
     let actual = object["kind"].as_str().unwrap_or_default();
     if !actual.is_empty() && actual != names.kind {
@@ -172,7 +167,7 @@ pub(crate) fn check_kind(call: &ResourceRequest<'_>, object: &Value) -> Result<(
 }
 
 /// Rejects `metadata` that contradicts the URL, and sets the namespace from the URL.
-fn check_meta(call: &ResourceRequest<'_>, object: &mut Value) -> Result<(), Box<Status>> {
+fn check_meta(call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     let bad_request = |message: String| Err(Box::new(Status::new(Reason::BadRequest, message)));
     if !object::meta_str(object, "resourceVersion").is_empty() {
         return bad_request("resourceVersion should not be set on objects to be created".into());
@@ -198,7 +193,7 @@ fn check_meta(call: &ResourceRequest<'_>, object: &mut Value) -> Result<(), Box<
 }
 
 /// Rejects a namespace in the body that differs from that of the URL.
-pub(crate) fn check_namespace(call: &ResourceRequest<'_>, namespace: &str) -> Result<(), Box<Status>> {
+pub(crate) fn check_namespace(call: &ResourceRequest<'_>, namespace: &str) -> ApiResult<()> {
     let expected = if call.kind.names().namespaced {
         call.namespace()
     } else {
@@ -219,7 +214,7 @@ fn invalid(call: &ResourceRequest<'_>, name: &str, field: &str, reason: &str, me
     Box::new(Status::invalid(names.group, names.kind, name, errors))
 }
 
-fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) -> Result<(), Box<Status>> {
+fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     let prefix = object::meta_str(object, "generateName").to_owned();
     if !prefix.is_ascii() {
         return Err(invalid(
@@ -241,7 +236,7 @@ fn generate_name(rng: &dyn Rng, call: &ResourceRequest<'_>, object: &mut Value) 
 }
 
 /// Fills in what the client has left to the server.
-async fn complete(server: &ApiServer, call: &ResourceRequest<'_>, object: &mut Value) -> Result<(), Box<Status>> {
+async fn complete(server: &ApiServer, call: &ResourceRequest<'_>, object: &mut Value) -> ApiResult<()> {
     call.kind.prepare(object, call.principal);
     server.hooks.mutate(call.kind, call.principal, None, object).await?;
     server.hooks.set_defaults(call.kind, object).await
@@ -260,7 +255,7 @@ async fn commit(
     call: &ResourceRequest<'_>,
     mut object: Value,
     apply: Option<&ApplyRequest>,
-) -> Result<CommitOutcome, Box<Status>> {
+) -> ApiResult<CommitOutcome> {
     let names = call.kind.names();
     object::init_metadata(&mut object, server.backend.rng.uuid(), server.backend.clock.wall());
     if let Some(map) = object.as_object_mut() {
@@ -309,6 +304,6 @@ async fn commit(
         }
         Err(ObjectError::PreconditionFailed { index: 0, .. }) => Ok(CommitOutcome::NameTaken(name)),
         Err(ObjectError::PreconditionFailed { .. }) => Ok(CommitOutcome::PreconditionFailed),
-        Err(error) => Err(registry_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }

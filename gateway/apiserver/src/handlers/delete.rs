@@ -6,7 +6,7 @@ use super::{ResourceRequest, field_validation};
 use crate::backend::Backend;
 use crate::body::Response;
 use crate::encoding::stream;
-use crate::errors::{conflict, not_found, registry_error};
+use crate::errors::{conflict, not_found};
 use crate::kind::{Kind, api_version};
 use crate::negotiation::{content_type, decode};
 use crate::options::{cause, parse_resource_version, validate_dry_run};
@@ -16,7 +16,7 @@ use crate::server::ApiServer;
 use crate::{object, protobuf, response, undecodable};
 use hanse_api::access::Principal;
 use hanse_api::ownership::{Propagation, finalizers_for};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use http::StatusCode;
 use serde::Deserialize;
@@ -59,16 +59,16 @@ impl<'a> ObjectRef<'a> {
     }
 
     /// Returns the stored object. Fails with 404 if it does not exist.
-    pub(crate) async fn read(&self, backend: &Backend) -> Result<StoredObject, Box<Status>> {
+    pub(crate) async fn read(&self, backend: &Backend) -> ApiResult<StoredObject> {
         let not_found_error = || not_found(self.kind, self.name);
         let key = self.kind.key(self.namespace, self.name).ok_or_else(not_found_error)?;
-        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = backend.objects.get(&key).await?;
         stored.ok_or_else(not_found_error)
     }
 
     /// Returns the operation that replaces `stored` with `object`: an update, or a delete if it is terminating and has
     /// no finalizers left.
-    pub(crate) fn write_op(&self, backend: &Backend, stored: &StoredObject, object: &Value) -> Result<Op, Box<Status>> {
+    pub(crate) fn write_op(&self, backend: &Backend, stored: &StoredObject, object: &Value) -> ApiResult<Op> {
         let key = ObjectKey::new(self.kind.stored_as(), &stored.namespace, &stored.name);
         let expected = stored.revision;
         if object::is_terminating(object) && object::finalizers(object).is_empty() {
@@ -84,11 +84,7 @@ impl<'a> ObjectRef<'a> {
 }
 
 /// Handles `DELETE` on one object.
-pub(crate) async fn delete(
-    server: &ApiServer,
-    call: &ResourceRequest<'_>,
-    body: &[u8],
-) -> Result<Response, Box<Status>> {
+pub(crate) async fn delete(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
     let mut options = parse_options(call, body)?;
     if call.kind.owner_filter().is_some() {
         // Pin the UID, so that only the object that passed the owner filter is deleted.
@@ -107,7 +103,7 @@ pub(crate) async fn delete_collection(
     server: &ApiServer,
     call: &ResourceRequest<'_>,
     body: &[u8],
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let options = parse_options(call, body)?;
     let renderer = call.renderer()?;
     let list_options = call.list_options(false)?;
@@ -157,7 +153,7 @@ pub(crate) async fn remove(
     object_ref: ObjectRef<'_>,
     options: &DeleteOptions,
     principal: Option<&Principal>,
-) -> Result<Deletion, Box<Status>> {
+) -> ApiResult<Deletion> {
     for _ in 0..MAX_ATTEMPTS {
         let (mut deletion, ops) = prepare(server, object_ref, options, principal).await?;
         if ops.is_empty() {
@@ -171,7 +167,7 @@ pub(crate) async fn remove(
                 return Ok(deletion);
             }
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(conflict(object_ref.kind, object_ref.name))
@@ -188,7 +184,7 @@ pub async fn prepare(
     object_ref: ObjectRef<'_>,
     options: &DeleteOptions,
     principal: Option<&Principal>,
-) -> Result<(Deletion, Vec<Op>), Box<Status>> {
+) -> ApiResult<(Deletion, Vec<Op>)> {
     let (kind, stored) = (object_ref.kind, object_ref.read(&server.backend).await?);
     let (current, policy) = match undecodable::try_present(&server.backend, kind, &stored) {
         Ok(current) => (current, options.policy),
@@ -246,7 +242,7 @@ struct Preconditions {
 }
 
 /// Reads the delete options from the body or, if it is empty, from the query.
-fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> Result<DeleteOptions, Box<Status>> {
+fn parse_options(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<DeleteOptions> {
     let bad_request = |reason: String| Box::new(Status::new(Reason::BadRequest, reason));
     let raw = if body.iter().all(u8::is_ascii_whitespace) {
         RawDeleteOptions {
@@ -308,7 +304,7 @@ fn check_preconditions(
     options: &DeleteOptions,
     stored: &StoredObject,
     current: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let uid = object::meta_str(current, "uid");
     // Kubernetes names the kind here, and the resource in every other conflict.
     let names = object_ref.kind.names();
@@ -367,7 +363,7 @@ fn delete_response(
     call: &ResourceRequest<'_>,
     current: &Value,
     marked: Option<Value>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     if let Some(marked) = marked {
         return object_response(backend, call, marked);
     }
@@ -381,7 +377,7 @@ fn delete_response(
     Ok(response::json(StatusCode::OK, &status))
 }
 
-fn object_response(backend: &Backend, call: &ResourceRequest<'_>, object: Value) -> Result<Response, Box<Status>> {
+fn object_response(backend: &Backend, call: &ResourceRequest<'_>, object: Value) -> ApiResult<Response> {
     Ok(response::json(
         StatusCode::OK,
         &call.renderer()?.object(object, backend.clock.wall()),

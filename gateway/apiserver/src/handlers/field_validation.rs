@@ -6,7 +6,7 @@ use crate::kind::schema;
 use crate::negotiation::{content_type, decode};
 use crate::options::FieldValidation;
 use crate::protobuf;
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use http::HeaderName;
 use http::header::HeaderValue;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
@@ -23,7 +23,7 @@ const MAX_WARNING_BYTES: usize = 256;
 const MAX_TOTAL_WARNING_BYTES: usize = 4096;
 
 /// Decodes an object from a request body. Returns it with the warnings for the client.
-pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> Result<(Value, Vec<String>), Box<Status>> {
+pub(crate) fn read(call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<(Value, Vec<String>)> {
     let value = match call.kind.native() {
         Some(native) if content_type(call.headers) == protobuf::MEDIA_TYPE => protobuf::decode(native.message, body)?,
         _ => decode(call.headers, body)?,
@@ -44,7 +44,7 @@ pub(crate) fn check(
     call: &ResourceRequest<'_>,
     value: Value,
     mut errors: Vec<String>,
-) -> Result<(Value, Vec<String>), Box<Status>> {
+) -> ApiResult<(Value, Vec<String>)> {
     if call.validation == FieldValidation::Ignore {
         return Ok((value, Vec::new()));
     }
@@ -81,7 +81,7 @@ pub(crate) fn check_patched(
     old: &Value,
     new: &Value,
     mut errors: Vec<String>,
-) -> Result<Vec<String>, Box<Status>> {
+) -> ApiResult<Vec<String>> {
     if call.validation == FieldValidation::Ignore {
         return Ok(Vec::new());
     }
@@ -92,11 +92,10 @@ pub(crate) fn check_patched(
     }
     errors.truncate(MAX_ERRORS);
     if call.validation == FieldValidation::Strict && !errors.is_empty() {
-        let cause = Cause {
-            reason: "FieldValueInvalid".into(),
-            message: format!("Invalid value: {:?}: {}", new.to_string(), strict_error(&errors)),
-            field: "patch".into(),
-        };
+        let cause = Cause::invalid(
+            "patch",
+            format!("Invalid value: {:?}: {}", new.to_string(), strict_error(&errors)),
+        );
         return Err(Box::new(Status::invalid("", "", "", vec![cause])));
     }
     Ok(errors)

@@ -7,7 +7,7 @@ use crate::body::Response;
 use crate::encoding::raw::Item;
 use crate::encoding::stream::{self, ListResult};
 use crate::encoding::table::ListMeta;
-use crate::errors::{not_found, registry_error};
+use crate::errors::not_found;
 use crate::hooks::Caller;
 use crate::kind::Kind;
 use crate::list_plan::ListPlan;
@@ -16,7 +16,7 @@ use crate::selector::Selector;
 use crate::server::ApiServer;
 use crate::{response, undecodable};
 use hanse_api::access::Principal;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::{List, Page, StoredObject};
 use http::StatusCode;
@@ -28,7 +28,7 @@ const SCAN_PAGE: i64 = 1000;
 const MAX_UNPAGED: usize = 50_000;
 
 /// Handles `GET` on one object.
-pub(crate) async fn get(server: &ApiServer, call: &ResourceRequest<'_>) -> Result<Response, Box<Status>> {
+pub(crate) async fn get(server: &ApiServer, call: &ResourceRequest<'_>) -> ApiResult<Response> {
     let value = read(&server.backend, call).await?.1;
     let mut items = [value];
     server.hooks.decorate(call.kind, call.caller(), &mut items).await;
@@ -41,7 +41,7 @@ pub(crate) async fn get(server: &ApiServer, call: &ResourceRequest<'_>) -> Resul
 
 /// Returns the named object as stored and as clients see it, without computed fields. Fails with 404 if it does not
 /// exist.
-pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> Result<(StoredObject, Value), Box<Status>> {
+pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> ApiResult<(StoredObject, Value)> {
     let key = call
         .kind
         .key(call.namespace(), call.name())
@@ -52,9 +52,7 @@ pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> Resul
         _ if planted(Bug::StaleRead) && call.kind.names().kind == "ConfigMap" => backend.objects.get_local(&key).await,
         _ => backend.objects.get(&key).await,
     };
-    let stored = stored
-        .map_err(|e| registry_error(&e))?
-        .ok_or_else(|| not_found(call.kind, call.name()))?;
+    let stored = stored?.ok_or_else(|| not_found(call.kind, call.name()))?;
     let value = Backend::parse(&stored).and_then(|parsed| backend.present(call.kind, parsed));
     match call.kind.owner_filter() {
         Some(is_owned) if !value.as_ref().is_ok_and(|value| is_owned(call.principal, value)) => {
@@ -65,7 +63,7 @@ pub(crate) async fn read(backend: &Backend, call: &ResourceRequest<'_>) -> Resul
 }
 
 /// Handles `GET` on a collection.
-pub(crate) async fn list(server: &ApiServer, call: &ResourceRequest<'_>) -> Result<Response, Box<Status>> {
+pub(crate) async fn list(server: &ApiServer, call: &ResourceRequest<'_>) -> ApiResult<Response> {
     let renderer = call.renderer()?;
     let options = call.list_options(false)?;
     let scope = ListScope {
@@ -96,7 +94,7 @@ struct ListFilter<'a> {
 }
 
 impl ListFilter<'_> {
-    async fn apply(&mut self, stored: StoredObject) -> Result<Option<Item>, Box<Status>> {
+    async fn apply(&mut self, stored: StoredObject) -> ApiResult<Option<Item>> {
         if self.kind.is_served_as_stored(self.caller.extended) {
             let stored = self.server.caches.decodable.screen(self.kind.stored_as(), stored);
             if !self.selector.matches_stored(&stored)? {
@@ -132,16 +130,11 @@ enum ListSource {
 }
 
 impl ListSource {
-    async fn read(
-        &mut self,
-        backend: &Backend,
-        kind: &dyn Kind,
-        scope: ListScope<'_>,
-    ) -> Result<Option<List>, Box<Status>> {
+    async fn read(&mut self, backend: &Backend, kind: &dyn Kind, scope: ListScope<'_>) -> ApiResult<Option<List>> {
         match std::mem::replace(self, Self::Exhausted) {
             Self::Scan(page) => {
                 let list = backend.objects.list(kind.stored_as(), scope.namespace, page.clone());
-                let list = list.await.map_err(|e| registry_error(&e))?;
+                let list = list.await?;
                 if let Some(next) = list.next_page(page) {
                     // This server has applied the first page's revision, so later pages can be read locally.
                     *self = Self::Scan(Page { local: true, ..next });
@@ -171,7 +164,7 @@ pub async fn collect(
     scope: ListScope<'_>,
     options: &ListOptions,
     caller: Caller<'_>,
-) -> Result<ListResult, Box<Status>> {
+) -> ApiResult<ListResult> {
     let mut page = first_page(&server.backend, options).await?;
     let limit = usize::try_from(options.limit).unwrap_or(usize::MAX);
     let unfiltered = options.selector.is_everything() && !scope.filtered && kind.owner_filter().is_none();
@@ -224,12 +217,7 @@ pub async fn collect(
 }
 
 /// Adds computed fields, for kinds that have them.
-async fn decorate(
-    server: &ApiServer,
-    kind: &dyn Kind,
-    caller: Caller<'_>,
-    items: &mut Vec<Item>,
-) -> Result<(), Box<Status>> {
+async fn decorate(server: &ApiServer, kind: &dyn Kind, caller: Caller<'_>, items: &mut Vec<Item>) -> ApiResult<()> {
     if kind.is_served_as_stored(caller.extended) {
         for item in items {
             if let Item::Stored(stored) = &*item
@@ -250,7 +238,7 @@ async fn decorate(
     Ok(())
 }
 
-async fn first_page(backend: &Backend, options: &ListOptions) -> Result<Page, Box<Status>> {
+async fn first_page(backend: &Backend, options: &ListOptions) -> ApiResult<Page> {
     let mut page = Page::default();
     if let Some(token) = &options.continue_token {
         // The token may come from a server that is ahead of this one.

@@ -27,7 +27,7 @@ use crate::server::ApiServer;
 use crate::{discovery, negotiation, openapi, protobuf, response, selector};
 use futures::future::BoxFuture;
 use hanse_api::access::{Principal, Target};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use http::{Method, StatusCode};
 
@@ -90,7 +90,7 @@ impl ResourceRequest<'_> {
         self.info.subresource == "status"
     }
 
-    fn list_options(&self, watch: bool) -> Result<ListOptions, Box<Status>> {
+    fn list_options(&self, watch: bool) -> ApiResult<ListOptions> {
         ListOptions::read(self.query, watch, selector::selectable_fields(self.kind))
     }
 
@@ -101,7 +101,7 @@ impl ResourceRequest<'_> {
         }
     }
 
-    fn renderer(&self) -> Result<Renderer, Box<Status>> {
+    fn renderer(&self) -> ApiResult<Renderer> {
         let form = negotiation::response_format(self.headers, false)?;
         Ok(Renderer {
             kind: self.kind,
@@ -116,7 +116,7 @@ impl ResourceRequest<'_> {
 /// # Errors
 ///
 /// Returns the status to send to the client if the request fails.
-pub async fn serve(server: &ApiServer, request: ApiRequest<'_>) -> Result<Response, Box<Status>> {
+pub async fn serve(server: &ApiServer, request: ApiRequest<'_>) -> ApiResult<Response> {
     let info = request.info;
     if !info.is_resource {
         let path = Target::Path(&info.path);
@@ -148,7 +148,7 @@ async fn serve_resource(
     kind: &'static dyn Kind,
     info: &RequestInfo,
     request: ApiRequest<'_>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     check_scope(kind, info)?;
     let authorized = server
         .access
@@ -210,7 +210,7 @@ async fn serve_resource(
     }
 }
 
-fn serve_non_resource(server: &ApiServer, path: &str, request: &ApiRequest<'_>) -> Result<Response, Box<Status>> {
+fn serve_non_resource(server: &ApiServer, path: &str, request: &ApiRequest<'_>) -> ApiResult<Response> {
     if !matches!(request.method.as_str(), "GET" | "HEAD") {
         return Err(method_not_allowed());
     }
@@ -243,7 +243,7 @@ fn serve_non_resource(server: &ApiServer, path: &str, request: &ApiRequest<'_>) 
 /// # Errors
 ///
 /// Returns 404 for a path below a subresource, and for the deprecated `/watch/` prefix.
-pub fn check_resource_path(request: &ApiRequest<'_>) -> Result<(), Box<Status>> {
+pub fn check_resource_path(request: &ApiRequest<'_>) -> ApiResult<()> {
     let info = request.info;
     if info.has_subpath || (info.verb == "watch" && !request.query.flag("watch")) {
         return Err(unknown_path());
@@ -252,7 +252,7 @@ pub fn check_resource_path(request: &ApiRequest<'_>) -> Result<(), Box<Status>> 
 }
 
 /// Fails with 404 if the path has a namespace that the kind does not allow, or lacks one that the verb needs.
-fn check_scope(kind: &dyn Kind, info: &RequestInfo) -> Result<(), Box<Status>> {
+fn check_scope(kind: &dyn Kind, info: &RequestInfo) -> ApiResult<()> {
     let names = kind.names();
     // A request for a namespace is authorized within that namespace, so it must not reach any other.
     let is_namespace = names.group.is_empty() && names.plural == "namespaces" && info.name == info.namespace;

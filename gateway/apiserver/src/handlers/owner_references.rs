@@ -9,7 +9,7 @@ use crate::server::ApiServer;
 use hanse_api::access::{Principal, Target};
 use hanse_api::kinds::KindName;
 use hanse_api::ownership::{OwnerReference, owners};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use serde_json::Value;
 
 /// Requires `delete` on the object to change its owner references, and `update` on an owner's finalizers to add a
@@ -20,7 +20,7 @@ pub(crate) async fn admit(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let old_refs = old.map(|old| owners(&old["metadata"])).unwrap_or_default();
     let new_refs = owners(&new["metadata"]);
     if old_refs == new_refs {

@@ -11,18 +11,13 @@ use crate::options::cause;
 use hanse_api::Timestamp;
 use hanse_api::kinds::VIRTUAL_CLUSTER_INSTANCES;
 use hanse_api::meta::{Condition, set_condition};
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use serde_json::{Value, json};
 
 const SPEC_SUPPORTED: &str = "SpecSupported";
 
 /// Records the unsupported fields of `new` in its status, or rejects those that differ from `old`.
-pub(crate) fn admit(
-    call: &ResourceRequest<'_>,
-    old: &Value,
-    new: &mut Value,
-    now: Timestamp,
-) -> Result<(), Box<Status>> {
+pub(crate) fn admit(call: &ResourceRequest<'_>, old: &Value, new: &mut Value, now: Timestamp) -> ApiResult<()> {
     let (names, schema) = (call.kind.names(), schema::for_kind(call.kind));
     // What a tenant cluster supports depends on its runtime, so its controller maintains the condition.
     if schema.ignored_fields.is_empty() || *names == VIRTUAL_CLUSTER_INSTANCES {

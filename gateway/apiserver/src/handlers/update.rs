@@ -7,7 +7,7 @@ use super::{ResourceRequest, conformance, field_validation, ignored_fields, owne
 use crate::authorization::target;
 use crate::backend::Backend;
 use crate::body::Response;
-use crate::errors::{conflict, not_found, registry_error};
+use crate::errors::{conflict, not_found};
 use crate::kind::schema;
 use crate::managed_fields::managers::ManagedFields;
 use crate::negotiation::content_type;
@@ -18,7 +18,7 @@ use crate::response;
 use crate::server::ApiServer;
 use hanse_api::Timestamp;
 use hanse_api::access::GROUP_ADMINS;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use http::StatusCode;
 use serde_json::Value;
@@ -27,11 +27,7 @@ use serde_json::Value;
 const MAX_ATTEMPTS: usize = 10;
 
 /// Handles `PUT` on an object or its status.
-pub(crate) async fn update(
-    server: &ApiServer,
-    call: &ResourceRequest<'_>,
-    body: &[u8],
-) -> Result<Response, Box<Status>> {
+pub(crate) async fn update(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
     let (mut object, warnings) = field_validation::read(call, body)?;
     drop_nulls(&mut object);
     check_version(call, &object)?;
@@ -42,11 +38,7 @@ pub(crate) async fn update(
 }
 
 /// Handles `PATCH` on an object or its status.
-pub(crate) async fn patch(
-    server: &ApiServer,
-    call: &ResourceRequest<'_>,
-    body: &[u8],
-) -> Result<Response, Box<Status>> {
+pub(crate) async fn patch(server: &ApiServer, call: &ResourceRequest<'_>, body: &[u8]) -> ApiResult<Response> {
     let media = content_type(call.headers);
     if media == apply::MEDIA_TYPE {
         let (applied, warnings) = apply::read(call, body)?;
@@ -96,7 +88,7 @@ impl Change {
         call: &ResourceRequest<'_>,
         current: &Value,
         now: Timestamp,
-    ) -> Result<(Value, Option<ManagedFields>), Box<Status>> {
+    ) -> ApiResult<(Value, Option<ManagedFields>)> {
         match self {
             Self::Replace(object) => Ok((object.clone(), None)),
             Self::Apply(apply) => {
@@ -133,7 +125,7 @@ async fn read_modify_write(
     call: &ResourceRequest<'_>,
     change: Change,
     mut warnings: Vec<String>,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let renderer = call.renderer()?;
     for _ in 0..MAX_ATTEMPTS {
         let now = server.backend.clock.wall();
@@ -190,12 +182,7 @@ async fn read_modify_write(
 }
 
 /// Completes and admits an update of anything but the status.
-async fn admit(
-    server: &ApiServer,
-    call: &ResourceRequest<'_>,
-    old: &Value,
-    new: &mut Value,
-) -> Result<(), Box<Status>> {
+async fn admit(server: &ApiServer, call: &ResourceRequest<'_>, old: &Value, new: &mut Value) -> ApiResult<()> {
     server.hooks.mutate(call.kind, call.principal, Some(old), new).await?;
     owner_references::admit(server, call.principal, call.kind.names(), Some(old), new).await?;
     server
@@ -206,7 +193,7 @@ async fn admit(
 
 /// Allows only administrators to change an object that does not match its type. Such an object grants nothing, and
 /// repairing it activates fields that admission may never have seen.
-fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> Result<(), Box<Status>> {
+fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<()> {
     match hanse_api::stored::check(call.kind.stored_as(), current) {
         Err(error) if !call.principal.is_in(GROUP_ADMINS) => {
             let names = call.kind.names();
@@ -223,11 +210,7 @@ fn check_repair(call: &ResourceRequest<'_>, current: &Value) -> Result<(), Box<S
 }
 
 /// Creates the object that an apply or update names. Returns `None` if it was created concurrently.
-async fn create_missing(
-    server: &ApiServer,
-    call: &ResourceRequest<'_>,
-    change: &Change,
-) -> Result<Option<Value>, Box<Status>> {
+async fn create_missing(server: &ApiServer, call: &ResourceRequest<'_>, change: &Change) -> ApiResult<Option<Value>> {
     let (mut object, apply) = match change {
         Change::Apply(apply) => (apply.config.clone(), Some(apply)),
         Change::Replace(object) => (object.clone(), None),
@@ -271,14 +254,14 @@ fn is_unconditional(call: &ResourceRequest<'_>, object: &Value) -> bool {
 }
 
 /// Returns `current` in its stored form: with `apiVersion` and `kind`, and without `resourceVersion`.
-fn stored_form(call: &ResourceRequest<'_>, current: &Value) -> Result<Value, Box<Status>> {
+fn stored_form(call: &ResourceRequest<'_>, current: &Value) -> ApiResult<Value> {
     let mut old = call.renderer()?.with_type_meta(current.clone());
     object::meta_mut(&mut old).remove("resourceVersion");
     Ok(old)
 }
 
 /// Rejects an object whose name differs from that in the URL.
-fn check_name(call: &ResourceRequest<'_>, object: &Value) -> Result<(), Box<Status>> {
+fn check_name(call: &ResourceRequest<'_>, object: &Value) -> ApiResult<()> {
     let name = object::name(object);
     if name == call.name() {
         return Ok(());
@@ -298,7 +281,7 @@ fn check_preconditions(
     stored: &StoredObject,
     current: &Value,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     check_name(call, new)?;
     check_namespace(call, object::meta_str(new, "namespace"))?;
     let names = call.kind.names();
@@ -342,7 +325,7 @@ fn check_preconditions(
 }
 
 /// Merges the change into the stored object and validates the result.
-fn merge_and_validate(call: &ResourceRequest<'_>, current: &Value, mut new: Value) -> Result<Value, Box<Status>> {
+fn merge_and_validate(call: &ResourceRequest<'_>, current: &Value, mut new: Value) -> ApiResult<Value> {
     let names = call.kind.names();
     let old = stored_form(call, current)?;
     let merged = if call.is_status() {
@@ -369,7 +352,7 @@ async fn write(
     stored: &StoredObject,
     current: &Value,
     mut merged: Value,
-) -> Result<Option<Value>, Box<Status>> {
+) -> ApiResult<Option<Value>> {
     let old = stored_form(call, current)?;
     let should_delete = object::is_terminating(&merged) && object::finalizers(&merged).is_empty();
     let mut revision = stored.revision;
@@ -391,7 +374,7 @@ async fn write(
             Ok(_) if call.dry_run => {}
             Ok(new_revision) => revision = new_revision,
             Err(ObjectError::PreconditionFailed { .. }) => return Ok(None),
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     object::meta_mut(&mut merged).insert("resourceVersion".into(), revision.to_string().into());

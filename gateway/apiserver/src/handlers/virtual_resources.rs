@@ -6,14 +6,14 @@ use crate::body::{Body, Response};
 use crate::encoding::raw::Item;
 use crate::encoding::stream::{self, ListResult};
 use crate::encoding::table::ListMeta;
-use crate::errors::{expired, not_found};
+use crate::errors::not_found;
 use crate::kind::VirtualStorage;
 use crate::options::{ListOptions, ReadVersion};
 use crate::{object, response};
 use bytes::Bytes;
 use futures::future::FutureExt;
 use futures::stream::StreamExt;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::pki::sha256_hex;
 use http::StatusCode;
@@ -32,7 +32,7 @@ pub(crate) async fn serve(
     call: &ResourceRequest<'_>,
     storage: &dyn VirtualStorage,
     terminator: WatchTerminator,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let renderer = call.renderer()?;
     let verb = call.info.verb.as_str();
     let options = call.list_options(verb == "watch")?;
@@ -76,7 +76,7 @@ pub(crate) async fn serve(
         }
     } else if !matches!(options.version, ReadVersion::AtLeast(from) | ReadVersion::Exactly(from) if from == revision) {
         // The revision comes from another version of the binary, so the changes are unknown.
-        return Err(Box::new(expired()));
+        return Err(Box::new(Status::expired()));
     }
     Ok(static_watch(backend, &options, lines, terminator))
 }

@@ -10,7 +10,6 @@ use crate::encoding::cache::LineKey;
 use crate::encoding::raw::Item;
 use crate::encoding::stream::Encoder;
 use crate::encoding::table::Renderer;
-use crate::errors::{expired, registry_error};
 use crate::hooks::{Caller, Statuses};
 use crate::kind::Kind;
 use crate::options::{ListOptions, ReadVersion};
@@ -22,7 +21,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, StreamExt, poll};
 use hanse_api::access::Principal;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_runtime::BoxError;
 use hanse_runtime::fault_injection::{Bug, planted};
 use hanse_state::objects::{ObjectError, ObjectEvent, ObjectWatch, Page, StoredObject};
@@ -49,7 +48,7 @@ pub(crate) async fn watch(
     server: &ApiServer,
     call: &ResourceRequest<'_>,
     terminator: WatchTerminator,
-) -> Result<Response, Box<Status>> {
+) -> ApiResult<Response> {
     let renderer = call.renderer()?;
     let options = call.list_options(true)?;
     let filter = WatchFilter {
@@ -206,11 +205,7 @@ impl WatchFilter {
         })
     }
 
-    async fn try_select(
-        &self,
-        stored: StoredObject,
-        permissions: &mut Permissions<'_>,
-    ) -> Result<Option<Item>, Box<Status>> {
+    async fn try_select(&self, stored: StoredObject, permissions: &mut Permissions<'_>) -> ApiResult<Option<Item>> {
         if self.as_stored {
             let stored = self.server.caches.decodable.screen(self.kind.stored_as(), stored);
             if !self.filtered && !self.selector.has_labels() {
@@ -241,7 +236,7 @@ enum Input {
 
 impl Watcher {
     /// Sends the initial state if requested, and starts watching the store.
-    async fn start(&mut self, options: &ListOptions) -> Result<(), Box<Status>> {
+    async fn start(&mut self, options: &ListOptions) -> ApiResult<()> {
         let initial = match (options.initial_events, options.version) {
             (Some(requested), _) => requested,
             (None, ReadVersion::Latest | ReadVersion::Any) => true,
@@ -268,12 +263,12 @@ impl Watcher {
         {
             let objects = &self.filter.server.backend.objects;
             let grants = objects.watch(granting_kind, None, roles_revision.max(1)).await;
-            self.grants = Some(grants.map_err(|e| registry_error(&e))?);
+            self.grants = Some(grants?);
         }
-        self.connect().await.map_err(|e| registry_error(&e))
+        self.connect().await.map_err(Box::<Status>::from)
     }
 
-    async fn send_initial_events(&mut self, options: &ListOptions) -> Result<(), Box<Status>> {
+    async fn send_initial_events(&mut self, options: &ListOptions) -> ApiResult<()> {
         let options = ListOptions {
             limit: 0,
             continue_token: None,
@@ -344,7 +339,7 @@ impl Watcher {
                 }
                 Input::Signal(Signal::Ended(EndReason::Terminated)) => self.finish(),
                 // Resuming from the last revision would miss newly visible objects, so force the client to relist.
-                Input::Signal(Signal::Ended(EndReason::PermissionsChanged)) => self.fail(&expired()),
+                Input::Signal(Signal::Ended(EndReason::PermissionsChanged)) => self.fail(&Status::expired()),
             }
         }
     }
@@ -395,14 +390,14 @@ impl Watcher {
             Some(Ok(ObjectEvent::Expired { .. }) | Err(_)) | None => false,
         };
         if !unchanged {
-            self.fail(&expired());
+            self.fail(&Status::expired());
         }
     }
 
     async fn on_store_event(&mut self, event: Option<Result<ObjectEvent, ObjectError>>) {
         match event {
             Some(Ok(event)) => self.handle_event(event).await,
-            Some(Err(error)) => self.fail(&registry_error(&error)),
+            Some(Err(error)) => self.fail(&Box::<Status>::from(error)),
             None => self.finish(),
         }
     }
@@ -435,10 +430,10 @@ impl Watcher {
             // The store dropped this watch for lagging, but the next revision is still available.
             ObjectEvent::Expired { compacted: 0 } => {
                 if let Err(error) = self.connect().await {
-                    self.fail(&registry_error(&error));
+                    self.fail(&Box::<Status>::from(error));
                 }
             }
-            ObjectEvent::Expired { .. } => self.fail(&expired()),
+            ObjectEvent::Expired { .. } => self.fail(&Status::expired()),
         }
     }
 
@@ -466,7 +461,7 @@ impl Watcher {
     }
 
     /// Encodes an event, using the cache shared with other watches.
-    fn encode_event(&self, event_type: &'static str, item: Item) -> Result<Bytes, Box<Status>> {
+    fn encode_event(&self, event_type: &'static str, item: Item) -> ApiResult<Bytes> {
         let (first, now) = (self.first, self.filter.server.backend.clock.wall());
         let Item::Stored(StoredObject { value, revision, .. }) = &item else {
             return self.encoder.event(event_type, item, first, now);
@@ -479,7 +474,7 @@ impl Watcher {
         self.filter.server.caches.events.line(line, &value, encode)
     }
 
-    fn push(&mut self, line: Result<Bytes, Box<Status>>) {
+    fn push(&mut self, line: ApiResult<Bytes>) {
         match line {
             Ok(line) => self.buffer.push(line),
             // Skip it, like an object that cannot be decoded.
@@ -518,7 +513,7 @@ impl Watcher {
         let listed = objects.list(self.filter.kind.stored_as(), None, page).await;
         let items = match listed {
             Ok(list) => list.items,
-            Err(error) => return self.fail(&registry_error(&error)),
+            Err(error) => return self.fail(&Box::<Status>::from(error)),
         };
         for stored in items {
             let name = stored.name.clone();

@@ -183,7 +183,7 @@ fn merge_patch(target: Value, patch: &Value) -> Value {
     Value::Object(target)
 }
 
-fn patched(media: &str, target: &Value, patch: &Value) -> Result<Value, Box<Status>> {
+fn patched(media: &str, target: &Value, patch: &Value) -> ApiResult<Value> {
     Patch::read(media, patch.to_string().as_bytes())?.apply(target)
 }
 

@@ -413,11 +413,7 @@ impl FieldType {
 }
 
 fn type_error(path: &str, expected: &str) -> Cause {
-    Cause {
-        reason: "FieldValueTypeInvalid".into(),
-        message: format!("Invalid value: {expected}"),
-        field: path.to_owned(),
-    }
+    Cause::type_invalid(path.to_owned(), format!("Invalid value: {expected}"))
 }
 
 fn is_zero_value(value: &Value) -> bool {

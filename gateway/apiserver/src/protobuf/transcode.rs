@@ -6,7 +6,7 @@ use super::{MEDIA_TYPE, encode_envelope, encode_list, encode_message, put_bytes}
 use crate::body::{self, Response};
 use bytes::{Bytes, BytesMut};
 use futures::stream;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
 use http_body::Frame;
@@ -39,11 +39,7 @@ pub(crate) fn json_accept_headers(headers: &HeaderMap) -> Option<HeaderMap> {
 }
 
 /// Transcodes a JSON response to protobuf. `message` describes the objects in it.
-pub(crate) async fn transcode(
-    response: Response,
-    message: &'static Message,
-    is_watch: bool,
-) -> Result<Response, Box<Status>> {
+pub(crate) async fn transcode(response: Response, message: &'static Message, is_watch: bool) -> ApiResult<Response> {
     let (mut head, mut body) = response.into_parts();
     head.headers.remove(CONTENT_LENGTH);
     if is_watch {

@@ -12,7 +12,7 @@ use crate::event_class::{EventClass, classify};
 use crate::policy::{AuditPolicy, AuditStage};
 use crate::recorder::Recorder;
 use buffer::{EventBuffer, FULL_RETRY_DELAY};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
@@ -66,7 +66,7 @@ impl ProxyRecorder {
         account: &str,
         context: &Arc<AuditContext>,
         info: &RequestInfo,
-    ) -> Result<Option<PendingEvent>, Box<Status>> {
+    ) -> ApiResult<Option<PendingEvent>> {
         let policy = &self.0.policy;
         let class = classify(info).filter(|_| context.may_record(policy, response_stage(info)));
         if class == Some(EventClass::Protected) {

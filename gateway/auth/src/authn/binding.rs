@@ -11,8 +11,7 @@ use hanse_api::meta::Object;
 use hanse_api::resources::deletion::DeletionStatus;
 use hanse_api::resources::{AccessKey, KeyReference, RoleName, User};
 use hanse_api::sleep::annotations::IGNORE_ACTIVITY;
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, StoredObject};
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -108,7 +107,7 @@ impl Authenticator {
     /// # Errors
     ///
     /// Returns 401 with the reason if the key is invalid, or an error from the store.
-    pub async fn validate_key(&self, stored: &StoredObject) -> Result<ValidKey, Box<Status>> {
+    pub async fn validate_key(&self, stored: &StoredObject) -> ApiResult<ValidKey> {
         let (mut valid, mut next) = self.validate_one_key(stored).await?;
         while let Some(reference) = next {
             let name = &reference.name;
@@ -150,7 +149,7 @@ impl Authenticator {
     }
 
     /// Validates a key apart from its parent, which it returns.
-    async fn validate_one_key(&self, stored: &StoredObject) -> Result<(ValidKey, Option<KeyReference>), Box<Status>> {
+    async fn validate_one_key(&self, stored: &StoredObject) -> ApiResult<(ValidKey, Option<KeyReference>)> {
         let key: AccessKey = decode(&ACCESS_KEYS, stored)?;
         self.check_lifetime(&key, stored).await?;
         let (owner_name, binding) = (key.spec.owner(), key.spec.binding.as_ref());
@@ -196,11 +195,11 @@ impl Authenticator {
         Ok((valid, binding.and_then(|binding| binding.parent.clone())))
     }
 
-    async fn check_lifetime(&self, key: &AccessKey, stored: &StoredObject) -> Result<(), Box<Status>> {
+    async fn check_lifetime(&self, key: &AccessKey, stored: &StoredObject) -> ApiResult<()> {
         if key.spec.disabled || key.metadata.deletion_timestamp.is_some() {
             return Err(invalid("it is disabled"));
         }
-        let idle_expiry = self.activity.idle_expiry(key).await.map_err(|e| registry_error(&e))?;
+        let idle_expiry = self.activity.idle_expiry(key).await?;
         let now = self.clock.wall();
         if [key.spec.expires, idle_expiry]
             .into_iter()
@@ -211,7 +210,7 @@ impl Authenticator {
         }
         if key.spec.kind == LOGIN_KEY_TYPE && !key.spec.user.is_empty() {
             let signed_out = sessions::is_signed_out(&self.objects, &key.spec.user, &stored.name, stored.created).await;
-            if signed_out.map_err(|e| registry_error(&e))? {
+            if signed_out? {
                 return Err(invalid("its user signed out of all sessions"));
             }
         }
@@ -219,12 +218,7 @@ impl Authenticator {
     }
 
     /// Returns true if a key's creator is a member of the owning team, or may impersonate the owner.
-    async fn may_still_create(
-        &self,
-        creator: &Grantor,
-        owner: &Owner,
-        stored_owner: &StoredObject,
-    ) -> Result<bool, Box<Status>> {
+    async fn may_still_create(&self, creator: &Grantor, owner: &Owner, stored_owner: &StoredObject) -> ApiResult<bool> {
         let live = self.live_subject(&creator.subject()).await?;
         let Some(live) = live.filter(|live| live.uid == creator.uid) else {
             return Ok(false);
@@ -254,7 +248,7 @@ impl Authenticator {
     }
 
     /// Returns a user or team, unless it is missing, disabled or being deleted.
-    async fn live_subject(&self, subject: &Owner) -> Result<Option<LiveSubject>, Box<Status>> {
+    async fn live_subject(&self, subject: &Owner) -> ApiResult<Option<LiveSubject>> {
         let (kind, name) = subject.kind_and_name();
         // Never accept Kubernetes' own `system:` identities, even if such a user was stored.
         if hanse_api::name::check_subdomain(name).is_err() {
@@ -288,7 +282,7 @@ impl Authenticator {
         &self,
         scope: &Scope,
         bound: Bound<'_>,
-    ) -> Result<Option<(Scope, BTreeMap<String, String>)>, Box<Status>> {
+    ) -> ApiResult<Option<(Scope, BTreeMap<String, String>)>> {
         let mut uids = BTreeMap::new();
         for object in scope.objects().into_iter().take(MAX_SCOPE_OBJECTS) {
             let Some(stored) = self.get_local(object.kind, &object.namespace, &object.name).await? else {
@@ -307,15 +301,10 @@ impl Authenticator {
     }
 
     /// Reads an object that a key depends on. It is older than the key, so a replica that has the key has applied it.
-    async fn get_local(
-        &self,
-        kind: &KindName,
-        namespace: &str,
-        name: &str,
-    ) -> Result<Option<StoredObject>, Box<Status>> {
+    async fn get_local(&self, kind: &KindName, namespace: &str, name: &str) -> ApiResult<Option<StoredObject>> {
         match self.objects.get_local(&ObjectKey::new(kind, namespace, name)).await {
             Err(ObjectError::InvalidKey(_)) => Ok(None),
-            result => result.map_err(|e| registry_error(&e)),
+            result => result.map_err(Box::<Status>::from),
         }
     }
 }

@@ -10,9 +10,8 @@ use hanse_api::Timestamp;
 use hanse_api::access::GROUP_TEAM_PREFIX;
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::resources::{AccessKeySpec, KeyBinding};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectKey, Op};
 use std::time::Duration;
 
@@ -43,12 +42,12 @@ impl Authenticator {
     /// # Errors
     ///
     /// Returns 401 if the code is invalid, used or expired, or an error from the store.
-    pub async fn authenticate_link(&self, code: &str) -> Result<SignInLink, Box<Status>> {
+    pub async fn authenticate_link(&self, code: &str) -> ApiResult<SignInLink> {
         let presented = parse_access_key(&format!("{ACCESS_KEY_PREFIX}.{code}"));
         let presented = presented.ok_or_else(|| unauthorized("malformed sign-in code"))?;
         let key = ObjectKey::new(&ACCESS_KEYS, "", &presented.id);
         // The link may be a moment old and come from another server.
-        let stored = self.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = self.objects.get(&key).await?;
         let stored = stored.ok_or_else(|| unauthorized("unknown or used sign-in code"))?;
         let identity = self.identity_from_key(&stored, &presented, &[LINK_KEY_TYPE]).await?;
         let expected = stored.revision;
@@ -65,7 +64,7 @@ impl SignInLink {
     /// # Errors
     ///
     /// Returns 401 if the link has no parent, or 500 if the key cannot be serialized.
-    pub fn into_session(self, backend: &Backend, ttl: Duration) -> Result<PendingKey, Box<Status>> {
+    pub fn into_session(self, backend: &Backend, ttl: Duration) -> ApiResult<PendingKey> {
         let lineage = &self.identity.lineage;
         let (Some(parent), Some(source)) = (lineage.chain.get(1), &lineage.source) else {
             return Err(unauthorized("the sign-in link has no parent"));
@@ -87,7 +86,7 @@ impl SignInLink {
 /// # Errors
 ///
 /// Returns 403 if the caller's credential may not create keys.
-pub fn session_from_key(backend: &Backend, caller: &Identity, ttl: Duration) -> Result<PendingKey, Box<Status>> {
+pub fn session_from_key(backend: &Backend, caller: &Identity, ttl: Duration) -> ApiResult<PendingKey> {
     let derived = derive(caller, backend.clock.wall(), ttl)?;
     let texts = (LOGIN_KEY_TYPE, BROWSER_SESSION_NAME, "Signed in with an access key");
     pending_key(backend, caller, derived, texts)
@@ -98,7 +97,7 @@ pub fn session_from_key(backend: &Backend, caller: &Identity, ttl: Duration) -> 
 /// # Errors
 ///
 /// Returns 403 if the caller's credential may not create keys.
-pub fn sign_in_link(backend: &Backend, caller: &Identity) -> Result<PendingKey, Box<Status>> {
+pub fn sign_in_link(backend: &Backend, caller: &Identity) -> ApiResult<PendingKey> {
     let derived = derive(caller, backend.clock.wall(), LINK_TTL)?;
     let texts = (LINK_KEY_TYPE, "Sign-in link", "Signs one browser in");
     let mut link = pending_key(backend, caller, derived, texts)?;
@@ -107,7 +106,7 @@ pub fn sign_in_link(backend: &Backend, caller: &Identity) -> Result<PendingKey, 
     Ok(link)
 }
 
-fn derive(caller: &Identity, now: Timestamp, ttl: Duration) -> Result<Derived, Box<Status>> {
+fn derive(caller: &Identity, now: Timestamp, ttl: Duration) -> ApiResult<Derived> {
     let rejection = if caller.lineage.is_previous_secret {
         // The session would have the powers of the current secret.
         "this access key was rotated; sign in with its new secret"
@@ -124,7 +123,7 @@ fn pending_key(
     caller: &Identity,
     derived: Derived,
     (kind, display_name, description): (&str, &str, &str),
-) -> Result<PendingKey, Box<Status>> {
+) -> ApiResult<PendingKey> {
     let name = caller.principal.user.as_str();
     let (user, team) = name
         .strip_prefix(GROUP_TEAM_PREFIX)

@@ -11,7 +11,7 @@ use super::{Credential, Identity};
 use hanse_api::Timestamp;
 use hanse_api::access::Grantor;
 use hanse_api::resources::KeyReference;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use std::time::Duration;
 
 /// Time after a login during which it may create independent credentials.
@@ -109,12 +109,7 @@ impl Identity {
     /// # Errors
     ///
     /// Returns 403 if the caller's credential may not create such a key.
-    pub fn derive_key(
-        &self,
-        purpose: Purpose,
-        requested: Option<Timestamp>,
-        now: Timestamp,
-    ) -> Result<Derived, Box<Status>> {
+    pub fn derive_key(&self, purpose: Purpose, requested: Option<Timestamp>, now: Timestamp) -> ApiResult<Derived> {
         if self.impersonation.is_some() {
             return Err(forbidden(
                 "keys cannot be created while impersonating; set spec.user or spec.team instead",

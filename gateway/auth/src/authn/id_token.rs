@@ -5,8 +5,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::LOGIN_SESSIONS;
 use hanse_api::resources::user::is_reserved_group;
 use hanse_api::resources::{LoginSession, LoginSessionSpec};
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Objects, StoredObject};
 
@@ -79,7 +78,7 @@ pub fn session_key(name: &str) -> ObjectKey {
 /// # Errors
 ///
 /// Returns an error if the stored object cannot be decoded.
-pub fn decode_session(stored: &StoredObject) -> Result<LoginSessionSpec, Box<Status>> {
+pub fn decode_session(stored: &StoredObject) -> ApiResult<LoginSessionSpec> {
     let session: Result<LoginSession, _> = hanse_api::json::from_slice(&stored.value);
     session.map(|session| session.spec).map_err(|_| {
         let message = format!("the stored login session {:?} cannot be read", stored.name);
@@ -88,11 +87,8 @@ pub fn decode_session(stored: &StoredObject) -> Result<LoginSessionSpec, Box<Sta
 }
 
 /// Returns when a session, or all sessions of an identity, ended according to local state.
-pub(crate) async fn ended_at(objects: &Objects, name: &str) -> Result<Option<Timestamp>, Box<Status>> {
-    let stored = objects
-        .get_local(&session_key(name))
-        .await
-        .map_err(|e| registry_error(&e))?;
+pub(crate) async fn ended_at(objects: &Objects, name: &str) -> ApiResult<Option<Timestamp>> {
+    let stored = objects.get_local(&session_key(name)).await?;
     Ok(stored
         .as_ref()
         .map(decode_session)

@@ -1,7 +1,7 @@
 //! Parses a caller's `Impersonate-*` headers. They are read once here and never forwarded.
 
 use hanse_api::access::Principal;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use http::HeaderMap;
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ fn bad_request(message: impl Into<String>) -> Box<Status> {
 /// # Errors
 ///
 /// Returns 400 if the headers are malformed, too many or lack a user.
-pub fn parse_headers(headers: &HeaderMap) -> Result<Option<ImpersonationRequest>, Box<Status>> {
+pub fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<ImpersonationRequest>> {
     let mut requested = Principal::default();
     let (mut has_headers, mut user) = (false, None);
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();

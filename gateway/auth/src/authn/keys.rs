@@ -3,7 +3,7 @@
 use super::{LOGIN_KEY_TYPE, access_key};
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::resources::{AccessKey, AccessKeySpec, KeyBinding};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
@@ -28,7 +28,7 @@ pub fn login_key(
     owner: (&str, &str, &str),
     display_name: &str,
     ttl: Duration,
-) -> Result<(Op, String), Box<Status>> {
+) -> ApiResult<(Op, String)> {
     let spec = AccessKeySpec {
         display_name: display_name.to_owned(),
         ..login_spec(backend, owner, ttl)
@@ -46,7 +46,7 @@ pub fn browser_login_key(
     owner: (&str, &str, &str),
     method: &str,
     ttl: Duration,
-) -> Result<(Op, String), Box<Status>> {
+) -> ApiResult<(Op, String)> {
     let mut spec = AccessKeySpec {
         display_name: BROWSER_SESSION_NAME.to_owned(),
         description: format!("Signed in with {method}"),
@@ -74,7 +74,7 @@ fn login_spec(backend: &Backend, (user, uid, session): (&str, &str, &str), ttl: 
 }
 
 /// Gives a key an ID and a secret. Returns the operation that creates it, and the key itself.
-pub(super) fn create_op(backend: &Backend, spec: AccessKeySpec) -> Result<(Op, String), Box<Status>> {
+pub(super) fn create_op(backend: &Backend, spec: AccessKeySpec) -> ApiResult<(Op, String)> {
     let (id, secret) = (new_id(backend), backend.rng.token());
     let key = AccessKey {
         api_version: ACCESS_KEYS.api_version(),

@@ -31,9 +31,8 @@ use hanse_api::Timestamp;
 use hanse_api::access::{Owner, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, IDENTITIES, KindName, USERS};
 use hanse_api::resources::{AccessKey, AccessKeySpec, User};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::sha256_hex;
 use hanse_runtime::seal::Sealer;
@@ -155,7 +154,7 @@ impl Authenticator {
     ///
     /// Returns 401 for missing or invalid credentials, 503 if the replica is too old to verify them, or an error if the
     /// store or the identity provider fails.
-    pub async fn authenticate(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
+    pub async fn authenticate(&self, headers: &HeaderMap) -> ApiResult<Identity> {
         if headers.contains_key(http::header::AUTHORIZATION) {
             self.freshness.check().await?;
         }
@@ -168,7 +167,7 @@ impl Authenticator {
         }
     }
 
-    async fn authenticate_scoped_token(&self, sealed: &str) -> Result<Identity, Box<Status>> {
+    async fn authenticate_scoped_token(&self, sealed: &str) -> ApiResult<Identity> {
         let token: Option<ScopedToken> = open(&self.sealer, self.clock.wall(), sealed);
         let token = token.ok_or_else(|| unauthorized("invalid or expired scoped token"))?;
         let owner = self.authenticate_key(&token.key).await?;
@@ -176,7 +175,7 @@ impl Authenticator {
     }
 
     /// Applies a token's scope to `owner`, the identity of its parent key.
-    async fn narrow(&self, token: &ScopedToken, mut owner: Identity) -> Result<Identity, Box<Status>> {
+    async fn narrow(&self, token: &ScopedToken, mut owner: Identity) -> ApiResult<Identity> {
         let bound = Bound::ToUids(&token.scope_uids);
         let mut scope = self.current_scope(&token.scope, bound).await?;
         // The token may come from a server that has applied more. The lookup makes this one catch up.
@@ -199,12 +198,12 @@ impl Authenticator {
     /// # Errors
     ///
     /// Returns 401 if the key is invalid, or an error from the store.
-    pub async fn authenticate_key_text(&self, key: &str) -> Result<Identity, Box<Status>> {
+    pub async fn authenticate_key_text(&self, key: &str) -> ApiResult<Identity> {
         let presented = parse_access_key(key).ok_or_else(|| unauthorized("malformed access key"))?;
         self.authenticate_key(&presented).await
     }
 
-    async fn authenticate_key(&self, presented: &PresentedKey) -> Result<Identity, Box<Status>> {
+    async fn authenticate_key(&self, presented: &PresentedKey) -> ApiResult<Identity> {
         let (id, hash) = (presented.id.as_str(), sha256_hex(presented.secret.as_bytes()));
         let cache_key = [id.as_bytes(), b".", hash.as_bytes()].concat();
         let now = self.clock.wall();
@@ -237,7 +236,7 @@ impl Authenticator {
     /// # Errors
     ///
     /// Returns 401 if its key or user is no longer valid, or an error from the store.
-    pub async fn revalidate(&self, identity: &Identity) -> Result<Identity, Box<Status>> {
+    pub async fn revalidate(&self, identity: &Identity) -> ApiResult<Identity> {
         let (presented, token) = match &identity.credential {
             Credential::AccessKey(presented) => (presented, None),
             Credential::Scoped(token) => (&token.key, Some(token)),
@@ -255,7 +254,7 @@ impl Authenticator {
     }
 
     /// Authenticates an ID token from a provider whose tokens the API accepts.
-    async fn authenticate_id_token(&self, headers: &HeaderMap) -> Result<Identity, Box<Status>> {
+    async fn authenticate_id_token(&self, headers: &HeaderMap) -> ApiResult<Identity> {
         let (Some(token), Some(verifier)) = (bearer::id_token(headers), &self.id_tokens) else {
             return Err(unauthorized("no usable credentials"));
         };
@@ -275,7 +274,7 @@ impl Authenticator {
         &self,
         external_user: &ExternalUser,
         expires: Option<Timestamp>,
-    ) -> Result<Identity, Box<Status>> {
+    ) -> ApiResult<Identity> {
         if expires.is_none_or(|end| end <= self.clock.wall()) {
             return Err(unauthorized("the token has expired"));
         }
@@ -315,7 +314,7 @@ impl Authenticator {
         stored: &StoredObject,
         presented: &PresentedKey,
         types: &[&str],
-    ) -> Result<Identity, Box<Status>> {
+    ) -> ApiResult<Identity> {
         let secret_hash = sha256_hex(presented.secret.as_bytes());
         let now = self.clock.wall();
         let key: AccessKey = decode(&ACCESS_KEYS, stored)?;
@@ -357,20 +356,20 @@ impl Authenticator {
     /// # Errors
     ///
     /// Returns 401 if the owner is missing or disabled, or an error from the store.
-    pub async fn owner_principal(&self, owner: &Owner) -> Result<Principal, Box<Status>> {
+    pub async fn owner_principal(&self, owner: &Owner) -> ApiResult<Principal> {
         if owner.team.is_empty() {
             return self.user_principal(owner.user.clone()).await;
         }
         self.team_principal(&owner.team).await
     }
 
-    async fn user_principal(&self, name: String) -> Result<Principal, Box<Status>> {
+    async fn user_principal(&self, name: String) -> ApiResult<Principal> {
         let (user, _) = self.enabled_user(&name).await?;
         Ok(self.rbac.snapshot().await?.user_principal(user))
     }
 
     /// Returns the principal of a user to impersonate, or `None` if the user does not exist.
-    pub(crate) async fn impersonated_user(&self, name: &str) -> Result<Option<Principal>, Box<Status>> {
+    pub(crate) async fn impersonated_user(&self, name: &str) -> ApiResult<Option<Principal>> {
         if hanse_api::name::check_subdomain(name).is_err() || self.get_stored(&USERS, name).await?.is_none() {
             return Ok(None);
         }
@@ -386,7 +385,7 @@ impl Authenticator {
     }
 
     /// Returns a user that exists and is enabled, and the store revision of its creation.
-    async fn enabled_user(&self, name: &str) -> Result<(User, i64), Box<Status>> {
+    async fn enabled_user(&self, name: &str) -> ApiResult<(User, i64)> {
         // Never accept Kubernetes' own `system:` identities, even if such a user was stored.
         if hanse_api::name::check_subdomain(name).is_err() {
             return Err(unauthorized("invalid user name"));
@@ -401,21 +400,21 @@ impl Authenticator {
     }
 
     /// Returns the principal of a team's key. It is the team itself, not one of its members.
-    async fn team_principal(&self, name: &str) -> Result<Principal, Box<Status>> {
+    async fn team_principal(&self, name: &str) -> ApiResult<Principal> {
         let rbac = self.rbac.snapshot().await?;
         rbac.team(name).ok_or_else(|| unauthorized("unknown team"))?;
         Ok(rbac.team_principal(name))
     }
 
-    async fn get_stored(&self, kind: &KindName, name: &str) -> Result<Option<StoredObject>, Box<Status>> {
+    async fn get_stored(&self, kind: &KindName, name: &str) -> ApiResult<Option<StoredObject>> {
         let key = ObjectKey::new(kind, "", name);
-        match self.objects.get_local(&key).await.map_err(|e| registry_error(&e))? {
+        match self.objects.get_local(&key).await? {
             Some(stored) => Ok(Some(stored)),
             None => self.get_from_leader(&key).await,
         }
     }
 
-    async fn get_from_leader(&self, key: &ObjectKey) -> Result<Option<StoredObject>, Box<Status>> {
+    async fn get_from_leader(&self, key: &ObjectKey) -> ApiResult<Option<StoredObject>> {
         let Ok(_permit) = self.leader_lookups.try_acquire() else {
             return Ok(None);
         };
@@ -433,7 +432,7 @@ impl Authenticator {
     }
 }
 
-fn decode<T: DeserializeOwned>(kind: &KindName, stored: &StoredObject) -> Result<T, Box<Status>> {
+fn decode<T: DeserializeOwned>(kind: &KindName, stored: &StoredObject) -> ApiResult<T> {
     hanse_api::json::from_slice(&stored.value).map_err(|error| {
         let name = &stored.name;
         tracing::error!(%error, kind = kind.kind, name, "a stored object cannot be read");

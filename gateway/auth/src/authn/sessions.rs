@@ -5,9 +5,8 @@
 
 use hanse_api::kinds::SIGN_OUTS;
 use hanse_api::resources::{SignOut, SignOutSpec};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op};
 
 fn sign_out_key(user: &str) -> ObjectKey {
@@ -36,7 +35,7 @@ pub async fn is_signed_out(objects: &Objects, user: &str, key: &str, created: i6
 /// # Errors
 ///
 /// Returns an error if the store fails.
-pub async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> Result<Op, Box<Status>> {
+pub async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> ApiResult<Op> {
     let (key, now) = (sign_out_key(user), backend.clock.wall());
     let object = SignOut {
         api_version: SIGN_OUTS.api_version(),
@@ -49,7 +48,7 @@ pub async fn sign_out_op(backend: &Backend, user: &str, exempt_key: &str) -> Res
         status: (),
     };
     let value = stored_json(&object)?;
-    let old = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let old = backend.objects.get(&key).await?;
     Ok(match old {
         None => Op::Create { key, value },
         Some(old) => Op::Update {

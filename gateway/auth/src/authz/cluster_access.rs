@@ -9,7 +9,7 @@ use hanse_api::access::{
     Action, CLUSTER_ADMIN, GROUP_AUTHENTICATED, GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ADMINS,
     GROUP_TENANT_ROLE_PREFIX, GROUP_USER_PREFIX, Principal, Target, cluster_roles, tenant_roles,
 };
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 
 /// Prefix of groups that grant permissions inside tenant clusters. Only the gateway assigns them.
 const RESERVED_GROUP_PREFIX: &str = "hanse:";
@@ -60,7 +60,7 @@ pub(crate) async fn admit(
     (caller, effective_principal): (&Principal, &Principal),
     verbs: &[&str],
     target: &Target<'_>,
-) -> Result<Principal, Box<Status>> {
+) -> ApiResult<Principal> {
     let is_self = caller == effective_principal;
     let authorize_as_caller = !is_self && is_cluster_admin(authorizer, caller, target).await;
     let subject = if authorize_as_caller {

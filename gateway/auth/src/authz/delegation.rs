@@ -8,9 +8,8 @@ use hanse_api::access::{GROUP_ADMINS, Grantor, Owner, Principal, Target};
 use hanse_api::kinds::{PLATFORM_NAMESPACE, PROJECTS, SHARED_SECRETS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::{Project, SharedSecret};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectKey, StoredObject};
 
 fn denied(message: String) -> Box<Status> {
@@ -28,7 +27,7 @@ impl Authorizer {
         (owner, project): (&Owner, &str),
         verb: &str,
         target: &Target<'_>,
-    ) -> Result<Principal, Box<Status>> {
+    ) -> ApiResult<Principal> {
         let principal = self.authenticator.owner_principal(owner).await?;
         if !RoleCache::new(self, &principal).belongs_to(project).await {
             return Err(denied(format!(
@@ -47,7 +46,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 for any other target.
-    pub async fn authorize_project(&self, project: &str, target: &Target<'_>) -> Result<(), Box<Status>> {
+    pub async fn authorize_project(&self, project: &str, target: &Target<'_>) -> ApiResult<()> {
         let key = ObjectKey::new(&PROJECTS, "", project);
         let outside = "objects outside it; use one of its own";
         let (is_allowed, what) = match *target {
@@ -93,7 +92,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns the errors of [`Self::identify`].
-    pub async fn grantor(&self, caller: &Principal) -> Result<Grantor, Box<Status>> {
+    pub async fn grantor(&self, caller: &Principal) -> ApiResult<Grantor> {
         if let Some(creator) = caller.team_key_creator.as_deref() {
             let principal = Box::pin(self.grantor_principal(creator)).await?;
             if principal.is_none_or(|by| Owner::of(caller).is(&by) && !by.is_in(GROUP_ADMINS)) {
@@ -108,7 +107,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 unless the caller is a stored user or team, or an error from the store.
-    pub async fn identify(&self, caller: &Principal) -> Result<Grantor, Box<Status>> {
+    pub async fn identify(&self, caller: &Principal) -> ApiResult<Grantor> {
         let subject = Owner::of(caller);
         let uid = self.uid_of(&subject).await?;
         let uid = uid.ok_or_else(|| {
@@ -129,7 +128,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns an error from the store.
-    pub async fn grantor_principal(&self, grantor: &Grantor) -> Result<Option<Principal>, Box<Status>> {
+    pub async fn grantor_principal(&self, grantor: &Grantor) -> ApiResult<Option<Principal>> {
         let subject = grantor.subject();
         if self.uid_of(&subject).await?.as_ref() != Some(&grantor.uid) {
             return Ok(None);
@@ -169,7 +168,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if not, or an error if the webhook cannot be decoded.
-    pub async fn authorize_webhook(&self, webhook: &StoredObject) -> Result<(), Box<Status>> {
+    pub async fn authorize_webhook(&self, webhook: &StoredObject) -> ApiResult<()> {
         let grantors = Grantors::of(&Backend::parse(webhook)?);
         let Some(grantor) = grantors.get(WEBHOOK) else {
             return Ok(());
@@ -198,15 +197,12 @@ impl Authorizer {
         )))
     }
 
-    async fn uid_of(&self, subject: &Owner) -> Result<Option<String>, Box<Status>> {
+    async fn uid_of(&self, subject: &Owner) -> ApiResult<Option<String>> {
         let (kind, name) = subject.kind_and_name();
         if check_subdomain(name).is_err() {
             return Ok(None);
         }
         let stored = self.objects.get_local(&ObjectKey::new(kind, "", name)).await;
-        Ok(stored
-            .map_err(|error| registry_error(&error))?
-            .as_ref()
-            .and_then(stored_uid))
+        Ok(stored?.as_ref().and_then(stored_uid))
     }
 }

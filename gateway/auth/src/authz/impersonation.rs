@@ -6,7 +6,7 @@ use crate::authn::Identity;
 use crate::authn::impersonation_headers::ImpersonationRequest;
 use hanse_api::access::{GROUP_ADMINS, GROUP_AUTHENTICATED, Principal, Target};
 use hanse_api::kinds::USERS;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 
 /// Extra attribute that records the original caller of an impersonated request. Callers may not set it.
 pub(crate) const ORIGINAL_USER: &str = "original-user.hanse.dev";
@@ -23,11 +23,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if the impersonation is denied, or an error from the store.
-    pub async fn effective_principal(
-        &self,
-        caller: &Identity,
-        target: Option<&Target<'_>>,
-    ) -> Result<Principal, Box<Status>> {
+    pub async fn effective_principal(&self, caller: &Identity, target: Option<&Target<'_>>) -> ApiResult<Principal> {
         let is_cluster = matches!(target, Some(Target::Tenant { .. } | Target::Cluster { .. }));
         match &caller.impersonation {
             None => Ok(caller.principal.clone()),
@@ -48,11 +44,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if the impersonation is denied, or an error from the store.
-    pub async fn requested_principal(
-        &self,
-        caller: &Identity,
-        target: Option<&Target<'_>>,
-    ) -> Result<Principal, Box<Status>> {
+    pub async fn requested_principal(&self, caller: &Identity, target: Option<&Target<'_>>) -> ApiResult<Principal> {
         let effective = self.effective_principal(caller, target).await;
         effective.or_else(|denial| defer_to_tenant(caller, target, denial))
     }
@@ -64,7 +56,7 @@ pub(super) fn defer_to_tenant(
     caller: &Identity,
     target: Option<&Target<'_>>,
     denial: Box<Status>,
-) -> Result<Principal, Box<Status>> {
+) -> ApiResult<Principal> {
     let (Some(ImpersonationRequest(requested)), Some(Target::Tenant { .. }), true) =
         (&caller.impersonation, target, denial.reason == Reason::Forbidden)
     else {
@@ -74,7 +66,7 @@ pub(super) fn defer_to_tenant(
     Ok(requested.clone())
 }
 
-fn check_not_reserved(caller: &Principal, requested: &Principal) -> Result<(), Box<Status>> {
+fn check_not_reserved(caller: &Principal, requested: &Principal) -> ApiResult<()> {
     match reserved_identity(requested) {
         Some(reserved) => Err(forbidden(format!(
             "User {:?} cannot impersonate {reserved}: it is reserved",
@@ -97,7 +89,7 @@ async fn impersonate(
     caller: &Principal,
     requested: &Principal,
     target: Option<&Target<'_>>,
-) -> Result<Principal, Box<Status>> {
+) -> ApiResult<Principal> {
     let admin = caller.is_in(GROUP_ADMINS);
     let administered = match target.filter(|_| !admin) {
         Some(target) if cluster_access::is_cluster_admin(authorizer, caller, target).await => Some(target),
@@ -130,11 +122,7 @@ async fn cluster_user(authorizer: &Authorizer, name: &str, target: &Target<'_>) 
         .then_some(existing)
 }
 
-async fn authorize_impersonation(
-    authorizer: &Authorizer,
-    caller: &Principal,
-    requested: &Principal,
-) -> Result<(), Box<Status>> {
+async fn authorize_impersonation(authorizer: &Authorizer, caller: &Principal, requested: &Principal) -> ApiResult<()> {
     let target = Target::Resource {
         group: USERS.group,
         resource: USERS.plural,

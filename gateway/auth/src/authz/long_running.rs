@@ -7,7 +7,7 @@ use super::{Authorizer, cluster_access};
 use crate::authn::{Identity, activity};
 use futures::future::{BoxFuture, FutureExt};
 use hanse_api::access::{Principal, Role, Target};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason};
 use hanse_apiserver::authorization::EndReason;
 
 /// Owned version of [`Target`].
@@ -123,7 +123,7 @@ impl Authorizer {
         mut identity: Identity,
         verbs: &[&str],
         target: OwnedTarget,
-    ) -> Result<ProxyAuthorization, Box<Status>> {
+    ) -> ApiResult<ProxyAuthorization> {
         let borrowed = target.as_target();
         let (principal, needs_review) = match self.effective_principal(&identity, Some(&borrowed)).await {
             Ok(principal) => (principal, None),
@@ -159,7 +159,7 @@ impl Authorizer {
     ///
     /// Returns 401 if the credential is no longer valid, 403 if its impersonation is no longer allowed, 503 if the
     /// replica is too old, or an error from the store.
-    pub async fn current_principal(&self, identity: &Identity) -> Result<Principal, Box<Status>> {
+    pub async fn current_principal(&self, identity: &Identity) -> ApiResult<Principal> {
         self.authenticator.freshness().check().await?;
         let mut current = self.authenticator.revalidate(identity).await?;
         current.impersonation.clone_from(&identity.impersonation);

@@ -23,7 +23,7 @@ use crate::permission_changes::PermissionChanges;
 use crate::rbac_cache::{LookupCache, RbacCache};
 use crate::subject_index::SubjectIndex;
 use hanse_api::access::{Action, Decision, GROUP_ADMINS, Principal, Target, decide};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::Objects;
@@ -77,12 +77,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if a verb is denied.
-    pub async fn authorize(
-        &self,
-        principal: &Principal,
-        verbs: &[&str],
-        target: &Target<'_>,
-    ) -> Result<(), Box<Status>> {
+    pub async fn authorize(&self, principal: &Principal, verbs: &[&str], target: &Target<'_>) -> ApiResult<()> {
         for verb in verbs {
             let decision = self.decision(principal, &Action { verb }, target).await;
             if !decision.allowed {
@@ -98,7 +93,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if `principal` may not use `target`.
-    pub async fn identity_in(&self, principal: &Principal, target: &Target<'_>) -> Result<Principal, Box<Status>> {
+    pub async fn identity_in(&self, principal: &Principal, target: &Target<'_>) -> ApiResult<Principal> {
         cluster_access::admit(self, (principal, principal), &["use"], target).await
     }
 

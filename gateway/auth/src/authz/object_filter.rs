@@ -8,9 +8,8 @@ use hanse_api::access::{Action, Membership, Principal, ProjectRole, Role, Roles,
 use hanse_api::kinds::{KindName, PROJECTS};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::Project;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::{AccessControl, Fallback, ObjectFilter};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::kind::Kind;
 use hanse_apiserver::list_plan::ListPlan;
 use hanse_apiserver::object;
@@ -91,7 +90,7 @@ async fn fallback(authorizer: &Authorizer, principal: &Principal, kind: &dyn Kin
 
 #[async_trait]
 impl AccessControl for Authorizer {
-    async fn authorize(&self, principal: &Principal, verbs: &[&str], target: &Target<'_>) -> Result<(), Box<Status>> {
+    async fn authorize(&self, principal: &Principal, verbs: &[&str], target: &Target<'_>) -> ApiResult<()> {
         Self::authorize(self, principal, verbs, target).await
     }
 
@@ -164,7 +163,7 @@ impl ObjectFilter for RoleCache<'_> {
         kind: &dyn Kind,
         namespace: Option<&str>,
         page: &Page,
-    ) -> Result<Option<ListPlan>, Box<Status>> {
+    ) -> ApiResult<Option<ListPlan>> {
         let plan = plan_from_index(self, kind, namespace, page).await?;
         let index = &self.authorizer.subject_index;
         match plan {
@@ -181,7 +180,7 @@ async fn plan_from_index(
     kind: &dyn Kind,
     namespace: Option<&str>,
     page: &Page,
-) -> Result<Option<ListPlan>, Box<Status>> {
+) -> ApiResult<Option<ListPlan>> {
     let (authorizer, principal) = (roles.authorizer, roles.principal);
     let global_roles = roles.for_object(None, None).await;
     let stored_as = kind.stored_as();
@@ -190,7 +189,7 @@ async fn plan_from_index(
     }
     // A linearizable list must include every acknowledged write, but the indexes follow only the local replica.
     let min_revision = match (page.revision, page.local) {
-        (0, false) => authorizer.objects.revision().await.map_err(|e| registry_error(&e))?,
+        (0, false) => authorizer.objects.revision().await?,
         (revision, _) => revision,
     };
     let Some((revision, projects, mut objects)) =

@@ -7,7 +7,7 @@ use super::Authorizer;
 use super::roles::{load_object_access, owner_belongs_to_project};
 use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Tokens};
 use hanse_api::access::{ObjectAccess, Target};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::authorization::EndReason;
 
 impl Authorizer {
@@ -16,7 +16,7 @@ impl Authorizer {
     /// # Errors
     ///
     /// Returns 403 if the owner does not belong to the project, or a grantor of `token` has lost access.
-    pub async fn authorize_tenant_token(&self, project: &str, name: &str, token: &Tokens) -> Result<(), Box<Status>> {
+    pub async fn authorize_tenant_token(&self, project: &str, name: &str, token: &Tokens) -> ApiResult<()> {
         let (cache_key, version) = (format!("{project}/{name} {token:?}").into_bytes(), self.rbac.version());
         let result = if let Some(result) = self.tenant_tokens.get(&cache_key, version) {
             result

@@ -5,7 +5,7 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::rng::Rng;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -87,7 +87,7 @@ fn derive(password: &str, salt: &[u8], cost: Cost) -> Result<[u8; HASH_LEN], arg
 }
 
 impl PasswordHasher {
-    pub(super) async fn hash(&self, rng: &dyn Rng, password: Zeroizing<String>) -> Result<PasswordHash, Box<Status>> {
+    pub(super) async fn hash(&self, rng: &dyn Rng, password: Zeroizing<String>) -> ApiResult<PasswordHash> {
         let mut salt = [0; SALT_LEN];
         rng.fill(&mut salt);
         let hash = self.compute(password, salt.to_vec(), COST).await?;
@@ -99,19 +99,14 @@ impl PasswordHasher {
     }
 
     /// Returns true if `hashed` is the hash of `password`.
-    pub(super) async fn verify(&self, hashed: &PasswordHash, password: Zeroizing<String>) -> Result<bool, Box<Status>> {
+    pub(super) async fn verify(&self, hashed: &PasswordHash, password: Zeroizing<String>) -> ApiResult<bool> {
         let salt = STANDARD.decode(&hashed.salt).map_err(|error| internal_error(&error))?;
         let hash = self.compute(password, salt, hashed.cost).await?;
         let stored = STANDARD.decode(&hashed.hash).map_err(|error| internal_error(&error))?;
         Ok(verify_slices_are_equal(&hash, &stored).is_ok())
     }
 
-    async fn compute(
-        &self,
-        password: Zeroizing<String>,
-        salt: Vec<u8>,
-        cost: Cost,
-    ) -> Result<[u8; HASH_LEN], Box<Status>> {
+    async fn compute(&self, password: Zeroizing<String>, salt: Vec<u8>, cost: Cost) -> ApiResult<[u8; HASH_LEN]> {
         let busy =
             || Box::new(Status::new(Reason::TooManyRequests, "too many logins at once; try again").retry_after(2));
         let admitted = Arc::clone(&self.admitted).try_acquire_owned().map_err(|_| busy())?;

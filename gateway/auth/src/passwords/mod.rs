@@ -17,9 +17,8 @@ use base64::engine::general_purpose::STANDARD;
 use hanse_api::kinds::{PASSWORDS, SERVERS, USERS};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::{Password, PasswordSpec, User};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, Page, StoredObject};
 use hashing::{PasswordHash, PasswordHasher};
@@ -108,11 +107,7 @@ struct LoginAccount {
 ///
 /// Attempts by email address are throttled by the address and not by its user. Otherwise the throttle would reveal
 /// which user has it.
-async fn resolve_account(
-    backend: &Backend,
-    passwords: &Passwords,
-    login_name: &str,
-) -> Result<LoginAccount, Box<Status>> {
+async fn resolve_account(backend: &Backend, passwords: &Passwords, login_name: &str) -> ApiResult<LoginAccount> {
     if !login_name.contains('@') {
         // All invalid names share one throttle key, so that attackers cannot make the server store arbitrary strings.
         let user = if check_subdomain(login_name).is_ok() {
@@ -154,7 +149,7 @@ pub async fn verify_password(
     source: IpAddr,
     login_name: &str,
     password: Zeroizing<String>,
-) -> Result<Option<VerifiedPassword>, Box<Status>> {
+) -> ApiResult<Option<VerifiedPassword>> {
     let resolved = resolve_account(backend, passwords, login_name).await?;
     let (account, throttle_key) = (resolved.user.as_str(), resolved.throttle_key.as_str());
     let clock = &backend.clock;
@@ -163,7 +158,7 @@ pub async fn verify_password(
         ..Page::default()
     };
     let servers = backend.objects.list(&SERVERS, None, local_page).await;
-    let servers = servers.map_err(|e| registry_error(&e))?.items.len();
+    let servers = servers?.items.len();
     let admitted = {
         let mut guesses = passwords.guesses.lock();
         guesses.set_servers(servers);
@@ -172,16 +167,8 @@ pub async fn verify_password(
     admitted.map_err(|too_many| passwords.throttled_error(too_many))?;
     let mut candidate: Option<(User, StoredObject, PasswordHash)> = None;
     if !account.is_empty()
-        && let Some(found) = backend
-            .objects
-            .get(&ObjectKey::new(&USERS, "", account))
-            .await
-            .map_err(|e| registry_error(&e))?
-        && let Some(stored) = backend
-            .objects
-            .get(&password_key(account))
-            .await
-            .map_err(|e| registry_error(&e))?
+        && let Some(found) = backend.objects.get(&ObjectKey::new(&USERS, "", account)).await?
+        && let Some(stored) = backend.objects.get(&password_key(account)).await?
         && let Ok(found) = hanse_api::json::from_slice::<User>(&found.value)
         && let Some(hashed) = unseal_hash(backend, &stored, &found.metadata.uid)
     {
@@ -209,12 +196,8 @@ pub async fn verify_password(
 }
 
 /// Returns true if the user has a password.
-pub(crate) async fn has_password(backend: &Backend, user: &User) -> Result<bool, Box<Status>> {
-    let stored = backend
-        .objects
-        .get(&password_key(&user.metadata.name))
-        .await
-        .map_err(|e| registry_error(&e))?;
+pub(crate) async fn has_password(backend: &Backend, user: &User) -> ApiResult<bool> {
+    let stored = backend.objects.get(&password_key(&user.metadata.name)).await?;
     Ok(stored.is_some_and(|stored| unseal_hash(backend, &stored, &user.metadata.uid).is_some()))
 }
 
@@ -240,7 +223,7 @@ pub(crate) async fn set_password_op(
     passwords: &Passwords,
     user: &User,
     password: Zeroizing<String>,
-) -> Result<Op, Box<Status>> {
+) -> ApiResult<Op> {
     let (name, uid) = (&user.metadata.name, &user.metadata.uid);
     let hashed = passwords.hasher.hash(backend.rng.as_ref(), password).await?;
     let sealed = serde_json::to_vec(&hashed).map(|plain| {
@@ -263,7 +246,7 @@ pub(crate) async fn set_password_op(
         status: (),
     };
     let (key, value) = (password_key(name), stored_json(&object)?);
-    let old = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let old = backend.objects.get(&key).await?;
     Ok(match old {
         None => Op::Create { key, value },
         Some(old) => Op::Update {

@@ -4,9 +4,8 @@ use super::{Passwords, has_password, password_key, set_password_op, validate_pas
 use crate::authn::{Authenticator, RESET_KEY_TYPE, parse_access_key, secret_validity, sessions};
 use hanse_api::kinds::{ACCESS_KEYS, USERS};
 use hanse_api::resources::{AccessKey, User};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use std::net::IpAddr;
@@ -17,21 +16,13 @@ fn forbidden(reason: &str) -> Box<Status> {
 }
 
 fn invalid_password(user: &str, field: &str, reason: &str) -> Box<Status> {
-    let cause = Cause {
-        reason: "FieldValueInvalid".into(),
-        message: format!("Invalid value: {reason}"),
-        field: field.into(),
-    };
+    let cause = Cause::invalid(field, format!("Invalid value: {reason}"));
     Box::new(Status::invalid(USERS.group, "UserProfile", user, vec![cause]))
 }
 
 /// Reads a user with a linearizable read. Returns `None` if the user is missing or disabled.
-async fn get_enabled_user(backend: &Backend, name: &str) -> Result<Option<(StoredObject, User)>, Box<Status>> {
-    let stored = backend
-        .objects
-        .get(&ObjectKey::new(&USERS, "", name))
-        .await
-        .map_err(|e| registry_error(&e))?;
+async fn get_enabled_user(backend: &Backend, name: &str) -> ApiResult<Option<(StoredObject, User)>> {
+    let stored = backend.objects.get(&ObjectKey::new(&USERS, "", name)).await?;
     let found = stored.and_then(|stored| {
         let user: User = hanse_api::json::from_slice(&stored.value).ok()?;
         let is_valid = !user.spec.disabled && user.metadata.deletion_timestamp.is_none();
@@ -40,14 +31,14 @@ async fn get_enabled_user(backend: &Backend, name: &str) -> Result<Option<(Store
     Ok(found)
 }
 
-async fn commit(backend: &Backend, ops: Vec<Op>) -> Result<(), Box<Status>> {
+async fn commit(backend: &Backend, ops: Vec<Op>) -> ApiResult<()> {
     match backend.objects.commit(ops).await {
         Ok(_) => Ok(()),
         Err(ObjectError::PreconditionFailed { .. }) => {
             let message = "the user, password or reset code was changed concurrently; check and try again";
             Err(Box::new(Status::new(Reason::Conflict, message)))
         }
-        Err(error) => Err(registry_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -63,17 +54,12 @@ pub async fn reset_with_code(
     authenticator: &Authenticator,
     code: &str,
     password: Zeroizing<String>,
-) -> Result<String, Box<Status>> {
+) -> ApiResult<String> {
     let invalid_code =
         || forbidden("the reset code is invalid or expired: it is short-lived and valid only once; ask for a new one");
     let presented = parse_access_key(code.trim()).ok_or_else(invalid_code)?;
     let key = ObjectKey::new(&ACCESS_KEYS, "", &presented.id);
-    let stored = backend
-        .objects
-        .get(&key)
-        .await
-        .map_err(|e| registry_error(&e))?
-        .ok_or_else(invalid_code)?;
+    let stored = backend.objects.get(&key).await?.ok_or_else(invalid_code)?;
     let found: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|_| invalid_code())?;
     let (spec, now) = (found.spec, backend.clock.wall());
     let is_valid = secret_validity(&sha256_hex(presented.secret.as_bytes()), &spec, now).is_some();
@@ -88,11 +74,7 @@ pub async fn reset_with_code(
             _ => error,
         })?;
     // Setting a password invalidates all codes that were issued before.
-    let existing = backend
-        .objects
-        .get(&password_key(&spec.user))
-        .await
-        .map_err(|e| registry_error(&e))?;
+    let existing = backend.objects.get(&password_key(&spec.user)).await?;
     if existing.is_some_and(|password| password.revision > stored.created) {
         return Err(invalid_code());
     }
@@ -147,7 +129,7 @@ pub async fn change_password(
     setter: PasswordSetter<'_>,
     name: &str,
     (current, password): (Zeroizing<String>, Zeroizing<String>),
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let missing = || Box::new(Status::not_found(USERS.group, USERS.plural, name));
     let (stored_user, user) = get_enabled_user(backend, name).await?.ok_or_else(missing)?;
     if let Some(reason) = validate_password(name, &password) {

@@ -10,10 +10,9 @@ use ::http::header::HeaderValue;
 use hanse_api::access::GROUP_TEAM_PREFIX;
 use hanse_api::kinds::USERS;
 use hanse_api::resources::{OidcGrantSpec, User};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::registry_error;
 use hanse_auth::rbac_cache::RbacCache;
 use hanse_auth::sealed::open;
 use hanse_state::objects::ObjectKey;
@@ -78,10 +77,10 @@ pub(super) async fn current_claims(
     backend: &Backend,
     rbac: &RbacCache,
     grant: &OidcGrantSpec,
-) -> Result<Option<Map<String, Value>>, Box<Status>> {
+) -> ApiResult<Option<Map<String, Value>>> {
     let (name, uid) = (grant.user.as_str(), grant.user_uid.as_str());
     let key = ObjectKey::new(&USERS, "", name);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let user: Option<User> = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
     let is_active =
         |user: &User| user.metadata.uid == uid && !user.spec.disabled && user.metadata.deletion_timestamp.is_none();

@@ -10,29 +10,28 @@ use base64::engine::general_purpose::STANDARD;
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::OIDC_CLIENTS;
 use hanse_api::resources::{OidcClient, OidcGrantSpec};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::query::{Query, decode};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde_json::json;
 
 /// Looks up a client in local state, so that unauthenticated requests cannot load the leader.
-pub(super) async fn find_client(backend: &Backend, id: &str) -> Result<Option<OidcClient>, Box<Status>> {
+pub(super) async fn find_client(backend: &Backend, id: &str) -> ApiResult<Option<OidcClient>> {
     if hanse_api::name::check_subdomain(id).is_err() {
         return Ok(None);
     }
     let key = ObjectKey::new(&OIDC_CLIENTS, "", id);
-    let stored = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get_local(&key).await?;
     let client: Option<OidcClient> = stored.and_then(|stored| hanse_api::json::from_slice(&stored.value).ok());
     Ok(client.filter(|client| client.metadata.deletion_timestamp.is_none()))
 }
 
 /// Reads a client and its revision with a linearizable read.
-async fn get_latest(backend: &Backend, name: &str) -> Result<Option<(OidcClient, i64)>, Box<Status>> {
+async fn get_latest(backend: &Backend, name: &str) -> ApiResult<Option<(OidcClient, i64)>> {
     let key = ObjectKey::new(&OIDC_CLIENTS, "", name);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let read = |stored: StoredObject| {
         let client: OidcClient = hanse_api::json::from_slice(&stored.value).ok()?;
         let is_live = client.metadata.deletion_timestamp.is_none();
@@ -60,7 +59,7 @@ pub(super) async fn require_client_unchanged(backend: &Backend, client: &OidcCli
 }
 
 /// Returns true if the grant's client still exists.
-pub(super) async fn client_exists(backend: &Backend, grant: &OidcGrantSpec) -> Result<bool, Box<Status>> {
+pub(super) async fn client_exists(backend: &Backend, grant: &OidcGrantSpec) -> ApiResult<bool> {
     let client = get_latest(backend, &grant.client).await?;
     Ok(client.is_some_and(|(client, _)| belongs_to_client(grant, &client)))
 }

@@ -18,9 +18,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{OIDC_KEYS, REVOKED_KEYS};
 use hanse_api::resources::{OidcKey, OidcKeySpec};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, Page};
 use serde_json::{Map, Value, json};
@@ -53,19 +52,19 @@ fn unusable_key_error(name: &str) -> Box<Status> {
 }
 
 /// Returns the revision at which the key of a removed server was last revoked, or 0 if no server was removed.
-async fn latest_removal(backend: &Backend) -> Result<i64, Box<Status>> {
+async fn latest_removal(backend: &Backend) -> ApiResult<i64> {
     let page = Page {
         local: true,
         ..Page::default()
     };
     let revoked = backend.objects.list(&REVOKED_KEYS, None, page).await;
-    let revoked = revoked.map_err(|e| registry_error(&e))?;
+    let revoked = revoked?;
     Ok(revoked.items.iter().map(|stored| stored.created).max().unwrap_or(0))
 }
 
-async fn get_local_key(backend: &Backend, period: i64) -> Result<Option<OidcKey>, Box<Status>> {
+async fn get_local_key(backend: &Backend, period: i64) -> ApiResult<Option<OidcKey>> {
     let key = object_key(period);
-    let Some(stored) = backend.objects.get_local(&key).await.map_err(|e| registry_error(&e))? else {
+    let Some(stored) = backend.objects.get_local(&key).await? else {
         return Ok(None);
     };
     if stored.created <= latest_removal(backend).await? {
@@ -77,7 +76,7 @@ async fn get_local_key(backend: &Backend, period: i64) -> Result<Option<OidcKey>
 }
 
 /// Returns the key of a period, creating it if it does not exist.
-async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -> Result<OidcKey, Box<Status>> {
+async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -> ApiResult<OidcKey> {
     if let Some(key) = get_local_key(backend, target_period).await? {
         return Ok(key);
     }
@@ -85,7 +84,7 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
     let _guard = oidc.key_generation_lock.lock().await;
     let key = object_key(target_period);
     for _ in 0..MAX_ATTEMPTS {
-        if let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? {
+        if let Some(stored) = backend.objects.get(&key).await? {
             if stored.created > latest_removal(backend).await? {
                 return hanse_api::json::from_slice(&stored.value).map_err(|_| unusable_key_error(&key.name));
             }
@@ -97,7 +96,7 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
             match backend.objects.commit(vec![delete]).await {
                 Ok(_) => {}
                 Err(ObjectError::PreconditionFailed { .. }) => continue,
-                Err(error) => return Err(registry_error(&error)),
+                Err(error) => return Err(error.into()),
             }
         }
         let new_key = generate_key(backend, oidc, &key.name).await?;
@@ -107,7 +106,7 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
         }];
         // Tokens signed with this key are no longer accepted.
         let old = object_key(target_period - 3);
-        if let Some(stored) = backend.objects.get(&old).await.map_err(|e| registry_error(&e))? {
+        if let Some(stored) = backend.objects.get(&old).await? {
             ops.push(Op::Delete {
                 key: old,
                 expected: stored.revision,
@@ -123,14 +122,14 @@ async fn get_or_create_key(backend: &Backend, oidc: &Oidc, target_period: i64) -
                 return Ok(new_key);
             }
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     let reason = "the request conflicted with concurrent changes; try again";
     Err(Box::new(Status::new(Reason::ServiceUnavailable, reason).retry_after(1)))
 }
 
-async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> Result<OidcKey, Box<Status>> {
+async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> ApiResult<OidcKey> {
     let pair = tokio::task::spawn_blocking(|| KeyPair::generate(KeySize::Rsa2048))
         .await
         .ok()
@@ -161,7 +160,7 @@ async fn generate_key(backend: &Backend, oidc: &Oidc, name: &str) -> Result<Oidc
 
 impl LoginHandler<'_> {
     /// Returns the public keys as a JWK Set (RFC 7517).
-    pub(super) async fn jwks(&self) -> Result<Value, Box<Status>> {
+    pub(super) async fn jwks(&self) -> ApiResult<Value> {
         let now = period(self.backend.clock.wall());
         let mut keys = Vec::new();
         keys.extend(get_local_key(self.backend, now - 1).await?);
@@ -179,7 +178,7 @@ impl LoginHandler<'_> {
     }
 
     /// Signs claims as a JWS in compact serialization (RFC 7515).
-    pub(super) async fn sign_id_token(&self, claims: &Map<String, Value>) -> Result<String, Box<Status>> {
+    pub(super) async fn sign_id_token(&self, claims: &Map<String, Value>) -> ApiResult<String> {
         let key = get_or_create_key(self.backend, self.oidc, period(self.backend.clock.wall())).await?;
         let name = &key.metadata.name;
         let sealed = URL_SAFE_NO_PAD

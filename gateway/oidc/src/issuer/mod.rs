@@ -25,7 +25,7 @@ use crate::handler::{LoginHandler, MAX_BODY_BYTES};
 use ::http::header::{AUTHORIZATION, CACHE_CONTROL, HeaderValue, WWW_AUTHENTICATE};
 use ::http::request::Parts;
 use ::http::{Method, StatusCode};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{self, Body, Response};
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::query::Query;
@@ -93,7 +93,7 @@ impl OAuthError {
         )
     }
 
-    fn into_response(self) -> Result<Response, Box<Status>> {
+    fn into_response(self) -> ApiResult<Response> {
         let (code, error, description) = match self {
             Self::Protocol(code, error, description) => (code, error, description),
             Self::Status(status) => return Err(status),
@@ -109,6 +109,12 @@ impl OAuthError {
                 .insert(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
         }
         Ok(response)
+    }
+}
+
+impl From<hanse_state::objects::ObjectError> for OAuthError {
+    fn from(error: hanse_state::objects::ObjectError) -> Self {
+        Self::Status(error.into())
     }
 }
 

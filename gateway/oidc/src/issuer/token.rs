@@ -17,10 +17,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use hanse_api::kinds::OIDC_GRANTS;
 use hanse_api::resources::{OidcClient, OidcGrant, OidcGrantSpec};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::query::Query;
 use hanse_auth::authn::sessions;
 use hanse_auth::sealed::{Sealed, open, seal};
@@ -52,12 +51,9 @@ const PARAMETERS: [&str; 9] = [
 ];
 
 /// Reads a grant. Returns `None` if it is missing, expired or invalidated by a sign-out.
-pub(super) async fn get_active_grant(
-    backend: &Backend,
-    name: &str,
-) -> Result<Option<(StoredObject, OidcGrant)>, Box<Status>> {
+pub(super) async fn get_active_grant(backend: &Backend, name: &str) -> ApiResult<Option<(StoredObject, OidcGrant)>> {
     let key = ObjectKey::new(&OIDC_GRANTS, "", name);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let now = backend.clock.wall();
     let read = |stored: StoredObject| {
         let grant: OidcGrant = hanse_api::json::from_slice(&stored.value).ok()?;
@@ -68,11 +64,11 @@ pub(super) async fn get_active_grant(
     };
     // Signing out of all sessions also ends the user's grants.
     let ended = sessions::is_signed_out(&backend.objects, &grant.spec.user, "", stored.created).await;
-    Ok((!ended.map_err(|e| registry_error(&e))?).then_some((stored, grant)))
+    Ok((!ended?).then_some((stored, grant)))
 }
 
 /// Deletes a grant, which invalidates its access and refresh tokens.
-async fn revoke_grant(backend: &Backend, name: &str) -> Result<(), Box<Status>> {
+async fn revoke_grant(backend: &Backend, name: &str) -> ApiResult<()> {
     for _ in 0..MAX_ATTEMPTS {
         let Some((stored, _)) = get_active_grant(backend, name).await? else {
             return Ok(());
@@ -84,7 +80,7 @@ async fn revoke_grant(backend: &Backend, name: &str) -> Result<(), Box<Status>> 
         match backend.objects.commit(vec![op]).await {
             Ok(_) => return Ok(()),
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(conflict_error())
@@ -274,7 +270,7 @@ impl LoginHandler<'_> {
             match self.backend.objects.commit(ops).await {
                 Ok(_) => return self.issue_tokens(&refresh.grant, &grant.spec, None).await,
                 Err(ObjectError::PreconditionFailed { .. }) => {}
-                Err(error) => return Err(registry_error(&error).into()),
+                Err(error) => return Err(error.into()),
             }
         }
         Err(conflict_error().into())

@@ -15,7 +15,7 @@ use crate::sealed::{AuthorizationRequest, CliLoginCode, DeviceConfirmation, Logi
 use ::http::StatusCode;
 use ::http::header::{HeaderMap, SET_COOKIE};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::Response;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
@@ -259,7 +259,7 @@ impl LoginHandler<'_> {
         action: &PostLoginAction,
         provider: &Provider,
         logged_in: &AuthenticatedUser,
-    ) -> Result<Option<(Op, String)>, Box<Status>> {
+    ) -> ApiResult<Option<(Op, String)>> {
         let owner = (
             logged_in.user.as_str(),
             logged_in.uid.as_str(),

@@ -19,7 +19,6 @@ use hanse_api::resources::{LoginGrant, LoginGrantSpec};
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::backend::{new_meta, stored_json};
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::id_token::ProviderError;
@@ -109,7 +108,7 @@ impl LoginHandler<'_> {
     /// revokes its key has a random UID, and is written after it has stopped receiving the log.
     pub(crate) async fn removal_secret(&self) -> Result<String, LoginError> {
         let revoked = self.backend.objects.list(&REVOKED_KEYS, None, Page::default()).await;
-        let revoked = revoked.map_err(|e| registry_error(&e))?;
+        let revoked = revoked?;
         let latest = revoked.items.iter().max_by_key(|stored| stored.created);
         Ok(latest.map(|stored| sha256_hex(&stored.value)).unwrap_or_default())
     }
@@ -197,13 +196,7 @@ impl LoginHandler<'_> {
         let device: DeviceCode = open(&self.oidc.sealer, now, device).ok_or_else(expired)?;
         let approval_key = grant_key(&device.code);
         // Read local state, so that polling does not load the leader.
-        let Some(stored) = self
-            .backend
-            .objects
-            .get_local(&approval_key)
-            .await
-            .map_err(|e| registry_error(&e))?
-        else {
+        let Some(stored) = self.backend.objects.get_local(&approval_key).await? else {
             let value = json!({ "status": "pending", "interval": POLL_INTERVAL.as_secs() });
             return Ok(response::json(StatusCode::ACCEPTED, &value));
         };
@@ -279,12 +272,7 @@ impl LoginHandler<'_> {
             limit: i64::try_from(MAX_PENDING_APPROVALS).unwrap_or(i64::MAX),
             ..Page::default()
         };
-        let list = self
-            .backend
-            .objects
-            .list(&LOGIN_GRANTS, None, page)
-            .await
-            .map_err(|e| registry_error(&e))?;
+        let list = self.backend.objects.list(&LOGIN_GRANTS, None, page).await?;
         let now = self.backend.clock.wall();
         let mut ops = Vec::new();
         for stored in &list.items {

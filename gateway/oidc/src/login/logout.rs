@@ -9,9 +9,8 @@ use crate::relying_party::provisioning::OneTimeToken;
 use crate::relying_party::sessions::{LogoutTarget, end_sessions, is_active_session, session_name};
 use ::http::StatusCode;
 use ::http::header::{CACHE_CONTROL, HeaderValue};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::body::{self, Response};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::id_token::ProviderError;
@@ -61,17 +60,12 @@ impl LoginHandler<'_> {
         }
     }
 
-    async fn log_out(&self, provider: &str, claims: &LogoutClaims) -> Result<(), Box<Status>> {
+    async fn log_out(&self, provider: &str, claims: &LogoutClaims) -> ApiResult<()> {
         let used = OneTimeToken {
             id: &claims.id,
             expires: claims.expires,
         };
-        let existing = self
-            .backend
-            .objects
-            .get(&used.key())
-            .await
-            .map_err(|e| registry_error(&e))?;
+        let existing = self.backend.objects.get(&used.key()).await?;
         if existing.is_some() {
             let reason = "the logout token was used already (jti)";
             return Err(Box::new(Status::new(Reason::BadRequest, reason)));
@@ -81,11 +75,11 @@ impl LoginHandler<'_> {
         match self.backend.objects.commit(vec![used.consume_op(self.backend)?]).await {
             // A concurrent request with the same token has already done this.
             Ok(_) | Err(ObjectError::PreconditionFailed { .. }) => Ok(()),
-            Err(error) => Err(registry_error(&error)),
+            Err(error) => Err(error.into()),
         }
     }
 
-    async fn end_sessions(&self, provider: &str, target: &LogoutTarget) -> Result<(), Box<Status>> {
+    async fn end_sessions(&self, provider: &str, target: &LogoutTarget) -> ApiResult<()> {
         let revoked = end_sessions(self.backend, target).await?;
         tracing::info!(provider, revoked, "the identity provider ended sessions");
         Ok(())
@@ -95,11 +89,7 @@ impl LoginHandler<'_> {
     ///
     /// The request is unsigned. It takes effect only for an active session, whose ID only the provider and its clients
     /// know. An unknown session gets the same response.
-    pub(crate) async fn front_channel_logout(
-        &self,
-        provider: &Provider,
-        query: &Query,
-    ) -> Result<Response, Box<Status>> {
+    pub(crate) async fn front_channel_logout(&self, provider: &Provider, query: &Query) -> ApiResult<Response> {
         let issuer = &provider.settings.issuer;
         let (iss, sid) = (single_param(query, "iss"), single_param(query, "sid"));
         let (Some(iss), Some(sid)) = (iss, sid) else {

@@ -12,7 +12,6 @@ use ::http::header::{CONTENT_TYPE, HeaderMap, LOCATION};
 use hanse_api::kinds::PASSWORDS;
 use hanse_api::status::{Reason, Status};
 use hanse_apiserver::body::Response;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::query::Query;
 use hanse_apiserver::response;
 use hanse_auth::authn::cookie::set_cookie;
@@ -175,7 +174,7 @@ impl LoginHandler<'_> {
             Err(ObjectError::PreconditionFailed { .. }) => Err(rejected(
                 "your user or password was changed during the login; log in again",
             )),
-            Err(error) => Err(registry_error(&error).into()),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -12,7 +12,7 @@ use ::http::header::LOCATION;
 use ::http::{Method, Request};
 use hanse_api::access::Principal;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::body::Response;
 use hanse_apiserver::request_info::RequestInfo;
@@ -75,7 +75,7 @@ pub async fn test_provider(
     oidc: Option<&Oidc>,
     principal: &Principal,
     name: &str,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     if !is_admin(principal) {
         let message = format!(
             "only administrators can test identity providers, and user {:?} is not one",

@@ -9,9 +9,8 @@ use hanse_api::Timestamp;
 use hanse_api::access::Owner;
 use hanse_api::kinds::{IDENTITIES, KindName, OIDC_GRANTS, SPENT_LOGINS, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, SpentLogin, SpentLoginSpec, User, UserSpec};
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_auth::authn::id_token::{ExternalUser, ProviderError, identity_name};
 use hanse_auth::references;
@@ -39,7 +38,7 @@ pub(crate) struct AuthenticatedUser {
 
 /// Callback that returns additional operations for a login's transaction. It is called on each attempt, because the
 /// user may be newly created.
-pub(crate) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> Result<Vec<Op>, Box<Status>> + Send + Sync + 'a;
+pub(crate) type ExtraOpsFn<'a> = dyn Fn(&AuthenticatedUser) -> ApiResult<Vec<Op>> + Send + Sync + 'a;
 
 fn rejected(text: impl Into<String>) -> LoginError {
     LoginError::Refused(ProviderError::Refused(text.into()))
@@ -94,16 +93,12 @@ pub(crate) async fn commit_once(backend: &Backend, ops: Vec<Op>, token: &OneTime
         match backend.objects.commit(all).await {
             Ok(_) => return Ok(true),
             Err(ObjectError::PreconditionFailed { .. }) => {
-                let used = backend
-                    .objects
-                    .get(&token.key())
-                    .await
-                    .map_err(|e| registry_error(&e))?;
+                let used = backend.objects.get(&token.key()).await?;
                 if used.is_some() {
                     return Err(rejected("this login was already used; start again"));
                 }
             }
-            Err(error) => return Err(registry_error(&error).into()),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(false)
@@ -128,7 +123,7 @@ impl OneTimeToken<'_> {
         ObjectKey::new(&SPENT_LOGINS, "", expiry_ordered_name(self.expires, self.id))
     }
 
-    pub(crate) fn consume_op(&self, backend: &Backend) -> Result<Op, Box<Status>> {
+    pub(crate) fn consume_op(&self, backend: &Backend) -> ApiResult<Op> {
         let key = self.key();
         let object = SpentLogin {
             api_version: SPENT_LOGINS.api_version(),
@@ -151,16 +146,12 @@ struct Expiring {
 }
 
 /// Returns operations that delete the oldest expired objects of `kind`, whose names must sort by expiry time.
-async fn cleanup_ops(backend: &Backend, kind: &KindName) -> Result<Vec<Op>, Box<Status>> {
+async fn cleanup_ops(backend: &Backend, kind: &KindName) -> ApiResult<Vec<Op>> {
     let page = Page {
         limit: CLEANUP_BATCH_SIZE,
         ..Page::default()
     };
-    let list = backend
-        .objects
-        .list(kind, None, page)
-        .await
-        .map_err(|e| registry_error(&e))?;
+    let list = backend.objects.list(kind, None, page).await?;
     let now = backend.clock.wall();
     let is_expired = |stored: &&StoredObject| {
         hanse_api::json::from_slice::<Expiring>(&stored.value).is_ok_and(|object| object.spec.expires < now)
@@ -337,9 +328,9 @@ async fn provision_user(
     Ok((logged_in, vec![create_user, link_identity]))
 }
 
-async fn get_stored(backend: &Backend, kind: &KindName, name: &str) -> Result<Option<StoredObject>, Box<Status>> {
+async fn get_stored(backend: &Backend, kind: &KindName, name: &str) -> ApiResult<Option<StoredObject>> {
     let key = ObjectKey::new(kind, "", name);
-    backend.objects.get(&key).await.map_err(|e| registry_error(&e))
+    backend.objects.get(&key).await.map_err(Box::<Status>::from)
 }
 
 /// Returns operations that require the user to be unchanged and enabled, and the provider session to be active.
@@ -348,7 +339,7 @@ pub(crate) async fn require_valid_user(
     logged_in: &AuthenticatedUser,
 ) -> Result<Vec<Op>, LoginError> {
     let key = ObjectKey::new(&USERS, "", &logged_in.user);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let missing = || rejected(format!("the user {:?} was deleted or disabled", logged_in.user));
     let stored = stored.ok_or_else(missing)?;
     let user: User = hanse_api::json::from_slice(&stored.value).map_err(|_| missing())?;

@@ -6,9 +6,8 @@ use super::settings::OidcIssuer;
 use crate::error::ProviderConfigError;
 use hanse_api::kinds::IDENTITY_PROVIDERS;
 use hanse_api::resources::IdentityProvider;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
@@ -75,7 +74,7 @@ impl ProviderRegistry {
     }
 
     /// Builds the provider that a stored object describes.
-    fn build_provider(&self, backend: &Backend, stored: &StoredObject) -> Result<Provider, Box<Status>> {
+    fn build_provider(&self, backend: &Backend, stored: &StoredObject) -> ApiResult<Provider> {
         let unusable = |reason: String| {
             let message = format!("the identity provider {:?} cannot be used: {reason}", stored.name);
             Box::new(Status::new(Reason::InternalError, message))
@@ -96,22 +95,18 @@ impl ProviderRegistry {
     }
 
     /// Returns the named provider. For an object, it is built from the latest stored version, without cached metadata.
-    pub(crate) async fn get_uncached(
-        &self,
-        backend: &Backend,
-        name: &str,
-    ) -> Result<Option<Arc<Provider>>, Box<Status>> {
+    pub(crate) async fn get_uncached(&self, backend: &Backend, name: &str) -> ApiResult<Option<Arc<Provider>>> {
         if let Some(provider) = self.configured.iter().find(|p| p.settings.id == name) {
             return Ok(Some(Arc::clone(provider)));
         }
         let key = ObjectKey::new(&IDENTITY_PROVIDERS, "", name);
-        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = backend.objects.get(&key).await?;
         let built = stored.map(|stored| self.build_provider(backend, &stored)).transpose()?;
         Ok(built.map(Arc::new))
     }
 
     /// Reloads all objects. Providers whose objects are unchanged keep their cached metadata.
-    async fn load(&self, backend: &Backend, current: &LoadedProviders) -> Result<LoadedProviders, Box<Status>> {
+    async fn load(&self, backend: &Backend, current: &LoadedProviders) -> ApiResult<LoadedProviders> {
         let page = Page {
             limit: i64::try_from(MAX_PROVIDERS).unwrap_or(i64::MAX),
             local: true,
@@ -119,7 +114,7 @@ impl ProviderRegistry {
         };
         let list = backend.objects.list(&IDENTITY_PROVIDERS, None, page).await;
         let mut loaded = LoadedProviders::new();
-        for stored in list.map_err(|e| registry_error(&e))?.items {
+        for stored in list?.items {
             let same = current
                 .get(&stored.name)
                 .filter(|(revision, _)| *revision == stored.revision);

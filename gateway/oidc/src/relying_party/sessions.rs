@@ -7,9 +7,8 @@ use super::provisioning::AuthenticatedUser;
 use crate::error::LoginError;
 use hanse_api::kinds::{ACCESS_KEYS, KindName, LOGIN_SESSIONS, OIDC_GRANTS};
 use hanse_api::resources::{LoginSession, LoginSessionSpec};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_auth::authn::id_token::{ProviderError, decode_session, session_key};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
@@ -70,12 +69,7 @@ fn conflict_error() -> Box<Status> {
     )
 }
 
-fn upsert_op(
-    backend: &Backend,
-    name: &str,
-    spec: LoginSessionSpec,
-    old: Option<&StoredObject>,
-) -> Result<Op, Box<Status>> {
+fn upsert_op(backend: &Backend, name: &str, spec: LoginSessionSpec, old: Option<&StoredObject>) -> ApiResult<Op> {
     let session = LoginSession {
         api_version: LOGIN_SESSIONS.api_version(),
         kind: LOGIN_SESSIONS.kind.into(),
@@ -104,14 +98,14 @@ pub(crate) async fn start_session_ops(
 ) -> Result<Vec<Op>, LoginError> {
     // A global logout is stored under the identity's name, and its revision orders it relative to the login.
     let marker = session_key(identity);
-    let global_logout = backend.objects.get(&marker).await.map_err(|e| registry_error(&e))?;
+    let global_logout = backend.objects.get(&marker).await?;
     let revision = global_logout.map_or(0, |stored| stored.revision);
     if revision > login.start_revision {
         return Err(session_ended_error());
     }
     let require_no_logout = Op::Require { key: marker, revision };
     let stored = backend.objects.get(&session_key(&logged_in.session)).await;
-    let stored = stored.map_err(|e| registry_error(&e))?;
+    let stored = stored?;
     let now = backend.clock.wall();
     let mut spec = LoginSessionSpec {
         identity: identity.to_owned(),
@@ -137,7 +131,7 @@ pub(crate) async fn require_active_session(backend: &Backend, name: &str) -> Res
         return Ok(None);
     }
     let key = session_key(name);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let stored = stored.ok_or_else(session_ended_error)?;
     let session = decode_session(&stored)?;
     if session.ended.is_some() || session.expires <= backend.clock.wall() {
@@ -151,19 +145,15 @@ pub(crate) async fn require_active_session(backend: &Backend, name: &str) -> Res
 
 /// Returns true if the session exists and has not ended. It reads local state, so that unauthenticated requests cannot
 /// load the leader.
-pub(crate) async fn is_active_session(backend: &Backend, name: &str) -> Result<bool, Box<Status>> {
-    let stored = backend
-        .objects
-        .get_local(&session_key(name))
-        .await
-        .map_err(|e| registry_error(&e))?;
+pub(crate) async fn is_active_session(backend: &Backend, name: &str) -> ApiResult<bool> {
+    let stored = backend.objects.get_local(&session_key(name)).await?;
     let session = stored.as_ref().map(decode_session).transpose()?;
     Ok(session.is_some_and(|session| session.ended.is_none()))
 }
 
 /// Ends sessions and deletes the access keys and OIDC grants that derive from them. Returns the number of deleted
 /// objects.
-pub(crate) async fn end_sessions(backend: &Backend, target: &LogoutTarget) -> Result<usize, Box<Status>> {
+pub(crate) async fn end_sessions(backend: &Backend, target: &LogoutTarget) -> ApiResult<usize> {
     let mut ended = BTreeSet::new();
     if target.session.is_empty() {
         // Mark the identity first, so that a login in flight cannot start a session that the scan below misses.
@@ -181,13 +171,9 @@ pub(crate) async fn end_sessions(backend: &Backend, target: &LogoutTarget) -> Re
 }
 
 /// Records that a session has ended, whether or not it was known.
-async fn mark_ended(backend: &Backend, name: &str, identity: &str) -> Result<(), Box<Status>> {
+async fn mark_ended(backend: &Backend, name: &str, identity: &str) -> ApiResult<()> {
     for _ in 0..MAX_ATTEMPTS {
-        let stored = backend
-            .objects
-            .get(&session_key(name))
-            .await
-            .map_err(|e| registry_error(&e))?;
+        let stored = backend.objects.get(&session_key(name)).await?;
         let now = backend.clock.wall();
         let mut spec = stored.as_ref().map(decode_session).transpose()?.unwrap_or_default();
         if spec.identity.is_empty() {
@@ -202,7 +188,7 @@ async fn mark_ended(backend: &Backend, name: &str, identity: &str) -> Result<(),
         {
             Ok(_) => return Ok(()),
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(conflict_error())
@@ -213,16 +199,16 @@ async fn for_each_object(
     backend: &Backend,
     kind: &KindName,
     mut visit: impl FnMut(&StoredObject) + Send,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let mut pages = backend.objects.pager(kind, None);
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         list.items.iter().for_each(&mut visit);
     }
     Ok(())
 }
 
 /// Returns the names of an identity's active sessions.
-async fn active_sessions(backend: &Backend, identity: &str) -> Result<Vec<String>, Box<Status>> {
+async fn active_sessions(backend: &Backend, identity: &str) -> ApiResult<Vec<String>> {
     let mut names = Vec::new();
     let visit = |stored: &StoredObject| {
         if decode_session(stored).is_ok_and(|session| session.identity == identity && session.ended.is_none()) {
@@ -247,7 +233,7 @@ struct SessionBoundSpec {
 
 /// Deletes the objects of a kind that derive from the `ended` sessions. No new ones can appear, because creating one
 /// requires an active session.
-async fn delete_derived(backend: &Backend, kind: &KindName, ended: &BTreeSet<String>) -> Result<usize, Box<Status>> {
+async fn delete_derived(backend: &Backend, kind: &KindName, ended: &BTreeSet<String>) -> ApiResult<usize> {
     let mut deleted = 0;
     for _ in 0..MAX_ATTEMPTS {
         let mut ops = Vec::new();
@@ -267,7 +253,7 @@ async fn delete_derived(backend: &Backend, kind: &KindName, ended: &BTreeSet<Str
                 Ok(_) => deleted += ops.len(),
                 // One of the objects was changed or deleted. The next scan finds the rest.
                 Err(ObjectError::PreconditionFailed { .. }) => complete = false,
-                Err(error) => return Err(registry_error(&error)),
+                Err(error) => return Err(error.into()),
             }
         }
         if complete {

@@ -14,7 +14,7 @@ use create::SECRET_FIELDS;
 use hanse_api::access::{ObjectAccess, Principal};
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, STORAGE_ACCESS_KEYS};
 use hanse_api::resources::{AccessKey, AccessKeySpec, AccessKeyStatus};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
@@ -203,10 +203,11 @@ impl Kind for AccessKeys {
         let changed = IMMUTABLE_FIELDS
             .into_iter()
             .filter(|f| old["spec"].get(f) != new["spec"].get(f));
-        errors.extend(changed.map(|field| Cause {
-            reason: "FieldValueInvalid".into(),
-            message: "Invalid value: field is immutable; create a new key".into(),
-            field: format!("spec.{field}"),
+        errors.extend(changed.map(|field| {
+            Cause::invalid(
+                format!("spec.{field}"),
+                "Invalid value: field is immutable; create a new key",
+            )
         }));
         errors
     }
@@ -215,12 +216,7 @@ impl Kind for AccessKeys {
 #[async_trait]
 impl KindHooks for AccessKeys {
     /// Only an administrator of keys may enable a key that its owner did not disable.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let spec = |key: &Value| hanse_api::json::decode::<AccessKeySpec>(&key["spec"]).ok();
         let was_locked = old.is_some_and(|old| spec(old).is_none_or(|old| old.disabled && !old.disabled_by_owner));
         if *self == Self::All || !was_locked || spec(new).is_some_and(|new| new.disabled) {

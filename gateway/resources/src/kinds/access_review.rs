@@ -5,12 +5,11 @@ use crate::request::SpecialRequest;
 use hanse_api::access::{self, Action, Decision, GROUP_ADMINS, Owner, Principal, Target};
 use hanse_api::kinds::USERS;
 use hanse_api::resources::User;
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use serde_json::{Value, json};
 
 /// Handles a review.
-pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, principal) = (request.info, request.principal);
     let spec = || {
         let mut body = request.json()?;
@@ -68,7 +67,7 @@ async fn access_review(context: &Context, group: &str, principal: &Principal, sp
 }
 
 /// Reviews another user's access. A known user keeps their own groups in addition to those in `spec`.
-async fn subject_review(context: &Context, group: &str, spec: &Value) -> Result<Value, Box<Status>> {
+async fn subject_review(context: &Context, group: &str, spec: &Value) -> ApiResult<Value> {
     let user = spec["user"].as_str().unwrap_or_default();
     let groups = spec["groups"].as_array().map(Vec::as_slice).unwrap_or_default();
     let groups: Vec<String> = groups.iter().filter_map(|g| g.as_str().map(str::to_owned)).collect();
@@ -125,7 +124,7 @@ async fn evaluate(context: &Context, principal: &Principal, spec: &Value) -> Dec
 }
 
 /// Returns every user and team that is allowed the action, with the reason.
-async fn who_can(context: &Context, spec: Value) -> Result<Value, Box<Status>> {
+async fn who_can(context: &Context, spec: Value) -> ApiResult<Value> {
     if attributes(&spec).is_none() {
         let message = "a review needs spec.resourceAttributes or spec.nonResourceAttributes";
         return Err(Box::new(Status::new(Reason::BadRequest, message)));
@@ -139,7 +138,7 @@ async fn who_can(context: &Context, spec: Value) -> Result<Value, Box<Status>> {
         }
     }
     let mut pages = context.backend.objects.pager(&USERS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             // Undecodable and disabled users have no permissions.
             let Ok(user) = hanse_api::json::from_slice::<User>(&stored.value) else {

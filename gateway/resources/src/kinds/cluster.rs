@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use hanse_api::access::changes_grants;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::cluster;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -128,12 +128,7 @@ impl Kind for Clusters {
 impl KindHooks for Clusters {
     /// Changing the owner or access list controls who may use the cluster and read its keys, so it needs extra
     /// permissions.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         if old.is_none() && !changes_grants(&Value::Null, &new["spec"]) {
             return Ok(());
         }
@@ -145,7 +140,7 @@ impl KindHooks for Clusters {
         backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let name = object::name(object);
         let hosted = |tenant: &Value| super::placement::host_of(tenant) == name;
         let prefix = format!("cluster {name:?} still hosts tenant clusters");

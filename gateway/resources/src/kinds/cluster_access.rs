@@ -4,7 +4,7 @@ use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use async_trait::async_trait;
 use hanse_api::kinds::{CLUSTER_ACCESSES, CLUSTERS, KindName};
 use hanse_api::resources::{ClusterAccess, ClusterAccessSpec, cluster_access};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
 use serde_json::{Value, json};
@@ -70,12 +70,7 @@ impl Kind for ClusterAccesses {
 #[async_trait]
 impl KindHooks for ClusterAccesses {
     /// Granting access to a cluster requires `bind` on that cluster.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let change = TypedChange::<ClusterAccess>::decode(old, new)?;
         let (before, after) = (&change.old.spec, &change.new.spec);
         if before.clusters == after.clusters

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use hanse_api::access::PolicyRule;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{ClusterRoleTemplate, ClusterRoleTemplateSpec};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
 use hanse_apiserver::object;
@@ -75,12 +75,7 @@ impl Kind for ClusterRoleTemplates {
 #[async_trait]
 impl KindHooks for ClusterRoleTemplates {
     /// Prevents escalation: without the `escalate` permission, a role may contain only permissions that the caller has.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        _old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, _old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let name = object::name(new);
         let escalates = authz_context.require("escalate", &CLUSTER_ROLE_TEMPLATES, None, ("", Some(name)));
         if authz_context.is_admin() || escalates.await.is_ok() {
@@ -137,7 +132,7 @@ fn permission_count(rule: &PolicyRule) -> usize {
 
 /// Admits a role for tenant clusters. It is created in every tenant cluster whose access rules name it, so the caller
 /// must be allowed to use all of them.
-async fn admit_tenant_role(authz_context: AuthzContext<'_>) -> Result<(), Box<Status>> {
+async fn admit_tenant_role(authz_context: AuthzContext<'_>) -> ApiResult<()> {
     let tenants = &VIRTUAL_CLUSTER_INSTANCES;
     if authz_context
         .covers_rule(&PolicyRule::new(&["use"], &[tenants.group], &[tenants.plural]))

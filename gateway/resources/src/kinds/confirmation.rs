@@ -12,8 +12,8 @@ use hanse_api::loss::{ANNOTATION_CONFIRM, Operation, pools_digest};
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::virtual_cluster_instance::{definition, host, template_name};
 use hanse_api::sleep::{Client, annotations};
-use hanse_api::status::Status;
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_api::status::{ApiResult, Status};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::kind::Subresource;
 use hanse_apiserver::object;
 use hanse_apiserver::request_info::RequestInfo;
@@ -34,9 +34,9 @@ pub(super) async fn require(
     instance: &VirtualClusterInstance,
     operation: Operation<'_>,
     confirmation: (&str, &str),
-) -> Result<bool, Box<Status>> {
+) -> ApiResult<bool> {
     let loss = Box::pin(context.inspector.loss(instance, operation)).await;
-    let loss = loss.map_err(|error| registry_error(&error))?;
+    let loss = loss?;
     loss.require_confirmation(instance, operation, confirmation)?;
     Ok(!loss.is_empty())
 }
@@ -59,7 +59,7 @@ pub(super) async fn admit_update(
     (old, new): (&Value, &mut Value),
     future: Option<&Value>,
     code: &str,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let mut change = Box::new(TypedChange::<VirtualClusterInstance>::decode(
         Some(old),
         future.unwrap_or(new),
@@ -99,11 +99,7 @@ pub(super) async fn admit_update(
 }
 
 /// Authorizes and handles a request for the subresource.
-pub(crate) async fn deletion_plan(
-    context: &Context,
-    principal: &Principal,
-    info: &RequestInfo,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn deletion_plan(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<Value> {
     let kind = &VIRTUAL_CLUSTER_INSTANCES;
     AuthzContext::new(context, principal)
         .require("delete", kind, None, (&info.namespace, Some(&info.name)))
@@ -116,7 +112,7 @@ pub(crate) async fn deletion_plan(
     check_deletion_protection(kind, &object)?;
     let tenant = Box::new(TypedChange::<VirtualClusterInstance>::decode(None, &object)?.new);
     let loss = context.inspector.loss(&tenant, Operation::Delete).await;
-    let losses = loss.map_err(|error| registry_error(&error))?.lines();
+    let losses = loss?.lines();
     let notice = undelete_notice(&context.backend, &object).await?;
     let notice = notice.as_deref().unwrap_or("it cannot be restored");
     Ok(json!({ "apiVersion": kind.api_version(), "kind": DELETION_PLAN.kind, "losses": losses, "notice": notice }))

@@ -11,8 +11,7 @@ use hanse_api::kinds::{COST_REPORTS, KindName, PRICE_LISTS, PROJECTS, USAGE_RECO
 use hanse_api::nodes::gpus::SHARED_MODEL;
 use hanse_api::resources::Project;
 use hanse_api::resources::price_list::{self, PRICE_LIST_NAME, PriceListSpec};
-use hanse_api::status::{Cause, Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, check, column};
 use hanse_apiserver::query::Query;
@@ -86,7 +85,7 @@ impl Kind for PriceLists {
 impl KindHooks for PriceLists {}
 
 /// Handles `get` of a cost report, whose name is its grouping.
-pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (name, backend) = (request.info.name.as_str(), &context.backend);
     let group_by: CostGrouping = serde_json::from_value(name.into()).map_err(|_| {
         let message = format!("there is no cost report {name:?}; the reports are tenant, project and owner");
@@ -97,7 +96,7 @@ pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> R
         .map_err(|message| Status::new(Reason::BadRequest, message))?;
     let visibility = visibility(context, request.principal, query.project.as_deref()).await?;
     let report = hanse_usage::report(&backend.objects, &query, &visibility, backend.clock.wall()).await;
-    let mut report = report.map_err(|error| registry_error(&error))?;
+    let mut report = report?;
     if matches!(visibility, Visibility::All) && !report.prices.gpu_hour.is_empty() {
         report.warnings.extend(unknown_models(context, &report.prices).await?);
     }
@@ -110,7 +109,7 @@ pub(crate) async fn report(context: &Context, request: &SpecialRequest<'_>) -> R
 
 /// Returns a warning for each GPU price that applies to no node type. Admission accepts those, because a price may have
 /// to be set before its provider exists.
-async fn unknown_models(context: &Context, prices: &PriceListSpec) -> Result<Vec<String>, Box<Status>> {
+async fn unknown_models(context: &Context, prices: &PriceListSpec) -> ApiResult<Vec<String>> {
     let types = declared_types(&context.backend).await?;
     let mut known = Vec::from_iter(types.iter().map(|node_type| allocation(node_type, "").gpu_model));
     known.push(SHARED_MODEL.to_owned());
@@ -120,11 +119,7 @@ async fn unknown_models(context: &Context, prices: &PriceListSpec) -> Result<Vec
 }
 
 /// Returns the projects in which the caller may list `usagerecords`. Fails if they do not include the `selected` one.
-async fn visibility(
-    context: &Context,
-    principal: &Principal,
-    selected: Option<&str>,
-) -> Result<Visibility, Box<Status>> {
+async fn visibility(context: &Context, principal: &Principal, selected: Option<&str>) -> ApiResult<Visibility> {
     let (backend, mut cache) = (&context.backend, RoleCache::new(&context.authorizer, principal));
     if may_list(&mut cache, principal, &USAGE_RECORDS, None).await {
         return Ok(Visibility::All);

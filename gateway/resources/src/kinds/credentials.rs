@@ -9,9 +9,9 @@ use hanse_api::access::{Principal, Target};
 use hanse_api::kinds::{CLUSTERS, LOFT_GROUP, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{PROJECT_NAMESPACE_PREFIX, project_of_namespace};
 use hanse_api::resources::Cluster;
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::{registry_error, unknown_path};
+use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::object;
 use hanse_auth::authn::Identity;
 use hanse_auth::authn::derive::Purpose;
@@ -36,7 +36,7 @@ pub(crate) struct TenantRef<'a> {
 
 impl<'a> TenantRef<'a> {
     /// Fails with 404 if `namespace` is not a project namespace.
-    pub(crate) fn new(namespace: &'a str, name: &'a str) -> Result<Self, Box<Status>> {
+    pub(crate) fn new(namespace: &'a str, name: &'a str) -> ApiResult<Self> {
         let project = project_of_namespace(namespace).ok_or_else(unknown_path)?;
         Ok(Self {
             project,
@@ -47,7 +47,7 @@ impl<'a> TenantRef<'a> {
 
     /// Fails unless the caller may use the tenant cluster. A scoped key cannot create keys, because they could outlive
     /// it.
-    pub(crate) async fn authorize(&self, context: &Context, principal: &Principal) -> Result<(), Box<Status>> {
+    pub(crate) async fn authorize(&self, context: &Context, principal: &Principal) -> ApiResult<()> {
         let (project, name) = (self.project, self.name);
         context
             .authorizer
@@ -60,10 +60,10 @@ impl<'a> TenantRef<'a> {
         Err(Box::new(Status::new(Reason::Forbidden, message)))
     }
 
-    async fn ensure_exists(&self, backend: &Backend) -> Result<(), Box<Status>> {
+    async fn ensure_exists(&self, backend: &Backend) -> ApiResult<()> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         let key = ObjectKey::new(kind, self.namespace, self.name);
-        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = backend.objects.get(&key).await?;
         let stored = stored.ok_or_else(|| Box::new(Status::not_found(kind.group, kind.plural, self.name)))?;
         if object::is_terminating(&Backend::parse(&stored)?) {
             let message = format!(
@@ -82,7 +82,7 @@ impl<'a> TenantRef<'a> {
         context: &Context,
         caller: &Identity,
         (purpose, ttl, roles): (&str, i64, &[&str]),
-    ) -> Result<Value, Box<Status>> {
+    ) -> ApiResult<Value> {
         let roles: Vec<Value> = roles.iter().map(|role| json!({ "role": role })).collect();
         let request = json!({ "spec": {
             "displayName": format!("{purpose} of {}/{}", self.project, self.name),
@@ -99,11 +99,7 @@ impl<'a> TenantRef<'a> {
 }
 
 fn invalid_spec(field: &str, message: String) -> Box<Status> {
-    let cause = Cause {
-        reason: "FieldValueInvalid".into(),
-        message,
-        field: format!("spec.{field}"),
-    };
+    let cause = Cause::invalid(format!("spec.{field}"), message);
     Box::new(Status::invalid(
         LOFT_GROUP,
         "VirtualClusterInstanceKubeConfig",
@@ -113,7 +109,7 @@ fn invalid_spec(field: &str, message: String) -> Box<Status> {
 }
 
 /// Returns the base URL by which the client reached this server.
-pub(crate) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> Result<String, Box<Status>> {
+pub(crate) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> ApiResult<String> {
     let authority = headers.get(HOST).and_then(|h| h.to_str().ok());
     let authority = authority
         .or_else(|| uri.authority().map(Authority::as_str))
@@ -128,7 +124,7 @@ pub(crate) fn request_base_url(headers: &HeaderMap, uri: &Uri) -> Result<String,
 }
 
 /// Parses `spec` into the key's TTL and the server URL for the kubeconfig.
-fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) -> Result<(i64, String), Box<Status>> {
+fn parse_kubeconfig_spec(tenant: &TenantRef<'_>, address: &str, spec: &Value) -> ApiResult<(i64, String)> {
     if spec["clientCert"] == true {
         let message = "Invalid value: true: client certificates are not supported for tenant clusters; omit the field to get \
              a token";
@@ -172,7 +168,7 @@ pub(crate) async fn kubeconfig(
     tenant: TenantRef<'_>,
     address: &str,
     request: &Value,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     tenant.ensure_exists(&context.backend).await?;
     let (ttl, server) = parse_kubeconfig_spec(&tenant, address, &request["spec"])?;
     let key = tenant.create_key(context, caller, ("kubeconfig", ttl, &[])).await?;
@@ -202,11 +198,7 @@ pub(crate) async fn kubeconfig(
 }
 
 /// Returns an access key for a tenant cluster's own components, or the registration token of an external one.
-pub(crate) async fn instance_key(
-    context: &Context,
-    caller: &Identity,
-    tenant: TenantRef<'_>,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn instance_key(context: &Context, caller: &Identity, tenant: TenantRef<'_>) -> ApiResult<Value> {
     tenant.ensure_exists(&context.backend).await?;
     let params = ("access key", INSTANCE_KEY_TTL, &["vcluster"][..]);
     let token = super::external_tenant::issue_token(context, &caller.principal, tenant.namespace, tenant.name);
@@ -223,7 +215,7 @@ pub(crate) async fn instance_key(
 }
 
 /// Returns the one-time token and the settings that an agent needs to enrol for a connected cluster.
-pub(crate) async fn cluster_key(context: &Context, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn cluster_key(context: &Context, cluster: &str, address: &str) -> ApiResult<Value> {
     let mut created = create::create_enrolment_token(context, cluster, &json!({})).await?;
     Ok(json!({
         "kind": "ClusterAccessKey",
@@ -237,7 +229,7 @@ pub(crate) async fn cluster_key(context: &Context, cluster: &str, address: &str)
 }
 
 /// Returns the installation's settings for an agent. They contain no secrets.
-pub(crate) async fn agent_config(context: &Context, cluster: &str, address: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn agent_config(context: &Context, cluster: &str, address: &str) -> ApiResult<Value> {
     let stored_cluster: Cluster = hanse_apiserver::backend::get_typed(&context.backend, &CLUSTERS, cluster).await?;
     Ok(json!({
         "kind": "ClusterAgentConfig",

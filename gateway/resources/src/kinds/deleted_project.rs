@@ -13,9 +13,8 @@ use hanse_api::json;
 use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, KindName, PROJECTS};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::{Backend, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column};
@@ -89,7 +88,7 @@ impl KindHooks for DeletedProjects {
         backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let plan = super::project::contents::delete_plan(backend, authz_context, object).await?;
         Ok(DeletePlan {
             warnings: Vec::new(),
@@ -99,15 +98,9 @@ impl KindHooks for DeletedProjects {
 }
 
 /// Returns the precondition for creating the project `name`: no deleted project has objects in its namespace.
-pub(super) async fn require_free_name(backend: &Backend, name: &str) -> Result<Vec<Op>, Box<Status>> {
+pub(super) async fn require_free_name(backend: &Backend, name: &str) -> ApiResult<Vec<Op>> {
     let key = ObjectKey::new(KIND, "", name);
-    if backend
-        .objects
-        .get(&key)
-        .await
-        .map_err(|e| registry_error(&e))?
-        .is_none()
-    {
+    if backend.objects.get(&key).await?.is_none() {
         return Ok(vec![Op::Require { key, revision: 0 }]);
     }
     let message = format!(
@@ -124,27 +117,21 @@ pub(crate) fn is_restore(info: &RequestInfo) -> bool {
 }
 
 /// Handles an authorized request to restore a project.
-pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (backend, name) = (&context.backend, &request.info.name);
     AuthzContext::new(context, request.principal)
         .require("create", &PROJECTS, None, ("", None))
         .await?;
     request.json()?;
     let (key, project_key) = (ObjectKey::new(KIND, "", name), ObjectKey::new(&PROJECTS, "", name));
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, name)))?;
     let record: DeletedProject = json::from_slice(&stored.value).map_err(|e| Backend::decode_error(&stored, &e))?;
     let refuse = |reason: &str| Box::new(Status::new(Reason::Conflict, format!("project {name:?} {reason}")));
     if record.metadata.deletion_timestamp.is_some() || record.spec.expires <= backend.clock.wall() {
         return Err(refuse("is being purged, and can no longer be restored"));
     }
-    if backend
-        .objects
-        .get(&project_key)
-        .await
-        .map_err(|e| registry_error(&e))?
-        .is_some()
-    {
+    if backend.objects.get(&project_key).await?.is_some() {
         return Err(refuse(
             "is still terminating; it can be restored once its finalizers are removed",
         ));
@@ -191,7 +178,7 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
 
 /// Starts the retention of the tenant clusters that were deleted with a project again, so that there is time to restore
 /// those that fail. Returns their IDs and names.
-async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> Result<Vec<(String, String)>, Box<Status>> {
+async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> ApiResult<Vec<(String, String)>> {
     let (name, now) = (&project.metadata.name, backend.clock.wall());
     let period = project
         .spec
@@ -199,7 +186,7 @@ async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> Result<Ve
         .since(project.metadata.creation_timestamp.unwrap_or(now));
     let (namespace, mut tenants) = (project_namespace(name), Vec::new());
     let mut pages = backend.objects.pager(&DELETED_VIRTUAL_CLUSTERS, Some(&namespace));
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in list.items {
             let record = json::from_slice::<DeletedVirtualCluster>(&stored.value).ok();
             if let Some(mut record) = record.filter(|record| record.spec.with_project) {
@@ -214,10 +201,10 @@ async fn renew_tenants(backend: &Backend, project: &DeletedProject) -> Result<Ve
     Ok(tenants)
 }
 
-async fn commit(backend: &Backend, name: &str, ops: Vec<Op>) -> Result<(), Box<Status>> {
+async fn commit(backend: &Backend, name: &str, ops: Vec<Op>) -> ApiResult<()> {
     match backend.objects.commit(ops).await {
         Ok(_) => Ok(()),
         Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::conflict(KIND.group, KIND.plural, name))),
-        Err(error) => Err(registry_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }

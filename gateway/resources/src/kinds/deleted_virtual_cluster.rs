@@ -16,9 +16,9 @@ use hanse_api::kinds::{
 };
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, Project, TenantStore};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed, stored_json};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::hooks::{DeletePlan, Hooks};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
@@ -121,7 +121,7 @@ impl KindHooks for DeletedVirtualClusters {
         _backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         if let Some(authz_context) = authz_context.filter(|_| object["spec"]["orphaned"] == true) {
             admit_orphan(authz_context, object::name(object))?;
         }
@@ -130,7 +130,7 @@ impl KindHooks for DeletedVirtualClusters {
 }
 
 /// Leaves an orphaned key space to administrators. It may come from an earlier project with the same name.
-fn admit_orphan(authz_context: AuthzContext<'_>, id: &str) -> Result<(), Box<Status>> {
+fn admit_orphan(authz_context: AuthzContext<'_>, id: &str) -> ApiResult<()> {
     if authz_context.is_admin() {
         return Ok(());
     }
@@ -145,7 +145,7 @@ pub(crate) fn is_restore(info: &RequestInfo) -> bool {
 }
 
 /// Handles an authorized request to restore a tenant cluster.
-pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let info = request.info;
     if info.verb != "create" {
         return Err(method_not_allowed());
@@ -167,7 +167,7 @@ pub(crate) async fn restore(context: &Context, request: &SpecialRequest<'_>) -> 
                 }));
             }
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Box::new(Status::conflict(KIND.group, KIND.plural, &info.name)))
@@ -178,7 +178,7 @@ async fn prepare(
     context: &Context,
     request: &SpecialRequest<'_>,
     requested: Option<&str>,
-) -> Result<(Value, Vec<Op>), Box<Status>> {
+) -> ApiResult<(Value, Vec<Op>)> {
     let (backend, info) = (&context.backend, request.info);
     let key = |kind: &KindName, name: &str| ObjectKey::new(kind, &info.namespace, name);
     let (record_key, retained_key) = (key(KIND, &info.name), key(&RETAINED_STORES, &info.name));
@@ -201,13 +201,7 @@ async fn prepare(
     let guards = Hooks::admit_create(context, kind, &tenant).await?;
     let (tenant_key, store_key) = (key(TENANTS, name), key(&TENANT_STORES, name));
     for key in [&tenant_key, &store_key] {
-        if backend
-            .objects
-            .get(key)
-            .await
-            .map_err(|e| registry_error(&e))?
-            .is_some()
-        {
+        if backend.objects.get(key).await?.is_some() {
             let mut status = Status::already_exists(TENANTS.group, TENANTS.plural, name);
             status.message.push_str("; restore it under another name");
             return Err(Box::new(status));
@@ -238,7 +232,7 @@ async fn prepare(
 }
 
 /// Fails unless the record is still valid and its tenant cluster's object is gone.
-async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> Result<(), Box<Status>> {
+async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespace: &str) -> ApiResult<()> {
     let spec = &record.spec;
     let project: Project = get_typed(backend, &PROJECTS, project_of_namespace(namespace).unwrap_or_default()).await?;
     let has_expired = spec.expires.is_some_and(|expires| expires <= backend.clock.wall());
@@ -251,9 +245,7 @@ async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespa
         .objects
         .get(&ObjectKey::new(TENANTS, namespace, &spec.name))
         .await;
-    let original = stored
-        .map_err(|e| registry_error(&e))?
-        .and_then(|stored| Backend::parse(&stored).ok());
+    let original = stored?.and_then(|stored| Backend::parse(&stored).ok());
     // Two objects must not have the same UID.
     match original.filter(|original| object::meta_str(original, "uid") == spec.uid) {
         Some(original) if object::is_terminating(&original) => {
@@ -271,8 +263,8 @@ async fn check_record(backend: &Backend, record: &DeletedVirtualCluster, namespa
 }
 
 /// Reads a record or its retained store, with its revision. Fails with the 404 of the record if it does not exist.
-async fn read<T: DeserializeOwned>(backend: &Backend, key: &ObjectKey) -> Result<(T, i64), Box<Status>> {
-    let stored = backend.objects.get(key).await.map_err(|e| registry_error(&e))?;
+async fn read<T: DeserializeOwned>(backend: &Backend, key: &ObjectKey) -> ApiResult<(T, i64)> {
+    let stored = backend.objects.get(key).await?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, &key.name)))?;
     let decoded = hanse_api::json::from_slice(&stored.value).map_err(|_| unreadable(&key.name))?;
     Ok((decoded, stored.revision))

@@ -7,7 +7,7 @@ use crate::limits;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::errors::unknown_path;
 use hanse_apiserver::hooks::{Caller, DeletePlan, Hooks, Statuses};
 use hanse_apiserver::kind::Kind;
@@ -26,7 +26,7 @@ pub(crate) fn api_server(context: &Context) -> ApiServer {
     }
 }
 
-fn hooks(kind: &dyn Kind) -> Result<&'static dyn KindHooks, Box<Status>> {
+fn hooks(kind: &dyn Kind) -> ApiResult<&'static dyn KindHooks> {
     hooks_of(kind.names()).ok_or_else(unknown_path)
 }
 
@@ -38,12 +38,12 @@ impl Hooks for Context {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         hooks(kind)?.mutate(self, principal, old, new).await?;
         grants::record_grantors(AuthzContext::new(self, principal), kind.stored_as(), old, new).await
     }
 
-    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> Result<(), Box<Status>> {
+    async fn set_defaults(&self, kind: &dyn Kind, object: &mut Value) -> ApiResult<()> {
         limits::set_defaults(&self.backend.objects, kind.stored_as(), object).await
     }
 
@@ -53,7 +53,7 @@ impl Hooks for Context {
         principal: &Principal,
         old: Option<&Value>,
         new: &Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         super::nodes::claim::admit_dependent(kind.names(), new)?;
         limits::admit_change(AuthzContext::new(self, principal), kind.stored_as(), old, new).await?;
         hooks(kind)?
@@ -68,7 +68,7 @@ impl Hooks for Context {
         members::admit_subjects(AuthzContext::new(self, principal), kind.stored_as(), old, new).await
     }
 
-    async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, kind: &dyn Kind, object: &Value) -> ApiResult<Vec<Op>> {
         hooks(kind)?.admit_create(&self.backend, object).await
     }
 
@@ -77,13 +77,13 @@ impl Hooks for Context {
         kind: &dyn Kind,
         principal: Option<&Principal>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let authz_context = principal.map(|principal| AuthzContext::new(self, principal));
         limits::admit_delete(authz_context, kind.stored_as(), object).await?;
         hooks(kind)?.admit_delete(&self.backend, authz_context, object).await
     }
 
-    async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, kind: &dyn Kind, object: &Value) -> ApiResult<bool> {
         hooks(kind)?.custom_delete(self, object).await
     }
 

@@ -7,9 +7,8 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{DRILL_LOCKS, DRILLS, KindName, REGIONS};
 use hanse_api::quorum::check_region_loss;
 use hanse_api::resources::{Drill, DrillSpec, DrillStatus, Region, drill};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
@@ -86,10 +85,8 @@ impl Kind for Drills {
         check(new, |new: &Drill| {
             // The servers isolate a region according to the status, so writing it would bypass admission.
             let changes = [("spec", old.spec != new.spec), ("status", old.status != new.status)];
-            let forbidden = |(field, _): (&str, bool)| Cause {
-                reason: "FieldValueForbidden".into(),
-                message: "Forbidden: field is immutable; create another drill".into(),
-                field: field.into(),
+            let forbidden = |(field, _): (&str, bool)| {
+                Cause::forbidden(field, "Forbidden: field is immutable; create another drill")
             };
             changes
                 .into_iter()
@@ -109,7 +106,7 @@ impl KindHooks for Drills {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         if old.is_some() {
             return Ok(());
         }
@@ -132,14 +129,10 @@ impl KindHooks for Drills {
     }
 
     /// Every creation rewrites one lock object, so that only one of two concurrent drills commits.
-    async fn admit_create(&self, backend: &Backend, _object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, _object: &Value) -> ApiResult<Vec<Op>> {
         let key = ObjectKey::new(&DRILL_LOCKS, "", LOCK_NAME);
         // The lock is read first. A drill that the list below misses has therefore changed it.
-        let lock = backend
-            .objects
-            .get(&key)
-            .await
-            .map_err(|error| registry_error(&error))?;
+        let lock = backend.objects.get(&key).await?;
         ensure_all_finished(backend).await?;
         let value = stored_json(&json!({
             "apiVersion": DRILL_LOCKS.api_version(), "kind": DRILL_LOCKS.kind, "metadata": new_meta(backend, LOCK_NAME),
@@ -159,7 +152,7 @@ impl KindHooks for Drills {
         _backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         match typed::<Drill>(object) {
             Ok(drill) if is_running(&drill) => Err(unfinished(&drill)),
             Ok(_) | Err(_) => Ok(DeletePlan::default()),
@@ -168,19 +161,18 @@ impl KindHooks for Drills {
 }
 
 /// Fails unless the region of `new` exists, no other drill is running, and the other regions have a quorum.
-async fn admit_region_loss(context: &Context, new: &Drill) -> Result<(), Box<Status>> {
+async fn admit_region_loss(context: &Context, new: &Drill) -> ApiResult<()> {
     let (name, region) = (&new.metadata.name, &new.spec.region);
     let regions: Vec<Region> = list(&context.backend, &REGIONS).await?;
     if !regions.iter().any(|known| known.metadata.name == *region) {
         let known: Vec<&str> = regions.iter().map(|known| known.metadata.name.as_str()).collect();
-        let cause = Cause {
-            reason: "FieldValueNotFound".into(),
-            message: format!(
+        let cause = Cause::not_found(
+            "spec.region",
+            format!(
                 "Not found: {region:?}: no such region; choose one of: {}",
                 known.join(", ")
             ),
-            field: "spec.region".into(),
-        };
+        );
         return Err(Box::new(Status::invalid(DRILLS.group, DRILLS.kind, name, vec![cause])));
     }
     ensure_all_finished(&context.backend).await?;
@@ -192,7 +184,7 @@ async fn admit_region_loss(context: &Context, new: &Drill) -> Result<(), Box<Sta
     })
 }
 
-async fn ensure_all_finished(backend: &Backend) -> Result<(), Box<Status>> {
+async fn ensure_all_finished(backend: &Backend) -> ApiResult<()> {
     let drills: Vec<Drill> = list(backend, &DRILLS).await?;
     let running = drills.iter().find(|drill| is_running(drill));
     running.map_or(Ok(()), |drill| Err(unfinished(drill)))
@@ -212,9 +204,9 @@ fn unfinished(drill: &Drill) -> Box<Status> {
 }
 
 /// Returns the objects of `kind` that can be decoded, with linearizable consistency.
-async fn list<T: DeserializeOwned>(backend: &Backend, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
+async fn list<T: DeserializeOwned>(backend: &Backend, kind: &KindName) -> ApiResult<Vec<T>> {
     let (mut pages, mut all) = (backend.objects.pager(kind, None), Vec::new());
-    while let Some(page) = pages.next().await.map_err(|error| registry_error(&error))? {
+    while let Some(page) = pages.next().await? {
         all.extend(
             page.items
                 .iter()

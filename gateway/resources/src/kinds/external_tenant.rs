@@ -9,9 +9,8 @@ use hanse_api::external::{self, is_external};
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::deletion::ANNOTATION_FIRST_OWNER;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::backend::{Backend, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::json;
@@ -26,11 +25,11 @@ pub(super) async fn issue_token(
     caller: &Principal,
     namespace: &str,
     name: &str,
-) -> Result<Option<String>, Box<Status>> {
+) -> ApiResult<Option<String>> {
     let backend = &context.backend;
     for _ in 0..MAX_ATTEMPTS {
         let key = ObjectKey::new(KIND, namespace, name);
-        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = backend.objects.get(&key).await?;
         let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, name)))?;
         let mut value = Backend::parse(&stored)?;
         let tenant: VirtualClusterInstance =
@@ -57,7 +56,7 @@ pub(super) async fn issue_token(
         match backend.objects.commit(vec![update]).await {
             Ok(_) => return Ok(Some(token)),
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Box::new(Status::conflict(KIND.group, KIND.plural, name)))
@@ -65,7 +64,7 @@ pub(super) async fn issue_token(
 
 /// Fails unless the caller has always owned `tenant`. The `vcluster` CLI reuses a waiting instance of the same name, so
 /// a member could otherwise create one in advance, and own the vCluster that an administrator adds.
-fn check_creator(tenant: &VirtualClusterInstance, caller: &Principal) -> Result<(), Box<Status>> {
+fn check_creator(tenant: &VirtualClusterInstance, caller: &Principal) -> ApiResult<()> {
     let mut own = json!({ "spec": {} });
     default_owner(&mut own, caller);
     let was_transferred = tenant.metadata.annotations.contains_key(ANNOTATION_FIRST_OWNER);

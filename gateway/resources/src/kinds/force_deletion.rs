@@ -10,9 +10,8 @@ use crate::context::Context;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::TenantStore;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::stored_json;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::handlers::delete::{self, DeleteOptions, ObjectRef};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
@@ -23,12 +22,7 @@ pub(crate) const SUBRESOURCE: &str = "forcedeletion";
 const MAX_ATTEMPTS: usize = 10;
 
 /// Deletes the tenant cluster `name` by force. It may already be terminating.
-pub(crate) async fn create(
-    context: &Context,
-    principal: &Principal,
-    namespace: &str,
-    name: &str,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn create(context: &Context, principal: &Principal, namespace: &str, name: &str) -> ApiResult<Value> {
     let (kind, authz) = (&VIRTUAL_CLUSTER_INSTANCES, AuthzContext::new(context, principal));
     // Without a name, neither ownership nor the object's access list grants the permission. The owner controls both.
     authz
@@ -49,7 +43,7 @@ pub(crate) async fn create(
         match context.backend.objects.commit(ops).await {
             Ok(_) => break,
             Err(ObjectError::PreconditionFailed { .. }) if attempts < MAX_ATTEMPTS => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(json!({
@@ -60,9 +54,9 @@ pub(crate) async fn create(
 }
 
 /// Returns the operation that records the decision. A tenant cluster that was never placed has no host to wait for.
-async fn mark_store(context: &Context, key: ObjectKey) -> Result<Op, Box<Status>> {
+async fn mark_store(context: &Context, key: ObjectKey) -> ApiResult<Op> {
     let stored = context.backend.objects.get(&key).await;
-    let Some(stored) = stored.map_err(|error| registry_error(&error))? else {
+    let Some(stored) = stored? else {
         return Ok(Op::Require { key, revision: 0 });
     };
     let mut store: TenantStore = serde_json::from_slice(&stored.value).map_err(|_| {

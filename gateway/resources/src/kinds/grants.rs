@@ -8,7 +8,7 @@ use hanse_api::kinds::{
     WEBHOOKS,
 };
 use hanse_api::name::project_of_namespace;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object::{self, member_mut, meta_str};
 use hanse_auth::authz::roles::RoleCache;
 use serde_json::{Map, Value, json};
@@ -56,7 +56,7 @@ pub(super) async fn admit_grants(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let (namespace, subresource) = (meta_str(new, "namespace"), Some("access"));
     if project_of_namespace(namespace).is_some() {
         admit_lasting_access(authz_context, kind, old, new).await?;
@@ -83,7 +83,7 @@ async fn admit_lasting_access(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let access = |object: &Value| ObjectAccess::from_spec(&object["spec"]);
     let (before, after, caller) = (old.map(access), access(new), &authz_context.principal.user);
     let names_caller = |access: &ObjectAccess| Subject::shared_with(access).contains(&Subject::User(caller.clone()));
@@ -107,11 +107,7 @@ async fn admit_lasting_access(
 
 /// Requires the `makeowner` verb to make a user or team an owner, other than the caller and the caller's teams. An
 /// owner pays for the object, and lends it their rights.
-pub(super) async fn admit_owner(
-    authz_context: AuthzContext<'_>,
-    old: Option<&Value>,
-    new: &Value,
-) -> Result<(), Box<Status>> {
+pub(super) async fn admit_owner(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let owner = ObjectAccess::from_spec(&new["spec"]).owner;
     let unchanged = old.is_some_and(|old| ObjectAccess::from_spec(&old["spec"]).owner == owner);
     if unchanged || owner.is_only(authz_context.principal) {
@@ -166,7 +162,7 @@ pub(super) async fn record_grantors(
     kind: &KindName,
     old: Option<&Value>,
     new: &mut Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let old = old.unwrap_or(&Value::Null);
     let (Some(before), Some(after)) = (grants_in(kind, old), grants_in(kind, new)) else {
         return Ok(());
@@ -212,7 +208,7 @@ pub(super) async fn admit_subject_grants(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let old_spec = old.map_or(&Value::Null, |old| &old["spec"]);
     if !changes_grants(old_spec, &new["spec"]) {
         return Ok(());

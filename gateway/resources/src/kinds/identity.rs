@@ -7,7 +7,7 @@ use crate::admission::{AuthzContext, KindHooks, TypedChange};
 use async_trait::async_trait;
 use hanse_api::kinds::{IDENTITIES, KindName, USERS};
 use hanse_api::resources::{Identity, IdentitySpec, identity};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column};
 use hanse_auth::authn::id_token::identity_name;
@@ -67,14 +67,13 @@ impl Kind for Identities {
             let mut errors = identity::validate(identity);
             let name = identity_name(&identity.spec.issuer, &identity.spec.subject);
             if errors.is_empty() && identity.metadata.name != name {
-                errors.push(Cause {
-                    reason: "FieldValueInvalid".into(),
-                    message: format!(
+                errors.push(Cause::invalid(
+                    "metadata.name",
+                    format!(
                         "Invalid value: {:?}: the name for this issuer and subject is {name}",
                         identity.metadata.name
                     ),
-                    field: "metadata.name".into(),
-                });
+                ));
             }
             errors
         })
@@ -84,12 +83,7 @@ impl Kind for Identities {
 #[async_trait]
 impl KindHooks for Identities {
     /// Linking an account to a user allows logging in as that user, so it requires `impersonate`.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let change = TypedChange::<Identity>::decode(old, new)?;
         if change.old.spec == change.new.spec {
             return Ok(());

@@ -7,8 +7,7 @@ use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{IDENTITY_PROVIDERS, KindName};
 use hanse_api::resources::{IdentityProvider, IdentityProviderSpec, identity_provider};
-use hanse_api::status::{Cause, Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
 use hanse_apiserver::object;
@@ -26,11 +25,7 @@ const SECRET_FIELD: &str = "clientSecret";
 pub(super) struct IdentityProviders;
 
 fn invalid_field(field: &str, message: String) -> Cause {
-    Cause {
-        reason: "FieldValueInvalid".into(),
-        message: format!("Invalid value: {message}"),
-        field: field.into(),
-    }
+    Cause::invalid(field, format!("Invalid value: {message}"))
 }
 
 /// Applies defaults, so that the effective settings are visible.
@@ -152,12 +147,7 @@ impl Kind for IdentityProviders {
 #[async_trait]
 impl KindHooks for IdentityProviders {
     /// Requires an administrator and a unique issuer, because an ID token identifies its provider only by issuer.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         if !authz_context.is_admin() {
             let message = format!(
                 "only administrators can write identity providers, because a provider can assert any identity; \
@@ -196,7 +186,7 @@ impl KindHooks for IdentityProviders {
             .objects
             .list(&IDENTITY_PROVIDERS, None, page)
             .await;
-        let others = list.map_err(|e| registry_error(&e))?.items;
+        let others = list?.items;
         if old.is_none() && others.len() >= MAX_PROVIDERS {
             return reject(
                 "metadata.name",

@@ -8,11 +8,11 @@ mod license;
 use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::LOFT_GROUP;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use serde_json::{Value, json};
 
 /// Handles a get or list.
-pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let info = request.info;
     let (kind, items) = match info.resource.as_str() {
         "features" => ("Feature", feature::all()),

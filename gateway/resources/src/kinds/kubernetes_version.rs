@@ -6,15 +6,14 @@ use hanse_api::kubernetes_version::{self as rules, Version};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::{host, template_name};
 use hanse_api::resources::{Cluster, Project, VirtualClusterInstance};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::{Backend, get_typed};
-use hanse_apiserver::errors::registry_error;
 use serde_json::Value;
 
 /// Rejects a change of the requested version that no host could carry out. A request that stays the same is not judged
 /// again, so a host that loses a version does not block unrelated changes.
-pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     // Validation rejects an object that cannot be decoded.
     let Ok(new) = json::decode::<VirtualClusterInstance>(new) else {
         return Ok(());
@@ -57,7 +56,7 @@ pub(super) async fn admit_version(backend: &Backend, old: Option<&Value>, new: &
 }
 
 /// Returns the versions of the tenant cluster's host, or of all hosts on which it could be placed.
-async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> Result<Vec<Version>, Box<Status>> {
+async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> ApiResult<Vec<Version>> {
     let name = project_of_namespace(tenant.metadata.namespace.as_deref().unwrap_or_default());
     let Some(name) = name else { return Ok(Vec::new()) };
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
@@ -76,7 +75,7 @@ async fn available(backend: &Backend, tenant: &VirtualClusterInstance) -> Result
     };
     let mut versions = Vec::new();
     let mut pages = backend.objects.pager(&CLUSTERS, None);
-    while let Some(list) = pages.next().await.map_err(|error| registry_error(&error))? {
+    while let Some(list) = pages.next().await? {
         let clusters = list.items.iter();
         let clusters = clusters.filter_map(|stored| serde_json::from_slice::<Cluster>(&stored.value).ok());
         for cluster in clusters.filter(|cluster| is_candidate(cluster)) {

@@ -7,9 +7,8 @@ use hanse_api::access::{ObjectAccess, Subject};
 use hanse_api::kinds::{CLUSTERS, KindName, PROJECTS, TEAMS, USERS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::{Cluster, EntityInfo, Project, Team, User};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::get_typed;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object::meta_str;
 use hanse_auth::authz::roles::RoleCache;
 use serde_json::{Value, json};
@@ -42,7 +41,7 @@ impl Members {
     }
 
     /// Converts the members into the API response.
-    async fn to_json(&self, context: &Context, kind: &str, name: &str) -> Result<Value, Box<Status>> {
+    async fn to_json(&self, context: &Context, kind: &str, name: &str) -> ApiResult<Value> {
         let rbac = context.authorizer.rbac().snapshot().await?;
         let mut users = Vec::with_capacity(self.users.len());
         for user in &self.users {
@@ -65,14 +64,14 @@ impl Members {
 }
 
 /// Returns a project's members and its owner. Global administrators are not included.
-pub(crate) async fn of_project(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn of_project(context: &Context, name: &str) -> ApiResult<Value> {
     let mut members = Members::default();
     members.add_project(&get_typed(&context.backend, &PROJECTS, name).await?);
     members.to_json(context, "ProjectMembers", name).await
 }
 
 /// Returns the owner and access list of a connected cluster, plus the members of every project that may use it.
-pub(crate) async fn of_cluster(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn of_cluster(context: &Context, name: &str) -> ApiResult<Value> {
     let cluster: Cluster = get_typed(&context.backend, &CLUSTERS, name).await?;
     let mut members = Members::default();
     members.add_owner(cluster.spec.other.get("owner"));
@@ -80,7 +79,7 @@ pub(crate) async fn of_cluster(context: &Context, name: &str) -> Result<Value, B
     members.users.extend(users);
     members.teams.extend(teams);
     let mut pages = context.backend.objects.pager(&PROJECTS, None);
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             match hanse_api::json::from_slice::<Project>(&stored.value) {
                 Ok(project) if project.spec.allows_cluster(name) => members.add_project(&project),
@@ -99,7 +98,7 @@ pub(super) async fn admit_subjects(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     if authz_context.is_admin() {
         return Ok(());
     }
@@ -144,11 +143,7 @@ fn everyone() -> Subject {
 }
 
 /// Returns the subjects that an object names before and after a write.
-fn named_subjects(
-    kind: &KindName,
-    old: Option<&Value>,
-    new: &Value,
-) -> Result<(BTreeSet<Subject>, Vec<Subject>), Box<Status>> {
+fn named_subjects(kind: &KindName, old: Option<&Value>, new: &Value) -> ApiResult<(BTreeSet<Subject>, Vec<Subject>)> {
     let shared = |object: &Value| match SHAREABLE_KINDS.contains(kind) {
         true => Subject::shared_with(&ObjectAccess::from_spec(&object["spec"])),
         false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(&object["spec"])),
@@ -171,11 +166,7 @@ fn named_subjects(
 }
 
 /// Returns true if `subject` is in `visible` by name or through a team. A wildcard does not count.
-async fn is_among(
-    authz_context: AuthzContext<'_>,
-    subject: &Subject,
-    visible: &BTreeSet<Subject>,
-) -> Result<bool, Box<Status>> {
+async fn is_among(authz_context: AuthzContext<'_>, subject: &Subject, visible: &BTreeSet<Subject>) -> ApiResult<bool> {
     let Subject::User(name) = subject else {
         return Ok(visible.contains(subject));
     };
@@ -195,11 +186,11 @@ async fn is_among(
 }
 
 /// Returns the subjects of all projects that name the caller or one of the caller's teams.
-async fn fellow_members(authz_context: AuthzContext<'_>) -> Result<BTreeSet<Subject>, Box<Status>> {
+async fn fellow_members(authz_context: AuthzContext<'_>) -> ApiResult<BTreeSet<Subject>> {
     let (mut own, mut all) = (Subject::for_principal(authz_context.principal), BTreeSet::new());
     own.retain(|subject| *subject != everyone());
     let mut pages = authz_context.backend.objects.pager(&PROJECTS, None);
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         // An undecodable project has no members.
         let projects = list
             .items

@@ -163,10 +163,11 @@ impl Kind for Clients {
         check(object, |client: &OidcClient| {
             let mut errors = validate_client(client);
             for (i, address) in client.spec.redirect_uris.iter().enumerate() {
-                errors.extend(redirect_uri_error(address).map(|reason| Cause {
-                    reason: "FieldValueInvalid".into(),
-                    message: format!("Invalid value: {address:?}: {reason}"),
-                    field: format!("spec.redirectURIs[{i}]"),
+                errors.extend(redirect_uri_error(address).map(|reason| {
+                    Cause::invalid(
+                        format!("spec.redirectURIs[{i}]"),
+                        format!("Invalid value: {address:?}: {reason}"),
+                    )
                 }));
             }
             errors

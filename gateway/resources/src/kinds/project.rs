@@ -16,9 +16,8 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::project;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, wide_column};
@@ -125,11 +124,10 @@ impl Kind for Projects {
         errors.extend(argocd::validate_status(old, new));
         let has_finalizer = |object: &Value| object::finalizers(object).contains(&FINALIZER_CONTENTS);
         if object::is_terminating(old) && has_finalizer(old) && !has_finalizer(new) {
-            errors.push(Cause {
-                reason: "FieldValueForbidden".into(),
-                message: format!("Forbidden: {FINALIZER_CONTENTS} is removed automatically when the project is empty"),
-                field: "metadata.finalizers".into(),
-            });
+            errors.push(Cause::forbidden(
+                "metadata.finalizers",
+                format!("Forbidden: {FINALIZER_CONTENTS} is removed automatically when the project is empty"),
+            ));
         }
         errors
     }
@@ -143,18 +141,13 @@ impl KindHooks for Projects {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         argocd::admit_project(AuthzContext::new(context, principal), old, new).await
     }
 
     /// Project administrators may change the members, invitations, display name and description. Any other field, such
     /// as the allowed clusters, requires `update` on `projects/<field>`.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         super::placement::policy::admit_project(authz_context, old, new).await?;
         let Some(old) = old else {
             let grants = new["spec"]["access"]
@@ -181,7 +174,7 @@ impl KindHooks for Projects {
         super::tenant_helm::admit_quotas(authz_context.backend, old, new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         super::deleted_project::require_free_name(backend, object::name(object)).await
     }
 
@@ -196,7 +189,7 @@ impl KindHooks for Projects {
         backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         check_deletion_protection(&PROJECTS, object)?;
         contents::delete_plan(backend, authz_context, object).await
     }
@@ -204,17 +197,13 @@ impl KindHooks for Projects {
 
 /// Returns the precondition for creating an object in a project's namespace: the project exists and is not being
 /// deleted.
-pub(super) async fn require_active_project(
-    backend: &Backend,
-    kind: &KindName,
-    object: &Value,
-) -> Result<Vec<Op>, Box<Status>> {
+pub(super) async fn require_active_project(backend: &Backend, kind: &KindName, object: &Value) -> ApiResult<Vec<Op>> {
     let namespace = object::meta_str(object, "namespace");
     let Some(project) = project_of_namespace(namespace) else {
         return Err(Box::new(Status::not_found("", "namespaces", namespace)));
     };
     let key = ObjectKey::new(&PROJECTS, "", project);
-    let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? else {
+    let Some(stored) = backend.objects.get(&key).await? else {
         return Err(Box::new(Status::not_found(PROJECTS.group, PROJECTS.plural, project)));
     };
     if object::is_terminating(&Backend::parse(&stored)?) {

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{ANNOTATION_REGION, CLUSTERS, KindName, REGIONS};
 use hanse_api::resources::region;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -80,7 +80,7 @@ impl KindHooks for Regions {
         _principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         super::placement::drain::admit(context, old, new).await
     }
 
@@ -89,7 +89,7 @@ impl KindHooks for Regions {
         backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let name = object::name(object);
         let in_region = |cluster: &Value| cluster["metadata"]["annotations"][ANNOTATION_REGION] == name;
         let prefix = format!("region {name:?} still has connected clusters");

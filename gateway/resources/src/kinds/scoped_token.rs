@@ -5,7 +5,7 @@ use super::access_key::create::{invalid, scope_error};
 use crate::context::Context;
 use hanse_api::access::Scope;
 use hanse_api::kinds::SCOPED_TOKENS;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_auth::authn::{Identity, SCOPED_TOKEN_PREFIX, ScopedToken};
 use hanse_auth::sealed::{MAX_SEALED_LEN, Sealed as _, seal};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ fn field_error(field: &str, message: String) -> Box<Status> {
 }
 
 /// Parses the requested scope and TTL.
-fn parse_spec(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
+fn parse_spec(spec: &Value) -> ApiResult<(Scope, Duration)> {
     if let Some(reason) = scope_error(&spec["scope"]) {
         return Err(field_error("spec.scope", reason));
     }
@@ -46,7 +46,7 @@ fn parse_spec(spec: &Value) -> Result<(Scope, Duration), Box<Status>> {
 }
 
 /// Creates a token for a caller who authenticated with an access key. It expires with that key at the latest.
-pub(crate) async fn create(context: &Context, caller: &Identity, request: &Value) -> Result<Value, Box<Status>> {
+pub(crate) async fn create(context: &Context, caller: &Identity, request: &Value) -> ApiResult<Value> {
     let backend = &context.backend;
     let forbidden = |message: &str| Box::new(Status::new(Reason::Forbidden, message));
     if caller.impersonation.is_some() {

@@ -10,7 +10,7 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS};
 use hanse_api::name::{check_label, project_of_namespace};
 use hanse_api::resources::{ProjectSecret, SecretSpec, secret};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -123,11 +123,10 @@ impl Kind for Secrets {
             let (mut errors, projects) = (secret::validate(&object.spec), &object.spec.projects);
             let max = if self.names == &SHARED_SECRETS { MAX_PROJECTS } else { 0 };
             if projects.len() > max || projects.iter().any(|project| check_label(&project.name).is_err()) {
-                errors.push(Cause {
-                    reason: "FieldValueInvalid".into(),
-                    message: format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
-                    field: "spec.projects".into(),
-                });
+                errors.push(Cause::invalid(
+                    "spec.projects",
+                    format!("Invalid value: only a SharedSecret can name projects, at most {MAX_PROJECTS}"),
+                ));
             }
             errors
         })
@@ -156,7 +155,7 @@ impl KindHooks for Secrets {
         principal: &Principal,
         _old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         // The handler validates a create only later.
         if unbound_projects(new).is_empty() || !self.validate(new).is_empty() {
             return Ok(());
@@ -172,12 +171,7 @@ impl KindHooks for Secrets {
         Ok(())
     }
 
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         admit_grants(authz_context, self.names, old, new).await
     }
 
@@ -186,11 +180,11 @@ impl KindHooks for Secrets {
         backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         super::snapshot::admit_secret_deletion(backend, authz_context.is_some(), object).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         if self.names == &PROJECT_SECRETS {
             return require_active_project(backend, self.names, object).await;
         }

@@ -8,14 +8,14 @@ use hanse_api::access::{GROUP_TEAM_PREFIX, Principal};
 use hanse_api::kinds::USERS;
 use hanse_api::name::PROJECT_NAMESPACE_PREFIX;
 use hanse_api::resources::{EntityInfo, User};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason};
 use hanse_apiserver::backend::get_typed;
 use hanse_auth::authn::Identity;
 use serde_json::{Value, json};
 
 /// Describes the caller, or the owner of the access key in `spec.accessKey`. Services use the latter to authenticate
 /// their own clients.
-pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let body = request.json()?;
     let other_key = body["spec"]["accessKey"].as_str().filter(|key| !key.is_empty());
     let status = match other_key {
@@ -47,7 +47,7 @@ async fn status(
     request: &SpecialRequest<'_>,
     identity: &Identity,
     principal: &Principal,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     let rbac = context.authorizer.rbac().snapshot().await?;
     let mut status = json!({
         "subject": principal.user,

@@ -7,8 +7,7 @@ use crate::admission::KindHooks;
 use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::kinds::{KindName, SERVERS};
-use hanse_api::status::{Cause, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::hooks::{Caller, Statuses};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, column, wide_column};
@@ -104,15 +103,10 @@ impl Kind for Servers {
 
 #[async_trait]
 impl KindHooks for Servers {
-    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, context: &Context, object: &Value) -> ApiResult<bool> {
         let id = object.pointer("/spec/id").and_then(Value::as_u64).unwrap_or_default();
         let name = object::name(object);
-        context
-            .backend
-            .objects
-            .record_start()
-            .await
-            .map_err(|error| registry_error(&error))?;
+        context.backend.objects.record_start().await?;
         let removed = context.cluster_status.remove(&context.backend.objects, name, id).await;
         removed
             .map_err(|error| subresources::membership_error(&format!("server {name:?} cannot be removed"), &error))?;

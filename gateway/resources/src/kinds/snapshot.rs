@@ -19,10 +19,9 @@ use hanse_api::resources::snapshot::{
 };
 use hanse_api::resources::virtual_cluster_instance::{definition, template_name};
 use hanse_api::snapshots as rules;
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, typed, wide_column};
@@ -145,7 +144,7 @@ impl KindHooks for Snapshots {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         // The handler reports the validation errors.
         if old.is_some() || !self.validate(new).is_empty() {
             return Ok(());
@@ -194,12 +193,7 @@ impl KindHooks for Snapshots {
         Ok(())
     }
 
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let existing = old.map(object::finalizers).unwrap_or_default();
         let is_foreign = |name: &&str| *name != FINALIZER_SNAPSHOT && !existing.contains(name);
         if object::finalizers(new).iter().any(is_foreign) {
@@ -210,14 +204,14 @@ impl KindHooks for Snapshots {
         require_control(authz_context, &snapshot).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         let mut guards = require_active_project(backend, &SNAPSHOTS, object).await?;
         let namespace = meta_str(object, "namespace");
-        let revision = backend.objects.revision().await.map_err(|e| registry_error(&e))?;
+        let revision = backend.objects.revision().await?;
         guards.push(Op::none_created_since(&SNAPSHOTS, namespace, revision));
         let project = project_of_namespace(namespace).unwrap_or_default();
         let limits = limits::load(&backend.objects, &PROJECTS, project).await;
-        let max = limits.map_err(|e| registry_error(&e))?.get(&MANUAL_SNAPSHOTS);
+        let max = limits?.get(&MANUAL_SNAPSHOTS);
         let mut counted: Vec<Snapshot> = list(backend, &SNAPSHOTS, Some(namespace)).await?;
         counted.retain(|other| {
             object["spec"]["tenantUID"] == other.spec.tenant_uid
@@ -245,7 +239,7 @@ impl KindHooks for Snapshots {
         backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let (Some(authz_context), Ok(snapshot)) = (authz_context, typed::<Snapshot>(object)) else {
             return Ok(DeletePlan::default());
         };
@@ -262,7 +256,7 @@ impl KindHooks for Snapshots {
 }
 
 /// Fails with 403 unless the caller has full control of a snapshot's tenant cluster, which may have been deleted.
-pub(super) async fn require_control(authz_context: AuthzContext<'_>, snapshot: &Snapshot) -> Result<(), Box<Status>> {
+pub(super) async fn require_control(authz_context: AuthzContext<'_>, snapshot: &Snapshot) -> ApiResult<()> {
     let (namespace, spec) = (
         snapshot.metadata.namespace.as_deref().unwrap_or_default(),
         &snapshot.spec,
@@ -279,7 +273,7 @@ pub(super) async fn require_control(authz_context: AuthzContext<'_>, snapshot: &
 }
 
 /// Fails with 403 unless the caller has full control of a stored tenant cluster.
-pub(super) async fn require_tenant_control(authz_context: AuthzContext<'_>, tenant: &Value) -> Result<(), Box<Status>> {
+pub(super) async fn require_tenant_control(authz_context: AuthzContext<'_>, tenant: &Value) -> ApiResult<()> {
     require_control_of(
         authz_context,
         meta_str(tenant, "namespace"),
@@ -294,7 +288,7 @@ async fn require_control_of(
     namespace: &str,
     name: &str,
     tenant: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let (principal, project) = (
         authz_context.principal,
         project_of_namespace(namespace).unwrap_or_default(),
@@ -324,11 +318,7 @@ async fn require_control_of(
 }
 
 /// Admits a change of a tenant cluster's `snapshots.auto`, which takes and deletes snapshots, and uses a secret.
-pub(super) async fn admit_settings(
-    authz_context: AuthzContext<'_>,
-    old: Option<&Value>,
-    new: &Value,
-) -> Result<(), Box<Status>> {
+pub(super) async fn admit_settings(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let change = Box::new(TypedChange::<VirtualClusterInstance>::decode(old, new)?);
     if definition(&change.old) == definition(&change.new) {
         return Ok(());
@@ -368,7 +358,7 @@ pub(super) async fn admit_secret_deletion(
     backend: &Backend,
     is_by_user: bool,
     secret: &Value,
-) -> Result<DeletePlan, Box<Status>> {
+) -> ApiResult<DeletePlan> {
     let snapshots: Vec<Snapshot> = list(backend, &SNAPSHOTS, Some(meta_str(secret, "namespace"))).await?;
     let mut buckets = snapshots.iter().filter_map(|snapshot| snapshot.status.bucket.as_ref());
     let warning = buckets

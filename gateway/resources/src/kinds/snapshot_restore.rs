@@ -15,11 +15,11 @@ use hanse_api::resources::placement_policy::ANNOTATION_PLACEMENT_POLICY;
 use hanse_api::resources::restore::{RestorePhase, RestoreRequest, RestoreStatus};
 use hanse_api::resources::snapshot::{Snapshot, SnapshotTrigger};
 use hanse_api::snapshots::{self, check_version};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::{Backend, stored_json};
 use hanse_apiserver::body::{self, Response};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::handlers::ApiRequest;
 use hanse_apiserver::hooks::Hooks;
 use hanse_apiserver::kind::{Kind, Subresource, WriteInfo, typed};
@@ -67,7 +67,7 @@ pub(crate) fn handles(info: &RequestInfo) -> bool {
 }
 
 /// Authorizes and handles a request for either subresource.
-pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<Response, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> ApiResult<Response> {
     let (info, principal) = (request.info, request.principal);
     let (verb, kind) = if info.resource == TENANTS.plural {
         ("update", TENANTS)
@@ -111,7 +111,7 @@ pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<
                 )));
             }
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Box::new(Status::conflict(kind.group, kind.plural, &info.name)))
@@ -127,11 +127,7 @@ struct Call<'a> {
 
 impl Call<'_> {
     fn invalid(&self, field: &str, problem: &str) -> Box<Status> {
-        let cause = Cause {
-            reason: "FieldValueInvalid".into(),
-            message: format!("Invalid value: {problem}"),
-            field: field.into(),
-        };
+        let cause = Cause::invalid(field, format!("Invalid value: {problem}"));
         Box::new(Status::invalid(
             &self.info.group,
             RESTORE.kind,
@@ -141,7 +137,7 @@ impl Call<'_> {
     }
 
     /// Admits the request. Returns the new restore, and the operations that start it.
-    async fn prepare(&self) -> Result<(RestoreStatus, Vec<Op>), Box<Status>> {
+    async fn prepare(&self) -> ApiResult<(RestoreStatus, Vec<Op>)> {
         let (backend, info) = (&self.context.backend, self.info);
         let authz_context = AuthzContext::new(self.context, self.principal);
         if info.resource == SNAPSHOTS.plural {
@@ -156,7 +152,7 @@ impl Call<'_> {
             return Box::pin(self.prepare_clone(&snapshot, unchanged, &Value::Null)).await;
         }
         let key = ObjectKey::new(TENANTS, &info.namespace, &info.name);
-        let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+        let stored = backend.objects.get(&key).await?;
         let stored = stored.ok_or_else(|| Status::not_found(TENANTS.group, TENANTS.plural, &info.name))?;
         let mut value = Backend::parse(&stored)?;
         require_tenant_control(authz_context, &value).await?;
@@ -192,14 +188,14 @@ impl Call<'_> {
 
     /// Returns the name of a tenant cluster's latest snapshot. Safety snapshots do not count, or repeating a restore
     /// would undo it.
-    async fn latest(&self, uid: &str) -> Result<String, Box<Status>> {
+    async fn latest(&self, uid: &str) -> ApiResult<String> {
         let mut pages = self
             .context
             .backend
             .objects
             .pager(&SNAPSHOTS, Some(&self.info.namespace));
         let mut latest = None;
-        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        while let Some(list) = pages.next().await? {
             let all = list
                 .items
                 .iter()
@@ -219,7 +215,7 @@ impl Call<'_> {
 
     /// Returns a snapshot that can be restored, and the precondition that it has not changed. One of another tenant
     /// cluster than `uid` is treated as missing.
-    async fn snapshot(&self, name: &str, uid: Option<&str>) -> Result<(Snapshot, Op), Box<Status>> {
+    async fn snapshot(&self, name: &str, uid: Option<&str>) -> ApiResult<(Snapshot, Op)> {
         let found = find::<Snapshot>(&self.context.backend, &SNAPSHOTS, &self.info.namespace, name).await?;
         let found = found.filter(|(snapshot, _)| uid.is_none_or(|uid| snapshot.spec.tenant_uid == uid));
         let found = found.ok_or_else(|| {
@@ -234,7 +230,7 @@ impl Call<'_> {
     }
 
     /// Returns a restore of `snapshot` into a tenant cluster with this Kubernetes `version`.
-    fn new_restore(&self, snapshot: &Snapshot, version: &str) -> Result<RestoreStatus, Box<Status>> {
+    fn new_restore(&self, snapshot: &Snapshot, version: &str) -> ApiResult<RestoreStatus> {
         let (backend, written) = (&self.context.backend, &snapshot.status.kubernetes_version);
         check_version(written, version).map_err(|problem| self.invalid("snapshot", &problem))?;
         let mut restore = RestoreStatus {
@@ -256,7 +252,7 @@ impl Call<'_> {
         snapshot: &Snapshot,
         unchanged: Op,
         current: &Value,
-    ) -> Result<(RestoreStatus, Vec<Op>), Box<Status>> {
+    ) -> ApiResult<(RestoreStatus, Vec<Op>)> {
         let (context, principal, kind) = (self.context, self.principal, &VirtualClusterInstances);
         let (namespace, name, source) = (&self.info.namespace, &self.sent.into, &snapshot.status);
         AuthzContext::new(context, principal)

@@ -15,9 +15,8 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{SpaceInstance, SpaceTemplate};
 use hanse_api::space;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, WriteInfo, cell, check, column, typed, wide_column};
@@ -157,7 +156,7 @@ impl KindHooks for SpaceInstances {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         template_admission::admit(self, context, principal, old, new).await?;
         let mut change = Box::new(TypedChange::<SpaceInstance>::decode(old, new)?);
         if definition(&change.old) != definition(&change.new) {
@@ -167,12 +166,7 @@ impl KindHooks for SpaceInstances {
         Ok(())
     }
 
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         if old.is_none() {
             admit_namespace(authz_context, new).await?;
             require_limits(authz_context.backend, new).await?;
@@ -181,7 +175,7 @@ impl KindHooks for SpaceInstances {
         admit_grants(authz_context, &SPACE_INSTANCES, old, new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         require_active_project(backend, &SPACE_INSTANCES, object).await
     }
 
@@ -190,7 +184,7 @@ impl KindHooks for SpaceInstances {
         _backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         check_deletion_protection(&SPACE_INSTANCES, object)?;
         Ok(DeletePlan::default())
     }
@@ -212,7 +206,7 @@ fn forbidden(space: &Value, reason: &str) -> Box<Status> {
 
 /// Reserves the choice of a namespace for those who may update the connected cluster. Role bindings and exemptions
 /// from admission can name a namespace that does not exist yet.
-async fn admit_namespace(authz_context: AuthzContext<'_>, space: &Value) -> Result<(), Box<Status>> {
+async fn admit_namespace(authz_context: AuthzContext<'_>, space: &Value) -> ApiResult<()> {
     let cluster_ref = &space["spec"]["clusterRef"];
     if cluster_ref["namespace"] == default_namespace(space) {
         return Ok(());
@@ -224,9 +218,9 @@ async fn admit_namespace(authz_context: AuthzContext<'_>, space: &Value) -> Resu
 }
 
 /// Rejects a new space that reserves nothing of something that its project limits, because it could use none of it.
-async fn require_limits(backend: &Backend, space: &Value) -> Result<(), Box<Status>> {
+async fn require_limits(backend: &Backend, space: &Value) -> ApiResult<()> {
     let quotas = hanse_quota::project_quotas(&backend.objects, object::meta_str(space, "namespace")).await;
-    let mut missing = quotas.map_err(|error| registry_error(&error))?.compute_limits().names();
+    let mut missing = quotas?.compute_limits().names();
     missing.retain(|name| space["status"]["reservedQuota"].get(name).is_none());
     if missing.is_empty() {
         return Ok(());
@@ -315,12 +309,7 @@ impl Kind for SpaceTemplates {
 
 #[async_trait]
 impl KindHooks for SpaceTemplates {
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         admit_template(authz_context, &SPACE_TEMPLATES, old, new).await
     }
 }

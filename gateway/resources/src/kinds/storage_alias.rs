@@ -16,7 +16,7 @@ use crate::context::Context;
 use async_trait::async_trait;
 use hanse_api::access::Principal;
 use hanse_api::kinds::{self, KindName, STORAGE_GROUP};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -176,20 +176,15 @@ impl KindHooks for StorageAlias {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         self.inner.mutate(context, principal, old, new).await
     }
 
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         self.inner.admit_change(authz_context, old, new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         self.inner.admit_create(backend, object).await
     }
 
@@ -198,11 +193,11 @@ impl KindHooks for StorageAlias {
         backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         self.inner.admit_delete(backend, authz_context, object).await
     }
 
-    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, context: &Context, object: &Value) -> ApiResult<bool> {
         self.inner.custom_delete(context, object).await
     }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use hanse_api::access::Owner;
 use hanse_api::kinds::{KindName, TEAMS};
 use hanse_api::resources::{Team, TeamSpec, user};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column, wide_column};
 use hanse_apiserver::object;
@@ -96,12 +96,7 @@ impl Kind for Teams {
 impl KindHooks for Teams {
     /// New members gain the team's permissions, so adding them requires membership or the `bind` permission on the
     /// team.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let name = object::name(new);
         let change = TypedChange::<Team>::decode(old, new)?;
         let (before, after) = (&change.old.spec, &change.new.spec);
@@ -115,7 +110,7 @@ impl KindHooks for Teams {
         admit_role_bindings(authz_context, &before.cluster_roles, &after.cluster_roles).await
     }
 
-    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, context: &Context, object: &Value) -> ApiResult<bool> {
         let team = Owner {
             team: object::name(object).to_owned(),
             ..Owner::default()

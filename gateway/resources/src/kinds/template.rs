@@ -8,7 +8,7 @@ use hanse_api::access::changes_grants;
 use hanse_api::kinds::{KindName, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::resources::rollout::validate_annotations;
 use hanse_api::resources::{TemplateSpec, TemplateStatus, VirtualClusterTemplate, instance_metadata};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
 use hanse_apiserver::object;
@@ -85,12 +85,7 @@ impl Kind for VirtualClusterTemplates {
 
 #[async_trait]
 impl KindHooks for VirtualClusterTemplates {
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         admit_template(authz_context, &VIRTUAL_CLUSTER_TEMPLATES, old, new).await
     }
 }
@@ -101,7 +96,7 @@ pub(super) async fn admit_template(
     kind: &KindName,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let (before, after) = (old.map(own_grants), own_grants(new));
     if old.is_some() || changes_grants(&Value::Null, &after["spec"]) {
         admit_grants(authz_context, kind, before.as_ref(), &after).await?;

@@ -19,7 +19,7 @@ use hanse_api::resources::virtual_cluster_instance::{definition, replace_rendere
 use hanse_api::resources::{
     Cluster, InstanceKind, Project, TemplateRef, VirtualClusterInstance, VirtualClusterTemplate,
 };
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::get_typed;
 use hanse_apiserver::kind::{Kind, typed};
@@ -50,7 +50,7 @@ pub(super) async fn admit(
     principal: &Principal,
     old: Option<&Value>,
     new: &mut Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let code = confirmation::take_code(new);
     let future = Box::pin(complete(kind, context, principal, old, new)).await?;
     match old {
@@ -66,7 +66,7 @@ async fn complete(
     principal: &Principal,
     old: Option<&Value>,
     new: &mut Value,
-) -> Result<Option<Value>, Box<Status>> {
+) -> ApiResult<Option<Value>> {
     let name = object::name(new).to_owned();
     let instance_kind = InstanceKind::named(kind.names().kind);
     if old.is_none() {
@@ -116,7 +116,7 @@ async fn complete(
 }
 
 /// Admits the restore of a deleted tenant cluster. It keeps its rendered definition, so the template need not exist.
-pub(super) async fn admit_restore(context: &Context, principal: &Principal, new: &Value) -> Result<(), Box<Status>> {
+pub(super) async fn admit_restore(context: &Context, principal: &Principal, new: &Value) -> ApiResult<()> {
     let TypedChange {
         old: before,
         new: tenant,
@@ -148,7 +148,7 @@ fn validation_errors(kind: &dyn Kind, old: Option<&Value>, new: &Value) -> Vec<C
     errors
 }
 
-fn reject_invalid(kind: InstanceKind, name: &str, errors: Vec<Cause>) -> Result<(), Box<Status>> {
+fn reject_invalid(kind: InstanceKind, name: &str, errors: Vec<Cause>) -> ApiResult<()> {
     if errors.is_empty() {
         return Ok(());
     }
@@ -178,7 +178,7 @@ impl Admission<'_> {
     }
 
     /// Rejects a connected cluster that the project does not allow.
-    async fn check_cluster(&self) -> Result<(), Box<Status>> {
+    async fn check_cluster(&self) -> ApiResult<()> {
         let cluster = &self.tenant.spec.cluster_ref.cluster;
         if *cluster == self.before.spec.cluster_ref.cluster {
             return Ok(());
@@ -196,7 +196,7 @@ impl Admission<'_> {
     }
 
     /// Admits a change of the template, its parameters or the inline definition. Returns true if there is one.
-    async fn resolve(&mut self) -> Result<bool, Box<Status>> {
+    async fn resolve(&mut self) -> ApiResult<bool> {
         let requests_sync = |vci: &VirtualClusterInstance| vci.spec.template_ref.as_ref().is_some_and(|r| r.sync_once);
         let changes_inputs = self.is_create || inputs(&self.before) != inputs(&self.tenant);
         if !changes_inputs && (requests_sync(&self.before) || !requests_sync(&self.tenant)) {
@@ -235,7 +235,7 @@ impl Admission<'_> {
 
     /// Selects the project's default template for a new tenant cluster that names none, if it has an empty
     /// `templateRef` or the caller is limited to templates.
-    async fn use_default_template(&mut self) -> Result<(), Box<Status>> {
+    async fn use_default_template(&mut self) -> ApiResult<()> {
         if !self.is_create || template_name(&self.tenant).is_some() || !inline(&self.tenant).is_null() {
             return Ok(());
         }
@@ -250,7 +250,7 @@ impl Admission<'_> {
     }
 
     /// Rejects fields that contradict each other.
-    fn check_fields(&self) -> Result<(), Box<Status>> {
+    fn check_fields(&self) -> ApiResult<()> {
         let (spec, has_template) = (&self.tenant.spec, template_name(&self.tenant).is_some());
         let mut errors = Vec::new();
         if has_template && !inline(&self.tenant).is_null() {
@@ -273,7 +273,7 @@ impl Admission<'_> {
     }
 
     /// Resolves the version, and renders the definition into the status.
-    async fn render(&mut self) -> Result<(), Box<Status>> {
+    async fn render(&mut self) -> ApiResult<()> {
         let template = self.allowed_template().await?;
         let cluster: Option<Cluster> = self.read(&CLUSTERS, &self.tenant.spec.cluster_ref.cluster).await?;
         let mut tenant = self.tenant.clone();
@@ -305,7 +305,7 @@ impl Admission<'_> {
     }
 
     /// Returns the template. The allow-list comes first, so that members cannot probe for other templates.
-    async fn allowed_template(&self) -> Result<VirtualClusterTemplate, Box<Status>> {
+    async fn allowed_template(&self) -> ApiResult<VirtualClusterTemplate> {
         let (name, project) = (template_name(&self.tenant).unwrap_or_default(), self.project().await?);
         let command = match self.kind() {
             InstanceKind::Tenant => "hanse template list",
@@ -326,7 +326,7 @@ impl Admission<'_> {
     }
 
     /// Checks the secrets in the rendered definition against the caller, whose parameters may have chosen them.
-    async fn check_charts(&self) -> Result<(), Box<Status>> {
+    async fn check_charts(&self) -> ApiResult<()> {
         let (authz_context, project) = (
             AuthzContext::new(self.context, self.principal),
             project_of_namespace(&self.namespace),
@@ -336,7 +336,7 @@ impl Admission<'_> {
     }
 
     /// Admits what the request does to the roles inside the tenant cluster.
-    async fn check_roles(&self, is_redefined: bool) -> Result<(), Box<Status>> {
+    async fn check_roles(&self, is_redefined: bool) -> ApiResult<()> {
         let access = |vci: &VirtualClusterInstance| without_empty(&definition(vci)["access"]);
         if is_redefined && !self.is_create && access(&self.before) != access(&self.tenant) {
             let object = (self.namespace.as_str(), Some(self.tenant.metadata.name.as_str()));
@@ -362,7 +362,7 @@ impl Admission<'_> {
     }
 
     /// Applies the labels and annotations of the definition. Returns true if that changes the request.
-    async fn apply_metadata(&mut self, is_redefined: bool) -> Result<bool, Box<Status>> {
+    async fn apply_metadata(&mut self, is_redefined: bool) -> ApiResult<bool> {
         let (old, new) = (definition(&self.before), definition(&self.tenant));
         let sets_none = |source: &Value| source["instanceTemplate"].is_null() && source["metadata"].is_null();
         if sets_none(old) && sets_none(new) {
@@ -385,7 +385,7 @@ impl Admission<'_> {
     }
 
     /// Keeps a caller who is limited to templates from turning off the template's automatic deletion.
-    async fn check_protection(&self) -> Result<(), Box<Status>> {
+    async fn check_protection(&self) -> ApiResult<()> {
         if !blocks_auto_deletion(&self.tenant) || blocks_auto_deletion(&self.before) || !self.is_limited().await {
             return Ok(());
         }
@@ -428,13 +428,13 @@ impl Admission<'_> {
         !authorizer.decision(self.principal, &action, &target).await.allowed
     }
 
-    async fn project(&self) -> Result<Project, Box<Status>> {
+    async fn project(&self) -> ApiResult<Project> {
         let missing = || Box::new(Status::not_found("", "namespaces", &self.namespace));
         let name = project_of_namespace(&self.namespace).ok_or_else(missing)?;
         get_typed(&self.context.backend, &PROJECTS, name).await
     }
 
-    async fn read<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> Result<Option<T>, Box<Status>> {
+    async fn read<T: DeserializeOwned>(&self, kind: &KindName, name: &str) -> ApiResult<Option<T>> {
         if check_subdomain(name).is_err() {
             return Ok(None);
         }

@@ -3,14 +3,14 @@
 //! Every user may call it. It reads no stored object, so the result depends only on the request.
 
 use hanse_api::kinds::LOFT_GROUP;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_template::{BuiltIns, TemplateError};
 use serde_json::{Value, json};
 
 const KIND: &str = "RenderVirtualClusterTemplate";
 
 /// Renders the request. The response does not repeat `spec`, whose parameters may contain passwords.
-pub(crate) fn create(request: &Value) -> Result<Value, Box<Status>> {
+pub(crate) fn create(request: &Value) -> ApiResult<Value> {
     let rendered = render(&request["spec"]);
     let values = rendered.map_err(|error| Box::new(Status::invalid(LOFT_GROUP, KIND, "", error.causes)))?;
     Ok(json!({

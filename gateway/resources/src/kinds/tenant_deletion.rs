@@ -8,10 +8,9 @@ use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::VirtualClusterInstance;
 use hanse_api::resources::deletion::ANNOTATION_FIRST_OWNER;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::kind::typed;
 use hanse_apiserver::object;
 use serde_json::Value;
@@ -22,7 +21,7 @@ pub(super) async fn admit_auto_deletion(
     authz_context: AuthzContext<'_>,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     if old.is_none() {
         return Ok(());
     }
@@ -60,7 +59,7 @@ pub(super) fn track_first_owner(old: Option<&Value>, new: &mut Value) {
 }
 
 /// Returns the warning that tells the client until when the deletion can be undone, if it can.
-pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> Result<Option<String>, Box<Status>> {
+pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> ApiResult<Option<String>> {
     let Some(vci) = typed::<VirtualClusterInstance>(object).ok().filter(retention::has_run) else {
         return Ok(None);
     };
@@ -69,7 +68,7 @@ pub(super) async fn undelete_notice(backend: &Backend, object: &Value) -> Result
     }
     let project = project_of_namespace(object::meta_str(object, "namespace")).unwrap_or_default();
     let values = limits::load(&backend.objects, &PROJECTS, project).await;
-    let seconds = values.map_err(|e| registry_error(&e))?.get(&UNDELETE_SECONDS);
+    let seconds = values?.get(&UNDELETE_SECONDS);
     let (name, until) = (
         object::name(object),
         backend.clock.wall().plus(Duration::from_secs(seconds)),

@@ -8,7 +8,7 @@ use hanse_api::kinds::{CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_label, project_namespace};
 use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{Cluster, Project, VirtualClusterInstance};
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_api::tenant_config::{TenantConfig, helm};
 use hanse_apiserver::backend::Backend;
 use serde_json::Value;
@@ -16,7 +16,7 @@ use serde_json::Value;
 /// Rejects a chart or values that the host would not get. Errors that `old` already has do not block other changes.
 ///
 /// This only reports the error early. The controllers enforce the same rules, also if the host is chosen later.
-pub(super) async fn admit_release(backend: &Backend, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+pub(super) async fn admit_release(backend: &Backend, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let TypedChange { old, new } = TypedChange::<VirtualClusterInstance>::decode(old, new)?;
     let runtime = new.status.fixed_runtime();
     if runtime == Some(Runtime::Process) || is_external(&new) || check_label(host(&new)).is_err() {
@@ -46,7 +46,7 @@ pub(super) async fn admit_release(backend: &Backend, old: Option<&Value>, new: &
 }
 
 /// Rejects a project's first compute quota while it has a tenant cluster whose pods the tenant store does not see.
-pub(super) async fn admit_quotas(backend: &Backend, old: &Value, new: &Value) -> Result<(), Box<Status>> {
+pub(super) async fn admit_quotas(backend: &Backend, old: &Value, new: &Value) -> ApiResult<()> {
     let change = TypedChange::<Project>::decode(Some(old), new)?;
     let has_quota = |project: &Project| !project.spec.quotas.compute_limits().names().is_empty();
     if has_quota(&change.old) || !has_quota(&change.new) {

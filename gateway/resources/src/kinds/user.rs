@@ -13,7 +13,7 @@ use hanse_api::access::Owner;
 use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, USERS};
 use hanse_api::resources::user::{self, MANAGEMENT_ADMIN};
 use hanse_api::resources::{RoleName, User, UserSpec, UserStatus};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, Subresource, cell, check, column};
@@ -121,12 +121,7 @@ impl Kind for Users {
 #[async_trait]
 impl KindHooks for Users {
     /// Prevents escalation: callers may assign only groups that they belong to, and roles that they may bind.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let change = TypedChange::<User>::decode(old, new)?;
         let (before, after) = (&change.old.spec, &change.new.spec);
         let groups = added(&before.groups, &after.groups).into_iter();
@@ -143,7 +138,7 @@ impl KindHooks for Users {
         admit_role_bindings(authz_context, &before.cluster_roles, &after.cluster_roles).await
     }
 
-    async fn custom_delete(&self, context: &Context, object: &Value) -> Result<bool, Box<Status>> {
+    async fn custom_delete(&self, context: &Context, object: &Value) -> ApiResult<bool> {
         let user = Owner {
             user: object::name(object).to_owned(),
             ..Owner::default()
@@ -166,7 +161,7 @@ impl KindHooks for Users {
 
 /// Removes the credentials of a user or team that is about to be deleted, and all references to it. The name stays
 /// taken until that is done, so a new user or team with the name cannot inherit anything.
-pub(super) async fn remove_references(context: &Context, subject: &Owner, object: &Value) -> Result<(), Box<Status>> {
+pub(super) async fn remove_references(context: &Context, subject: &Owner, object: &Value) -> ApiResult<()> {
     let revision = object::meta_str(object, "resourceVersion").parse().map_err(|_| {
         let message = "the stored object has no resourceVersion";
         Box::new(Status::new(Reason::InternalError, message))
@@ -179,7 +174,7 @@ pub(super) async fn admit_role_bindings(
     authz_context: AuthzContext<'_>,
     old: &[RoleName],
     new: &[RoleName],
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     for role in added(old.iter().map(|role| &role.name), new.iter().map(|role| &role.name)) {
         if role == MANAGEMENT_ADMIN && !authz_context.is_admin() {
             let message = format!(

@@ -16,7 +16,7 @@ use hanse_api::kinds::{FINALIZER_TENANT, KindName, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance as rules;
 use hanse_api::resources::{InstanceKind, VirtualClusterInstance};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_api::tenant_config::admission as config_rules;
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::{Caller, DeletePlan};
@@ -196,18 +196,13 @@ impl KindHooks for VirtualClusterInstances {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         template_admission::admit(self, context, principal, old, new).await
     }
 
     /// Owners and project administrators control access to a tenant cluster. Members may create one for themselves or
     /// their teams.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let kind = &VIRTUAL_CLUSTER_INSTANCES;
         admit_auto_deletion(authz_context, old, new).await?;
         Box::pin(super::snapshot::admit_settings(authz_context, old, new)).await?;
@@ -219,7 +214,7 @@ impl KindHooks for VirtualClusterInstances {
         admit_grants(authz_context, kind, old, new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         require_active_project(backend, &VIRTUAL_CLUSTER_INSTANCES, object).await
     }
 
@@ -228,7 +223,7 @@ impl KindHooks for VirtualClusterInstances {
         backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         check_deletion_protection(&VIRTUAL_CLUSTER_INSTANCES, object)?;
         Ok(DeletePlan {
             warnings: Vec::from_iter(undelete_notice(backend, object).await?),
@@ -304,37 +299,33 @@ fn validate_rotation(old: Option<&VirtualClusterInstance>, new: &VirtualClusterI
     } else {
         return Vec::new();
     };
-    vec![Cause {
-        reason: "FieldValueInvalid".into(),
+    vec![Cause::invalid(
+        format!("metadata.annotations[{ANNOTATION_ROTATE}]"),
         message,
-        field: format!("metadata.annotations[{ANNOTATION_ROTATE}]"),
-    }]
+    )]
 }
 
 /// Rejects a write to `/status` that changes the placement, which must agree with the tenant's fenced host.
 fn validate_placement(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
     if (old.status.runtime, &old.status.helm) != (new.status.runtime, &new.status.helm) {
-        return vec![Cause {
-            reason: "FieldValueForbidden".into(),
-            message: "Forbidden: only the server writes the runtime and the release".into(),
-            field: "status.helm".into(),
-        }];
+        return vec![Cause::forbidden(
+            "status.helm",
+            "Forbidden: only the server writes the runtime and the release",
+        )];
     }
     if old.status.restore != new.status.restore {
-        return vec![Cause {
-            reason: "FieldValueForbidden".into(),
-            message: "Forbidden: only the server writes it; use `hanse snapshot restore`".into(),
-            field: "status.restore".into(),
-        }];
+        return vec![Cause::forbidden(
+            "status.restore",
+            "Forbidden: only the server writes it; use `hanse snapshot restore`",
+        )];
     }
     if old.status.placement == new.status.placement {
         return Vec::new();
     }
-    vec![Cause {
-        reason: "FieldValueForbidden".into(),
-        message: "Forbidden: only the server writes it; use `hanse move` to change the host".into(),
-        field: "status.placement".into(),
-    }]
+    vec![Cause::forbidden(
+        "status.placement",
+        "Forbidden: only the server writes it; use `hanse move` to change the host",
+    )]
 }
 
 /// Keeps the fields of `spec.clusterRef` that an update omits.

@@ -8,9 +8,8 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::webhook::{self, MAX_WEBHOOK_BYTES, MAX_WEBHOOKS, Webhook, WebhookSpec, WebhookStatus};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, wide_column};
 use hanse_apiserver::object;
@@ -23,11 +22,7 @@ const SECRET_FIELD: &str = "secret";
 pub(super) struct Webhooks;
 
 fn invalid(field: &str, message: String) -> Cause {
-    Cause {
-        reason: "FieldValueInvalid".into(),
-        message,
-        field: field.into(),
-    }
+    Cause::invalid(field, message)
 }
 
 impl Kind for Webhooks {
@@ -126,12 +121,7 @@ impl Kind for Webhooks {
 
 #[async_trait]
 impl KindHooks for Webhooks {
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let change = TypedChange::<Webhook>::decode(old, new)?;
         if old.is_some() && change.old.spec == change.new.spec {
             return Ok(());
@@ -157,14 +147,14 @@ impl KindHooks for Webhooks {
         })
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         let namespace = object::meta_str(object, "namespace");
         let mut guards = match namespace {
             PLATFORM_NAMESPACE => Vec::new(),
             _ => require_active_project(backend, &WEBHOOKS, object).await?,
         };
         let existing = backend.objects.list(&WEBHOOKS, Some(namespace), Page::default()).await;
-        let existing = existing.map_err(|error| registry_error(&error))?;
+        let existing = existing?;
         if existing
             .items
             .iter()

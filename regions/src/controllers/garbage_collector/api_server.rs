@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use hanse_api::ownership::{Propagation, ServedKind};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::{ObjectKey, Op};
 
 /// The parts of the API server that the garbage collector needs.
@@ -19,10 +19,5 @@ pub trait ApiServer: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns an error if the object does not exist, has another revision, or may not be deleted.
-    async fn prepare_delete(
-        &self,
-        key: &ObjectKey,
-        revision: Option<i64>,
-        policy: Propagation,
-    ) -> Result<Vec<Op>, Box<Status>>;
+    async fn prepare_delete(&self, key: &ObjectKey, revision: Option<i64>, policy: Propagation) -> ApiResult<Vec<Op>>;
 }

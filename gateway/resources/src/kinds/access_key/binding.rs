@@ -5,8 +5,7 @@ use super::create::invalid;
 use crate::admission::AuthzContext;
 use crate::context::Context;
 use hanse_api::access::{GROUP_TEAM_PREFIX, Grantor, Owner, Principal, Scope};
-use hanse_api::status::Status;
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::ApiResult;
 use hanse_auth::authn::Identity;
 use hanse_auth::authn::binding::{MAX_SCOPE_OBJECTS, scope_uid};
 use hanse_state::objects::{ObjectError, ObjectKey};
@@ -39,7 +38,7 @@ pub(crate) async fn scope_uids(
     principal: &Principal,
     kind: &str,
     scope: &Scope,
-) -> Result<BTreeMap<String, String>, Box<Status>> {
+) -> ApiResult<BTreeMap<String, String>> {
     // The caller's own scope is compared with the requested one separately.
     let unscoped = Principal {
         scope: Scope::default(),
@@ -55,7 +54,7 @@ pub(crate) async fn scope_uids(
         let key = ObjectKey::new(object.kind, &object.namespace, &object.name);
         let stored = match context.backend.objects.get(&key).await {
             Err(ObjectError::InvalidKey(_)) => None,
-            stored => stored.map_err(|e| registry_error(&e))?,
+            stored => stored?,
         };
         let name = (object.namespace.as_str(), Some(object.name.as_str()));
         let is_visible = authz_context.require("get", object.kind, None, name).await.is_ok()

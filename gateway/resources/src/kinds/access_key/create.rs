@@ -16,9 +16,8 @@ use hanse_api::resources::{
     AccessKey, AccessKeySpec, Cluster, EnrolmentToken, EnrolmentTokenSpec, JoinToken, JoinTokenSpec, KeyBinding, Team,
     User,
 };
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_auth::authn::activity::MIN_IDLE_TIMEOUT;
 use hanse_auth::authn::derive::Purpose;
@@ -37,11 +36,7 @@ const MAX_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 pub(crate) const MAX_KEY_TTL: i64 = 10 * 365 * 24 * 3600;
 
 pub(crate) fn invalid(kind: &str, name: &str, field: &str, message: String) -> Box<Status> {
-    let cause = Cause {
-        reason: "FieldValueInvalid".into(),
-        message,
-        field: field.into(),
-    };
+    let cause = Cause::invalid(field, message);
     Box::new(Status::invalid(LOFT_GROUP, kind, name, vec![cause]))
 }
 
@@ -95,12 +90,7 @@ const SUPPORTED_SPEC_FIELDS: &[&str] = &[
 ];
 
 /// Validates a request and builds the access key, without its secret.
-fn build_key(
-    backend: &Backend,
-    principal: &Principal,
-    resource: KeyResource,
-    request: &Value,
-) -> Result<AccessKey, Box<Status>> {
+fn build_key(backend: &Backend, principal: &Principal, resource: KeyResource, request: &Value) -> ApiResult<AccessKey> {
     let name = match object::name(request) {
         "" => new_id(backend),
         name => name.to_owned(),
@@ -309,10 +299,7 @@ pub(crate) fn scope_error(scope: &Value) -> Option<String> {
 
 /// Fails unless the caller is the key's owner or may impersonate the owner. Holding a key is equivalent to being its
 /// owner.
-pub(crate) async fn authorize_as_owner(
-    authz_context: AuthzContext<'_>,
-    key: &AccessKeySpec,
-) -> Result<(), Box<Status>> {
+pub(crate) async fn authorize_as_owner(authz_context: AuthzContext<'_>, key: &AccessKeySpec) -> ApiResult<()> {
     let owner = Owner {
         user: key.user.clone(),
         team: key.team.clone(),
@@ -333,7 +320,7 @@ async fn bind_key(
     (caller, purpose): (&Identity, Purpose),
     resource: KeyResource,
     key: &mut AccessKeySpec,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let (backend, now) = (&context.backend, context.backend.clock.wall());
     let derived = caller.derive_key(purpose, key.expires, now)?;
     if resource == KeyResource::Reset && !caller.is_recent_login(now) && !caller.is_permanent(now) {
@@ -365,7 +352,7 @@ pub(crate) async fn create_key(
     (caller, purpose): (&Identity, Purpose),
     resource: KeyResource,
     request: &Value,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     let principal = &caller.principal;
     let mut key = build_key(&context.backend, principal, resource, request)?;
     if resource != KeyResource::Owned {
@@ -400,11 +387,11 @@ pub(crate) fn redacted(key: &AccessKey, resource: KeyResource) -> Value {
     json!({ "kind": names.kind, "apiVersion": names.api_version(), "metadata": key.metadata, "spec": spec })
 }
 
-async fn commit_new(backend: &Backend, op: Op, plural: &str, name: &str) -> Result<(), Box<Status>> {
+async fn commit_new(backend: &Backend, op: Op, plural: &str, name: &str) -> ApiResult<()> {
     match backend.objects.commit(vec![op]).await {
         Ok(_) => Ok(()),
         Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::already_exists(LOFT_GROUP, plural, name))),
-        Err(error) => Err(registry_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -418,7 +405,7 @@ struct OneTimeToken {
 
 impl OneTimeToken {
     /// Generates a token with the TTL from `request`. `kind` and `subject` identify it in errors.
-    fn new(context: &Context, kind: &str, subject: &str, request: &Value) -> Result<Self, Box<Status>> {
+    fn new(context: &Context, kind: &str, subject: &str, request: &Value) -> ApiResult<Self> {
         let ttl = match request["spec"]["ttlSeconds"].as_i64() {
             None | Some(0) => TOKEN_TTL,
             Some(seconds) if seconds > 0 && seconds.unsigned_abs() <= MAX_TOKEN_TTL.as_secs() => {
@@ -447,11 +434,7 @@ impl OneTimeToken {
 }
 
 /// Creates a one-time token with which the agent of `cluster` obtains its certificate.
-pub(crate) async fn create_enrolment_token(
-    context: &Context,
-    cluster: &str,
-    request: &Value,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn create_enrolment_token(context: &Context, cluster: &str, request: &Value) -> ApiResult<Value> {
     let stored_cluster: Cluster = get_typed(&context.backend, &CLUSTERS, cluster).await?;
     if stored_cluster.metadata.deletion_timestamp.is_some() {
         return Err(Box::new(Status::new(
@@ -494,7 +477,7 @@ pub(crate) async fn create_join_token(
     caller: &Identity,
     region: &str,
     request: &Value,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     if let Err(reason) = check_label(region) {
         return Err(invalid(
             "JoinToken",

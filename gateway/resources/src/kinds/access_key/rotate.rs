@@ -6,9 +6,8 @@ use crate::admission::AuthzContext;
 use crate::context::Context;
 use hanse_api::kinds::ACCESS_KEYS;
 use hanse_api::resources::{AccessKey, KeyBinding, KeyReference, PreviousSecret};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::stored_json;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_auth::authn::derive::Purpose;
 use hanse_auth::authn::{Identity, RESET_KEY_TYPE, access_key};
@@ -24,7 +23,7 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Request field with the grace period in seconds.
 pub(crate) const GRACE_PERIOD_FIELD: &str = "gracePeriodSeconds";
 
-fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) -> Result<Duration, Box<Status>> {
+fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) -> ApiResult<Duration> {
     let value = &request["spec"][GRACE_PERIOD_FIELD];
     match value.as_u64() {
         None if value.is_null() => Ok(DEFAULT_GRACE_PERIOD),
@@ -48,12 +47,7 @@ fn requested_grace_period(resource: KeyResource, name: &str, request: &Value) ->
 ///
 /// The caller learns the new secret. Unless the caller holds the key already, the key is therefore bound as if the
 /// caller had created it.
-async fn rebind(
-    context: &Context,
-    caller: &Identity,
-    stored: &StoredObject,
-    key: &mut AccessKey,
-) -> Result<(), Box<Status>> {
+async fn rebind(context: &Context, caller: &Identity, stored: &StoredObject, key: &mut AccessKey) -> ApiResult<()> {
     let name = &stored.name;
     let conflict = |reason: &str| {
         let message = format!("access key {name:?} cannot be rotated, because {reason}; create a new one");
@@ -106,12 +100,12 @@ pub(crate) async fn rotate(
     caller: &Identity,
     (resource, name): (KeyResource, &str),
     request: &Value,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     let grace_period = requested_grace_period(resource, name, request)?;
     let missing = || Box::new(Status::not_found(resource.names().group, resource.names().plural, name));
     let object_key = ObjectKey::new(&ACCESS_KEYS, "", name);
     let stored = context.backend.objects.get(&object_key).await;
-    let stored = stored.map_err(|e| registry_error(&e))?.ok_or_else(missing)?;
+    let stored = stored?.ok_or_else(missing)?;
     let mut key: AccessKey = hanse_api::json::from_slice(&stored.value).map_err(|error| {
         tracing::error!(%error, name, "cannot decode stored access key");
         Box::new(Status::new(
@@ -152,7 +146,7 @@ pub(crate) async fn rotate(
                 name,
             )));
         }
-        Err(error) => return Err(registry_error(&error)),
+        Err(error) => return Err(error.into()),
     }
     let mut response = redacted(&key, resource);
     if !context.backend.objects.is_dry_run() {

@@ -9,7 +9,7 @@ use hanse_api::apps::validation::validate_app;
 use hanse_api::kinds::{APPS, KindName};
 use hanse_api::name::project_namespace;
 use hanse_api::resources::app::{App, AppChart, AppSpec, AppStatus};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column, typed, wide_column};
 use hanse_apiserver::object;
@@ -75,12 +75,7 @@ impl Kind for Apps {
 
 #[async_trait]
 impl KindHooks for Apps {
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         if old.is_some_and(|old| old["spec"] == new["spec"]) {
             return Ok(());
         }
@@ -103,7 +98,7 @@ pub(super) async fn require_secrets(
     authz_context: AuthzContext<'_>,
     project: Option<&str>,
     chart: &AppChart,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     for secret in Vec::from_iter(chart.secrets()) {
         let (namespace, project) = (project_namespace(&secret.project), project.unwrap_or(&secret.project));
         authz_context
@@ -119,7 +114,7 @@ pub(crate) async fn admit_charts(
     project: &str,
     old: &Value,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let charts = |definition: &Value| -> Vec<AppChart> {
         // Nothing is installed from an entry that cannot be decoded.
         let entries = definition["charts"].as_array().into_iter().flatten();
@@ -137,7 +132,7 @@ pub(crate) async fn admit_charts(
 }
 
 /// Fails with 422 if there are `errors`.
-pub(super) fn reject(kind: &KindName, object: &Value, errors: Vec<Cause>) -> Result<(), Box<Status>> {
+pub(super) fn reject(kind: &KindName, object: &Value, errors: Vec<Cause>) -> ApiResult<()> {
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Box::new(Status::invalid(

@@ -14,7 +14,7 @@ use hanse_api::resources::app::{App, AppSpec};
 use hanse_api::resources::app_instance::{
     AppDestination, AppInstance, AppInstanceSpec, AppInstanceStatus, FINALIZER_APP, is_retained,
 };
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -105,12 +105,7 @@ impl Kind for AppInstances {
 
 #[async_trait]
 impl KindHooks for AppInstances {
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let change = Box::new(TypedChange::<AppInstance>::decode(old, new)?);
         // An owner reference would have the garbage collector delete the instance on the caller's behalf.
         if let Some(old) = old.filter(|old| old["metadata"]["ownerReferences"] != new["metadata"]["ownerReferences"]) {
@@ -137,7 +132,7 @@ impl KindHooks for AppInstances {
         reject(&APP_INSTANCES, new, errors)
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         require_active_project(backend, &APP_INSTANCES, object).await
     }
 
@@ -146,7 +141,7 @@ impl KindHooks for AppInstances {
         _backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         if let (Some(authz_context), Ok(instance)) = (authz_context, typed::<AppInstance>(object)) {
             if !is_retained(&instance) {
                 require_editable(&instance)?;
@@ -161,7 +156,7 @@ impl KindHooks for AppInstances {
     }
 }
 
-fn require_editable(instance: &AppInstance) -> Result<(), Box<Status>> {
+fn require_editable(instance: &AppInstance) -> ApiResult<()> {
     if !instance.status.from_template {
         return Ok(());
     }
@@ -171,7 +166,7 @@ fn require_editable(instance: &AppInstance) -> Result<(), Box<Status>> {
 }
 
 /// Requires the caller to be the owner or to be allowed to impersonate the owner, because helm acts as the owner.
-async fn require_owner(authz_context: AuthzContext<'_>, instance: &AppInstance) -> Result<(), Box<Status>> {
+async fn require_owner(authz_context: AuthzContext<'_>, instance: &AppInstance) -> ApiResult<()> {
     let owner = instance.spec.owner();
     if owner.is_only(authz_context.principal) {
         return Ok(());
@@ -186,7 +181,7 @@ async fn require_owner(authz_context: AuthzContext<'_>, instance: &AppInstance) 
 }
 
 /// Requires the caller's own credential, with its scope, to reach the destination.
-async fn require_destination(authz_context: AuthzContext<'_>, instance: &AppInstance) -> Result<(), Box<Status>> {
+async fn require_destination(authz_context: AuthzContext<'_>, instance: &AppInstance) -> ApiResult<()> {
     match target(instance) {
         Some(target) => authz_context.require_use(&target).await,
         None => Ok(()),

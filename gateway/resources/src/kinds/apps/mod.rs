@@ -14,9 +14,8 @@ use hanse_api::kinds::{KindName, PROJECT_SECRETS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::AppInstance;
 use hanse_api::resources::app_instance::DestinationKind;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::ObjectKey;
 use serde::de::DeserializeOwned;
 
@@ -57,9 +56,9 @@ async fn read<T: DeserializeOwned>(
     kind: &KindName,
     namespace: &str,
     name: &str,
-) -> Result<Option<T>, Box<Status>> {
+) -> ApiResult<Option<T>> {
     let stored = backend.objects.get(&ObjectKey::new(kind, namespace, name)).await;
-    let stored = stored.map_err(|error| registry_error(&error))?;
+    let stored = stored?;
     let Some((stored, served)) = stored.zip(backend.registry.find(kind.group, kind.version, kind.plural)) else {
         return Ok(None);
     };

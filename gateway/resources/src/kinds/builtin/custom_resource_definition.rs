@@ -5,7 +5,7 @@ use crate::admission::KindHooks;
 use crate::kinds::REGISTRY;
 use async_trait::async_trait;
 use hanse_api::kinds::KindName;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::kind::schema::{self, KindSchemas};
 use hanse_apiserver::kind::{Column, Kind, READ_VERBS, VirtualStorage, cell, column};
 use hanse_state::objects::Objects;
@@ -76,7 +76,7 @@ impl KindHooks for Definitions {}
 
 #[async_trait]
 impl VirtualStorage for Definitions {
-    async fn list(&self, _objects: &Objects, _namespace: &str) -> Result<Vec<Value>, Box<Status>> {
+    async fn list(&self, _objects: &Objects, _namespace: &str) -> ApiResult<Vec<Value>> {
         Ok(all())
     }
 

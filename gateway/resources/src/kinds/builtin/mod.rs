@@ -21,7 +21,7 @@ use hanse_api::access::Principal;
 use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE};
 use hanse_api::name::check_subdomain;
 use hanse_api::ownership::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::{BuiltinTraits, Column, Kind};
 use hanse_apiserver::object::{as_map, finalizers, meta_str, name};
@@ -236,7 +236,7 @@ impl Kind for BuiltinKind {
 
 #[async_trait]
 impl KindHooks for BuiltinKind {
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         let namespace = meta_str(object, "namespace");
         if namespace == PLATFORM_NAMESPACE {
             return Ok(Vec::new());

@@ -14,8 +14,7 @@ use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, PROJECTS, TEAMS, USERS}
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{ClusterRoleTemplate, Project, Team, User};
-use hanse_api::status::{Cause, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::kind::{BuiltinTraits, Column, Kind, VirtualStorage, cell, column, wide_column};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, field, message};
 use hanse_state::objects::Objects;
@@ -209,7 +208,7 @@ impl KindHooks for Rbac {}
 
 #[async_trait]
 impl VirtualStorage for Rbac {
-    async fn list(&self, objects: &Objects, namespace: &str) -> Result<Vec<Value>, Box<Status>> {
+    async fn list(&self, objects: &Objects, namespace: &str) -> ApiResult<Vec<Value>> {
         match self.resource {
             RbacResource::ClusterRoles => cluster_roles(objects).await,
             RbacResource::ClusterRoleBindings => cluster_bindings(objects).await,
@@ -229,10 +228,10 @@ impl VirtualStorage for Rbac {
 }
 
 /// Lists all objects of a kind from the local replica.
-async fn list_all<T: DeserializeOwned>(store: &Objects, kind: &KindName) -> Result<Vec<T>, Box<Status>> {
+async fn list_all<T: DeserializeOwned>(store: &Objects, kind: &KindName) -> ApiResult<Vec<T>> {
     let mut objects = Vec::new();
     let mut pages = store.pager(kind, None).local();
-    while let Some(list) = pages.next().await.map_err(|error| registry_error(&error))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             match hanse_api::json::from_slice(&stored.value) {
                 Ok(object) => objects.push(object),
@@ -250,7 +249,7 @@ fn role(name: &str, rules: &[PolicyRule]) -> Value {
     json!({ "metadata": { "name": name }, "rules": rules })
 }
 
-async fn cluster_roles(objects: &Objects) -> Result<Vec<Value>, Box<Status>> {
+async fn cluster_roles(objects: &Objects) -> ApiResult<Vec<Value>> {
     let everything = [
         PolicyRule::new(&["*"], &["*"], &["*"]),
         PolicyRule {
@@ -321,7 +320,7 @@ fn binding(role: &str, subjects: &[Value]) -> Value {
     })
 }
 
-async fn cluster_bindings(objects: &Objects) -> Result<Vec<Value>, Box<Status>> {
+async fn cluster_bindings(objects: &Objects) -> ApiResult<Vec<Value>> {
     let admins = (MANAGEMENT_ADMIN.to_owned(), vec![subject("Group", GROUP_ADMINS)]);
     let mut by_role = BTreeMap::from([admins]);
     for user in list_all::<User>(objects, &USERS).await? {

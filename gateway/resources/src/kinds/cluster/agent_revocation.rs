@@ -6,9 +6,8 @@
 
 use hanse_api::kinds::{AGENT_KEYS, CLUSTERS};
 use hanse_api::resources::{AgentKey, Cluster, agent_key};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed};
-use hanse_apiserver::errors::registry_error;
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde_json::{Value, json};
 
@@ -16,9 +15,9 @@ use serde_json::{Value, json};
 const MAX_ATTEMPTS: usize = 5;
 
 /// Returns the operation that invalidates the current agent key of `cluster` and all enrolment tokens issued so far.
-pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> Result<Op, Box<Status>> {
+pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> ApiResult<Op> {
     let key = ObjectKey::new(&AGENT_KEYS, "", cluster);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let current = match &stored {
         Some(stored) => {
             let current: AgentKey = hanse_api::json::from_slice(&stored.value).map_err(|error| {
@@ -41,7 +40,7 @@ pub(crate) async fn revocation_op(backend: &Backend, cluster: &str) -> Result<Op
 }
 
 /// Revokes the agent of `cluster`.
-pub(crate) async fn revoke(backend: &Backend, cluster: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn revoke(backend: &Backend, cluster: &str) -> ApiResult<Value> {
     get_typed::<Cluster>(backend, &CLUSTERS, cluster).await?;
     let mut attempts = 0;
     loop {
@@ -50,7 +49,7 @@ pub(crate) async fn revoke(backend: &Backend, cluster: &str) -> Result<Value, Bo
         match backend.objects.commit(vec![op]).await {
             Ok(_) => break,
             Err(ObjectError::PreconditionFailed { .. }) if attempts < MAX_ATTEMPTS => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     tracing::info!(cluster, "revoked cluster agent");

@@ -4,8 +4,7 @@
 use super::feature;
 use crate::context::Context;
 use hanse_api::kinds::{CLUSTERS, KindName, USERS, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::status::Status;
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::ApiResult;
 use hanse_state::objects::Page;
 use serde_json::{Value, json};
 
@@ -13,7 +12,7 @@ use serde_json::{Value, json};
 const COUNTED_KINDS: [&KindName; 3] = [&CLUSTERS, &USERS, &VIRTUAL_CLUSTER_INSTANCES];
 
 /// Returns the single License object.
-pub(crate) async fn all(context: &Context) -> Result<Vec<Value>, Box<Status>> {
+pub(crate) async fn all(context: &Context) -> ApiResult<Vec<Value>> {
     let mut usage = json!({});
     for kind in COUNTED_KINDS {
         let page = Page {
@@ -21,12 +20,7 @@ pub(crate) async fn all(context: &Context) -> Result<Vec<Value>, Box<Status>> {
             local: true,
             ..Page::default()
         };
-        let list = context
-            .backend
-            .objects
-            .list(kind, None, page)
-            .await
-            .map_err(|e| registry_error(&e))?;
+        let list = context.backend.objects.list(kind, None, page).await?;
         let total = i64::try_from(list.items.len()).unwrap_or_default() + list.remaining;
         usage[kind.plural] = json!({ "total": total });
     }

@@ -16,7 +16,7 @@ use hanse_api::resources::node_catalog::{node_types, split_type_name};
 use hanse_api::resources::node_claim::{FINALIZER, NodeClaimSpec, NodeClaimStatus};
 use hanse_api::resources::node_validation::validate_claim;
 use hanse_api::resources::{NodeClaim, NodeProfile, NodeProvider, Project, VirtualClusterInstance};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::hooks::DeletePlan;
@@ -146,7 +146,7 @@ impl KindHooks for NodeClaims {
         principal: &Principal,
         old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         if let Some(old) = old {
             return match AuthzContext::new(context, principal).is_admin() {
                 true => Ok(()),
@@ -165,7 +165,7 @@ impl KindHooks for NodeClaims {
         authorize_outside_pools(AuthzContext::new(context, principal), new).await
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         let mut guards = require_active_project(backend, KIND, object).await?;
         let claim: NodeClaim = TypedChange::decode(None, object)?.new;
         let project = project_of(backend, object).await?;
@@ -194,7 +194,7 @@ impl KindHooks for NodeClaims {
         _backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         if let Some(authz_context) = authz_context {
             authorize(authz_context, "delete", object).await?;
             // Each change of the propagation policy would be another write. See `pace_edit`.
@@ -208,7 +208,7 @@ impl KindHooks for NodeClaims {
 
 /// Admits and records a member's change. Each one makes a controller's concurrent write fail, so continuous changes
 /// could keep the machine from being released.
-fn pace_edit(old: &Value, new: &mut Value, now: Timestamp) -> Result<(), Box<Status>> {
+fn pace_edit(old: &Value, new: &mut Value, now: Timestamp) -> ApiResult<()> {
     if object::is_terminating(old) {
         return Err(forbidden(old, BEING_RELEASED));
     }
@@ -229,7 +229,7 @@ fn forbidden(claim: &Value, reason: &str) -> Box<Status> {
 
 /// Rejects an object that would block the foreground deletion of a claim. A claim holds its GPUs until it is gone, so
 /// this could keep them from other projects.
-pub(in crate::kinds) fn admit_dependent(kind: &KindName, object: &Value) -> Result<(), Box<Status>> {
+pub(in crate::kinds) fn admit_dependent(kind: &KindName, object: &Value) -> ApiResult<()> {
     let references = owners(&object["metadata"]);
     if references.iter().any(|owner| owner.kind == KIND.kind && owner.blocks()) {
         let problem = "the deletion of a node claim cannot be blocked; remove blockOwnerDeletion";
@@ -238,14 +238,14 @@ pub(in crate::kinds) fn admit_dependent(kind: &KindName, object: &Value) -> Resu
     Ok(())
 }
 
-async fn project_of(backend: &Backend, claim: &Value) -> Result<Project, Box<Status>> {
+async fn project_of(backend: &Backend, claim: &Value) -> ApiResult<Project> {
     let namespace = object::meta_str(claim, "namespace");
     let project = project_of_namespace(namespace).ok_or_else(|| Status::not_found("", "namespaces", namespace))?;
     get_typed(backend, &PROJECTS, project).await
 }
 
 /// Fails with 403 unless the caller may add or remove this machine. A node can read the secrets of its pods.
-async fn authorize(authz_context: AuthzContext<'_>, verb: &str, claim: &Value) -> Result<(), Box<Status>> {
+async fn authorize(authz_context: AuthzContext<'_>, verb: &str, claim: &Value) -> ApiResult<()> {
     let namespace = object::meta_str(claim, "namespace");
     let (result, needed) = match spec_str(claim, "vClusterRef") {
         "" => (
@@ -269,7 +269,7 @@ async fn authorize(authz_context: AuthzContext<'_>, verb: &str, claim: &Value) -
 
 /// Fails with 403 if the claim is for a tenant cluster, and the caller must follow a template. The claim would evade
 /// the providers, node types and limits of the template's pools.
-async fn authorize_outside_pools(authz_context: AuthzContext<'_>, claim: &Value) -> Result<(), Box<Status>> {
+async fn authorize_outside_pools(authz_context: AuthzContext<'_>, claim: &Value) -> ApiResult<()> {
     if spec_str(claim, "vClusterRef").is_empty() {
         return Ok(());
     }
@@ -286,7 +286,7 @@ async fn authorize_outside_pools(authz_context: AuthzContext<'_>, claim: &Value)
 }
 
 /// Authorizes a new claim, and gives it the UID of its tenant cluster and the default profile of its project.
-pub(super) async fn bind_to_tenant(authz_context: AuthzContext<'_>, claim: &mut Value) -> Result<(), Box<Status>> {
+pub(super) async fn bind_to_tenant(authz_context: AuthzContext<'_>, claim: &mut Value) -> ApiResult<()> {
     // This comes first, so that errors do not reveal which tenant clusters exist.
     authorize(authz_context, "create", claim).await?;
     let (backend, name) = (authz_context.backend, spec_str(claim, "vClusterRef"));
@@ -330,12 +330,7 @@ pub(super) async fn bind_to_tenant(authz_context: AuthzContext<'_>, claim: &mut 
 }
 
 /// Checks that the project may use a type of the claim's provider. Returns the precondition that it is unchanged.
-async fn admit_provider(
-    backend: &Backend,
-    claim: &Value,
-    spec: &NodeClaimSpec,
-    project: &Project,
-) -> Result<Op, Box<Status>> {
+async fn admit_provider(backend: &Backend, claim: &Value, spec: &NodeClaimSpec, project: &Project) -> ApiResult<Op> {
     let (name, wanted) = (&spec.provider_ref, &spec.type_ref);
     let found = find::<NodeProvider>(backend, &NODE_PROVIDERS, "", name).await?;
     let Some((provider, guard)) = found.filter(|(provider, _)| provider.metadata.deletion_timestamp.is_none()) else {
@@ -375,7 +370,7 @@ async fn admit_provider(
 }
 
 /// Checks that the project may use the profile `name`. Returns the precondition that it is unchanged.
-async fn admit_profile(backend: &Backend, claim: &Value, name: &str, project: &Project) -> Result<Op, Box<Status>> {
+async fn admit_profile(backend: &Backend, claim: &Value, name: &str, project: &Project) -> ApiResult<Op> {
     if !project.spec.allows_node_profile(name) {
         let reason = format!(
             "the project may not use node profile {name:?}; ask an administrator to change spec.allowedNodeProfiles"

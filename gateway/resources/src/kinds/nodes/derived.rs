@@ -11,7 +11,7 @@ use hanse_api::resources::NodeType;
 use hanse_api::resources::node_environment::{NodeEnvironmentSpec, NodeEnvironmentStatus};
 use hanse_api::resources::node_pool::NodePoolSetStatus;
 use hanse_api::resources::node_type::{NodeTypeSpec, NodeTypeStatus};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -179,7 +179,7 @@ impl KindHooks for Derived {
         backend: &Backend,
         authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         if authz_context.is_some() {
             let paths = ["/metadata/namespace", "/spec/providerRef", "/spec/vClusterRef"];
             let uses = |claim: &Value| paths.iter().all(|path| cell(claim, path) == cell(object, path));

@@ -19,9 +19,8 @@ use hanse_api::kinds::{KindName, NODE_LEDGERS, NODE_PROVIDERS};
 use hanse_api::name::check_subdomain;
 use hanse_api::resources::node_ledger::{LEDGER_NAME, NodeLedgerSpec};
 use hanse_api::resources::{NodeLedger, NodeProvider, NodeType, node_catalog};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::{Backend, new_meta, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::kind::{cell, check, typed};
 use hanse_apiserver::object;
 use hanse_state::objects::{ObjectKey, Op};
@@ -47,11 +46,7 @@ fn phase_cell(object: &Value) -> Value {
 
 /// Returns the 422 error for one field of `object`.
 pub(super) fn invalid(kind: &KindName, object: &Value, field: &str, problem: &str) -> Box<Status> {
-    let cause = Cause {
-        reason: "FieldValueInvalid".into(),
-        message: format!("Invalid value: {problem}"),
-        field: field.into(),
-    };
+    let cause = Cause::invalid(field, format!("Invalid value: {problem}"));
     Box::new(Status::invalid(
         kind.group,
         kind.kind,
@@ -66,12 +61,12 @@ pub(super) async fn find<T: DeserializeOwned>(
     kind: &KindName,
     namespace: &str,
     name: &str,
-) -> Result<Option<(T, Op)>, Box<Status>> {
+) -> ApiResult<Option<(T, Op)>> {
     if check_subdomain(name).is_err() {
         return Ok(None);
     }
     let key = ObjectKey::new(kind, namespace, name);
-    let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? else {
+    let Some(stored) = backend.objects.get(&key).await? else {
         return Ok(None);
     };
     let object = json::from_slice(&stored.value).map_err(|error| Backend::decode_error(&stored, &error))?;
@@ -84,10 +79,10 @@ pub(super) async fn list<T: DeserializeOwned>(
     backend: &Backend,
     kind: &KindName,
     namespace: Option<&str>,
-) -> Result<Vec<T>, Box<Status>> {
+) -> ApiResult<Vec<T>> {
     let mut objects = Vec::new();
     let mut pages = backend.objects.pager(kind, namespace);
-    while let Some(page) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(page) = pages.next().await? {
         for stored in &page.items {
             match json::from_slice(&stored.value) {
                 Ok(object) => objects.push(object),
@@ -99,15 +94,15 @@ pub(super) async fn list<T: DeserializeOwned>(
 }
 
 /// Returns the node types of all providers. The stored NodeTypes lag behind a provider that was just applied.
-pub(super) async fn declared_types(backend: &Backend) -> Result<Vec<NodeType>, Box<Status>> {
+pub(super) async fn declared_types(backend: &Backend) -> ApiResult<Vec<NodeType>> {
     let providers: Vec<NodeProvider> = list(backend, &NODE_PROVIDERS, None).await?;
     Ok(providers.iter().flat_map(node_catalog::node_types).collect())
 }
 
 /// Returns the operation that orders a commit among all allocations. Call it before reading what the commit relies on.
-async fn advance_ledger(backend: &Backend) -> Result<Op, Box<Status>> {
+async fn advance_ledger(backend: &Backend) -> ApiResult<Op> {
     let key = ObjectKey::new(&NODE_LEDGERS, "", LEDGER_NAME);
-    let Some(stored) = backend.objects.get(&key).await.map_err(|e| registry_error(&e))? else {
+    let Some(stored) = backend.objects.get(&key).await? else {
         let ledger = NodeLedger {
             api_version: NODE_LEDGERS.api_version(),
             kind: NODE_LEDGERS.kind.to_owned(),

@@ -7,7 +7,7 @@ use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_PROFILES, PROJECTS};
 use hanse_api::resources::Project;
 use hanse_api::resources::node_profile::NodeProfileSpec;
 use hanse_api::resources::node_validation::validate_profile;
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -74,7 +74,7 @@ impl KindHooks for NodeProfiles {
         backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let name = object::name(object);
         let projects: Vec<Project> = list(backend, &PROJECTS, None).await?;
         if let Some(project) = projects.iter().find(|p| p.spec.default_node_profile == name) {

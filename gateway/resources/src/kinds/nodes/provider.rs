@@ -7,7 +7,7 @@ use hanse_api::access::PolicyRule;
 use hanse_api::kinds::{KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, NODE_PROVIDERS};
 use hanse_api::resources::node_provider::{NodeProviderSpec, NodeProviderStatus};
 use hanse_api::resources::node_validation::validate_provider;
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -89,12 +89,7 @@ impl Kind for NodeProviders {
 impl KindHooks for NodeProviders {
     /// A provider runs code on the servers, reads shared secrets and writes to connected clusters. Its author gains all
     /// permissions, and so must have them already.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        _old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, _old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let everything = PolicyRule::new(&["*"], &["*"], &["*"]);
         if authz_context.is_admin() || authz_context.covers_rule(&everything).await {
             return Ok(());
@@ -114,7 +109,7 @@ impl KindHooks for NodeProviders {
         backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let name = object::name(object);
         let guard = advance_ledger(backend).await?;
         for kind in [&NODE_CLAIMS, &NODE_ENVIRONMENTS] {

@@ -9,7 +9,7 @@ use hanse_api::kinds::{GPU_RESERVATIONS, KindName, PROJECTS};
 use hanse_api::resources::gpu_reservation::{GpuReservationSpec, GpuReservationStatus};
 use hanse_api::resources::node_validation::validate_reservation;
 use hanse_api::resources::{GpuReservation, Project};
-use hanse_api::status::{Cause, Status};
+use hanse_api::status::{ApiResult, Cause};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::kind::schema::KindSchemas;
 use hanse_apiserver::kind::{Column, Kind, cell, check, column};
@@ -116,7 +116,7 @@ impl KindHooks for GpuReservations {
         _principal: &Principal,
         _old: Option<&Value>,
         new: &mut Value,
-    ) -> Result<(), Box<Status>> {
+    ) -> ApiResult<()> {
         let name = new["spec"]["project"].as_str().unwrap_or_default().to_owned();
         if let Some((project, _)) = find::<Project>(&context.backend, &PROJECTS, "", &name).await? {
             let owners = json!([{
@@ -127,7 +127,7 @@ impl KindHooks for GpuReservations {
         Ok(())
     }
 
-    async fn admit_create(&self, backend: &Backend, object: &Value) -> Result<Vec<Op>, Box<Status>> {
+    async fn admit_create(&self, backend: &Backend, object: &Value) -> ApiResult<Vec<Op>> {
         let new: GpuReservation = TypedChange::decode(None, object)?.new;
         let Some((_, has_project)) = find::<Project>(backend, &PROJECTS, "", &new.spec.project).await? else {
             let problem = format!("project {:?} does not exist", new.spec.project);

@@ -8,9 +8,9 @@ use crate::kinds::credentials::TenantRef;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::{KindName, NODE_CLAIMS};
 use hanse_api::resources::NodeClaim;
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{new_meta, stored_json};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::kind::{Kind, Subresource};
 use hanse_apiserver::object;
 use hanse_nodes::credentials::{CredentialError, Issuer, MANUAL_TOKEN_LIFETIME};
@@ -36,7 +36,7 @@ const MAX_TTL_SECONDS: u64 = 24 * 3600;
 const MAX_ATTEMPTS: usize = 8;
 
 /// Handles an authorized request for a token.
-pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, backend) = (request.info, &context.backend);
     if info.verb != "create" {
         return Err(method_not_allowed());
@@ -84,7 +84,7 @@ pub(crate) async fn create(context: &Context, request: &SpecialRequest<'_>) -> R
                 return Err(Box::new(Status::already_exists(KIND.group, KIND.plural, name)));
             }
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Box::new(Status::conflict(KIND.group, KIND.plural, name)))
@@ -110,7 +110,7 @@ fn new_claim(context: &Context, request: &SpecialRequest<'_>, spec: &Value) -> V
     claim
 }
 
-fn lifetime(claim: &Value, seconds: &Value) -> Result<Duration, Box<Status>> {
+fn lifetime(claim: &Value, seconds: &Value) -> ApiResult<Duration> {
     match seconds.as_u64() {
         _ if seconds.is_null() => Ok(MANUAL_TOKEN_LIFETIME),
         Some(seconds @ 1..=MAX_TTL_SECONDS) => Ok(Duration::from_secs(seconds)),
@@ -123,7 +123,7 @@ fn lifetime(claim: &Value, seconds: &Value) -> Result<Duration, Box<Status>> {
 
 fn credential_error(error: &CredentialError) -> Box<Status> {
     match error {
-        CredentialError::Management(error) => registry_error(error),
+        CredentialError::Management(error) => error.clone().into(),
         _ if error.retryable() => Box::new(Status::new(Reason::ServiceUnavailable, error.to_string())),
         _ => Box::new(Status::new(Reason::InternalError, error.to_string())),
     }

@@ -12,7 +12,7 @@ use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::nodes::capacity::GpuCapacity;
 use hanse_api::resources::node_type::NodeTypeCapacity;
 use hanse_api::resources::{GpuReservation, NodeClaim, NodeLog, NodeProfile, NodeType, Project};
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::body::Response;
 use hanse_apiserver::errors::method_not_allowed;
@@ -40,7 +40,7 @@ pub(crate) fn is_log(info: &RequestInfo) -> bool {
 }
 
 /// Handles an authorized request for a provisioning log.
-pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> Result<Response, Box<Status>> {
+pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> ApiResult<Response> {
     if info.verb != "get" {
         return Err(method_not_allowed());
     }
@@ -58,11 +58,7 @@ pub(crate) async fn log(backend: &Backend, info: &RequestInfo) -> Result<Respons
 }
 
 /// Returns the node types and profiles that a project allows. This is how its members see them.
-pub(crate) async fn project_node_types(
-    context: &Context,
-    principal: &Principal,
-    name: &str,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn project_node_types(context: &Context, principal: &Principal, name: &str) -> ApiResult<Value> {
     let backend = &context.backend;
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
     let mut types: Vec<NodeType> = list(backend, &NODE_TYPES, None).await?;
@@ -110,11 +106,7 @@ fn hide_totals(node_type: &mut NodeType, own: &[NodeClaim]) {
 }
 
 /// Handles `get` and `list` of the GPU capacity report, which has one item per model.
-pub(crate) async fn gpu_capacities(
-    context: &Context,
-    principal: &Principal,
-    info: &RequestInfo,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn gpu_capacities(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<Value> {
     let api_version = format!("{HANSE_GROUP}/v1");
     let present = |capacity: GpuCapacity| {
         let mut item = json!(capacity);
@@ -135,7 +127,7 @@ pub(crate) async fn gpu_capacities(
 }
 
 /// Returns the report for the projects whose claims the caller may list, with the models that those may use or hold.
-async fn visible_capacities(context: &Context, principal: &Principal) -> Result<Vec<GpuCapacity>, Box<Status>> {
+async fn visible_capacities(context: &Context, principal: &Principal) -> ApiResult<Vec<GpuCapacity>> {
     let backend = &context.backend;
     let mut cache = RoleCache::new(&context.authorizer, principal);
     let sees_all = may_list(&mut cache, principal, &NODE_CLAIMS, None).await;

@@ -14,7 +14,7 @@ use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{
     Drill, Project, RaftGroupName, Region, RegionLease, Server, TenantStore, VirtualClusterInstance,
 };
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed};
 use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::kind::Subresource;
@@ -42,7 +42,7 @@ pub(crate) fn is_drain_plan(info: &RequestInfo) -> bool {
 }
 
 /// Rejects the start of a drain if the installation could not do without the region.
-pub(in crate::kinds) async fn admit(context: &Context, old: Option<&Value>, new: &Value) -> Result<(), Box<Status>> {
+pub(in crate::kinds) async fn admit(context: &Context, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let drains = |region: &Value| region["spec"]["drain"] == true;
     if !drains(new) || old.is_some_and(drains) {
         return Ok(());
@@ -55,7 +55,7 @@ pub(in crate::kinds) async fn admit(context: &Context, old: Option<&Value>, new:
 }
 
 /// Returns the reason why a drain of `region` would put the quorum at risk.
-async fn refusal(backend: &Backend, region: &str, servers: &[Server]) -> Result<Option<String>, Box<Status>> {
+async fn refusal(backend: &Backend, region: &str, servers: &[Server]) -> ApiResult<Option<String>> {
     let mut also_lost = drained_regions(backend).await?;
     let drills: Vec<Drill> = list(backend, &DRILLS, None).await?;
     let running = drills.into_iter().filter(|drill| !drill.status.phase.is_finished());
@@ -64,7 +64,7 @@ async fn refusal(backend: &Backend, region: &str, servers: &[Server]) -> Result<
 }
 
 /// Handles an authorized request for the subresource. It names the tenant clusters of all projects.
-pub(crate) async fn plan(context: &Context, principal: &Principal, info: &RequestInfo) -> Result<Value, Box<Status>> {
+pub(crate) async fn plan(context: &Context, principal: &Principal, info: &RequestInfo) -> ApiResult<Value> {
     if info.verb != "get" {
         return Err(method_not_allowed());
     }
@@ -115,7 +115,7 @@ fn leaders(servers: &[Server]) -> Vec<RaftGroupName> {
 }
 
 /// Plans a move for each tenant cluster in `region`. Each move uses up capacity for the later ones.
-async fn plan_tenants(backend: &Backend, region: &str) -> Result<Vec<PlannedMove>, Box<Status>> {
+async fn plan_tenants(backend: &Backend, region: &str) -> ApiResult<Vec<PlannedMove>> {
     let mut tenants: Vec<VirtualClusterInstance> = list(backend, &VIRTUAL_CLUSTER_INSTANCES, None).await?;
     let stores: Vec<TenantStore> = list(backend, &TENANT_STORES, None).await?;
     let projects: Vec<Project> = list(backend, &PROJECTS, None).await?;

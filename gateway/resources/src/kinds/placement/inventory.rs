@@ -7,7 +7,7 @@ use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
 use hanse_api::placement::{self, Candidate, HostFacts, Rules, required_version};
 use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{AgentKey, Cluster, IntentObject, PlacementPolicy, Project, Region, VirtualClusterInstance};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_api::tenant_config::TenantConfig;
 use hanse_apiserver::backend::Backend;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ pub(super) fn region_of(cluster: &Cluster) -> &str {
 }
 
 /// Returns the names of the regions that are drained.
-pub(super) async fn drained_regions(backend: &Backend) -> Result<Vec<String>, Box<Status>> {
+pub(super) async fn drained_regions(backend: &Backend) -> ApiResult<Vec<String>> {
     let regions: Vec<Region> = list(backend, &REGIONS, None).await?;
     let drained = regions.into_iter().filter(|region| region.spec.drain);
     Ok(drained.map(|region| region.metadata.name).collect())
@@ -51,7 +51,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Reads the inventory. `tenants` are all tenant clusters of the installation.
-    pub(super) async fn read(backend: &Backend, tenants: &[VirtualClusterInstance]) -> Result<Self, Box<Status>> {
+    pub(super) async fn read(backend: &Backend, tenants: &[VirtualClusterInstance]) -> ApiResult<Self> {
         let keys: Vec<AgentKey> = list(backend, &AGENT_KEYS, None).await?;
         let revoked = keys.into_iter().filter(|key| key.spec.is_revoked());
         let revoked_clusters = revoked.map(|key| key.metadata.name).collect();
@@ -70,7 +70,7 @@ impl Inventory {
 
     /// Reads the inventory with only the load of `cluster`, from its intent. Members can cause this at will, so its
     /// cost must not grow with the number of tenant clusters in the installation.
-    pub(super) async fn read_for_target(backend: &Backend, cluster: &str) -> Result<Self, Box<Status>> {
+    pub(super) async fn read_for_target(backend: &Backend, cluster: &str) -> ApiResult<Self> {
         let mut inventory = Self::read(backend, &[]).await?;
         let intent = find::<IntentObject>(backend, &INTENTS, "", cluster).await?;
         let awake = intent.map_or(0, |(intent, _)| intent.spec.tenant_ids().count());

@@ -13,10 +13,10 @@ use hanse_api::name::project_of_namespace;
 use hanse_api::placement::check_target;
 use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{HostChange, HostChangeReason, MoveRequest, Project, TenantStore, VirtualClusterInstance};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{Backend, get_typed, stored_json};
 use hanse_apiserver::body::{self, Response};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::handlers::ApiRequest;
 use hanse_apiserver::kind::Subresource;
 use hanse_apiserver::negotiation::decode;
@@ -47,7 +47,7 @@ const MAX_MOVES: usize = 3;
 const MOVE_WINDOW: Duration = Duration::from_secs(600);
 
 /// Authorizes and handles a request for the subresource.
-pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<Response, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> ApiResult<Response> {
     let (info, principal) = (request.info, request.principal);
     AuthzContext::new(context, principal)
         .require("update", KIND, None, (&info.namespace, Some(&info.name)))
@@ -75,7 +75,7 @@ pub(crate) async fn serve(context: &Context, request: ApiRequest<'_>) -> Result<
                 return Ok(response::json(StatusCode::CREATED, &accepted));
             }
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Box::new(Status::conflict(KIND.group, KIND.plural, &info.name)))
@@ -87,10 +87,10 @@ async fn prepare(
     principal: &Principal,
     info: &RequestInfo,
     (cluster, code): (&str, &str),
-) -> Result<(String, Op), Box<Status>> {
+) -> ApiResult<(String, Op)> {
     let backend = &context.backend;
     let key = ObjectKey::new(KIND, &info.namespace, &info.name);
-    let stored = backend.objects.get(&key).await.map_err(|e| registry_error(&e))?;
+    let stored = backend.objects.get(&key).await?;
     let stored = stored.ok_or_else(|| Box::new(Status::not_found(KIND.group, KIND.plural, &info.name)))?;
     let mut value = Backend::parse(&stored)?;
     let tenant: VirtualClusterInstance =
@@ -122,7 +122,7 @@ async fn prepare(
 }
 
 /// Fails with 409 unless `tenant` is in a state in which it can be asked to move to `cluster`.
-fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -> Result<(), Box<Status>> {
+fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -> ApiResult<()> {
     let requested = &tenant.status.placement.requested_cluster;
     let problem = if tenant.metadata.deletion_timestamp.is_some() {
         "is being deleted, so it cannot be moved".to_owned()
@@ -140,7 +140,7 @@ fn check_state(tenant: &VirtualClusterInstance, has_host: bool, cluster: &str) -
 }
 
 /// Fails with 429 if `history` has too many recent moves. With `Retry-After`, clients would wait silently.
-fn check_rate(history: &[HostChange], now: Timestamp) -> Result<(), Box<Status>> {
+fn check_rate(history: &[HostChange], now: Timestamp) -> ApiResult<()> {
     let moves = history
         .iter()
         .rev()
@@ -163,7 +163,7 @@ async fn target_problem(
     principal: &Principal,
     tenant: &VirtualClusterInstance,
     cluster: &str,
-) -> Result<Option<String>, Box<Status>> {
+) -> ApiResult<Option<String>> {
     if cluster == host(tenant) {
         return Ok(Some(
             "it already hosts the tenant cluster; choose another cluster".to_owned(),

@@ -14,7 +14,7 @@ use hanse_api::resources::placement_policy::{
     self, ANNOTATION_PLACEMENT_POLICY, DEFAULT_FAILOVER_AFTER_SECONDS, selected,
 };
 use hanse_api::resources::{Cluster, PlacementPolicy, PlacementPolicySpec, Project, Region, VirtualClusterInstance};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::schema::KindSchemas;
@@ -95,12 +95,7 @@ impl Kind for PlacementPolicies {
 #[async_trait]
 impl KindHooks for PlacementPolicies {
     /// Only what a request changes is checked, so that the removal of a region does not block unrelated changes.
-    async fn admit_change(
-        &self,
-        authz_context: AuthzContext<'_>,
-        old: Option<&Value>,
-        new: &Value,
-    ) -> Result<(), Box<Status>> {
+    async fn admit_change(&self, authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
         let change = TypedChange::<PlacementPolicy>::decode(old, new)?;
         let (before, after) = (&change.old.spec, &change.new.spec);
         let regions: Vec<Region> = list(authz_context.backend, &REGIONS, None).await?;
@@ -139,7 +134,7 @@ impl KindHooks for PlacementPolicies {
         backend: &Backend,
         _authz_context: Option<AuthzContext<'_>>,
         object: &Value,
-    ) -> Result<DeletePlan, Box<Status>> {
+    ) -> ApiResult<DeletePlan> {
         let name = object::name(object);
         for kind in [&PROJECTS, &VIRTUAL_CLUSTER_INSTANCES] {
             let objects: Vec<Value> = list(backend, kind, None).await?;
@@ -173,7 +168,7 @@ pub(in crate::kinds) async fn admit_project(
     authz_context: AuthzContext<'_>,
     old: Option<&Value>,
     new: &Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     if old.map_or("", selected_by) == selected_by(new) {
         return Ok(());
     }
@@ -192,11 +187,7 @@ pub(in crate::kinds) async fn admit_project(
 }
 
 /// Admits a change of a tenant cluster's policy, and the host or region that a new tenant cluster asks for.
-pub(in crate::kinds) async fn admit_tenant(
-    backend: &Backend,
-    old: Option<&Value>,
-    new: &Value,
-) -> Result<(), Box<Status>> {
+pub(in crate::kinds) async fn admit_tenant(backend: &Backend, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let is_selected = !selected_by(new).is_empty() && old.map_or("", selected_by) != selected_by(new);
     if old.is_some() && !is_selected {
         return Ok(());

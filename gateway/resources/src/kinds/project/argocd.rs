@@ -5,9 +5,8 @@ use hanse_api::access::{Target, changes_grants};
 use hanse_api::kinds::{KindName, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::argocd::{ArgoCdSpec, ArgoCdStatus, FIELD};
-use hanse_api::status::{Cause, Reason, Status};
+use hanse_api::status::{ApiResult, Cause, Reason, Status};
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
@@ -17,7 +16,7 @@ pub(super) async fn admit_project(
     authz_context: AuthzContext<'_>,
     old: Option<&Value>,
     new: &mut Value,
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     if old.is_some_and(|old| old["spec"][FIELD] == new["spec"][FIELD]) {
         return Ok(());
     }
@@ -49,20 +48,17 @@ pub(super) async fn admit_project(
 
 /// Rejects a write of `status.argoCD`, by which the caller could use another user's permissions.
 pub(super) fn validate_status(old: &Value, new: &Value) -> Option<Cause> {
-    (old["status"][FIELD] != new["status"][FIELD]).then(|| Cause {
-        reason: "FieldValueForbidden".into(),
-        message: "Forbidden: the server sets it when spec.argoCD changes".into(),
-        field: "status.argoCD".into(),
+    (old["status"][FIELD] != new["status"][FIELD]).then(|| {
+        Cause::forbidden(
+            "status.argoCD",
+            "Forbidden: the server sets it when spec.argoCD changes",
+        )
     })
 }
 
 /// Lets only a project's administrators change who may access the tenant cluster that receives its keys. A member could
 /// otherwise create one with that name, keep a service account token of it, and hand it over to an administrator.
-pub(crate) async fn admit_tenant(
-    authz_context: AuthzContext<'_>,
-    old: Option<&Value>,
-    new: &Value,
-) -> Result<(), Box<Status>> {
+pub(crate) async fn admit_tenant(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let namespace = object::meta_str(new, "namespace");
     let is_change = old.is_some_and(|old| changes_grants(&old["spec"], &new["spec"]));
     let Some(project) = project_of_namespace(namespace).filter(|_| is_change) else {
@@ -80,8 +76,8 @@ pub(crate) async fn admit_tenant(
     allowed.map_err(|_| Box::new(Status::new(Reason::Forbidden, message)))
 }
 
-async fn read(backend: &Backend, kind: &KindName, name: &str) -> Result<Option<Value>, Box<Status>> {
+async fn read(backend: &Backend, kind: &KindName, name: &str) -> ApiResult<Option<Value>> {
     let stored = backend.objects.get(&ObjectKey::new(kind, "", name)).await;
-    let stored = stored.map_err(|error| registry_error(&error))?;
+    let stored = stored?;
     stored.as_ref().map(Backend::parse).transpose()
 }

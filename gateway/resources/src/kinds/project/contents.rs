@@ -9,9 +9,8 @@ use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::InstanceKind;
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::hooks::DeletePlan;
 use hanse_apiserver::kind::Kind;
 use hanse_apiserver::object;
@@ -48,7 +47,7 @@ pub(crate) async fn delete_plan(
     backend: &Backend,
     authz_context: Option<AuthzContext<'_>>,
     stored: &Value,
-) -> Result<DeletePlan, Box<Status>> {
+) -> ApiResult<DeletePlan> {
     let project = object::name(stored);
     let namespace = project_namespace(project);
     let mut guards = Vec::with_capacity(PROJECT_KINDS.len());
@@ -73,7 +72,7 @@ pub(crate) async fn delete_plan(
     let mut warnings = Vec::from_iter(tenants.into_iter().chain(spaces));
     if is_restorable {
         let limits = crate::limits::load(&backend.objects, &PROJECTS, project).await;
-        warnings.push(match limits.map_err(|e| registry_error(&e))?.get(&UNDELETE_SECONDS) {
+        warnings.push(match limits?.get(&UNDELETE_SECONDS) {
             0 => "this cannot be undone".to_owned(),
             seconds => {
                 let until = backend.clock.wall().plus(Duration::from_secs(seconds));
@@ -91,13 +90,13 @@ pub(crate) async fn delete_plan(
     })
 }
 
-async fn has_any(backend: &Backend, kind: &KindName, namespace: &str) -> Result<bool, Box<Status>> {
+async fn has_any(backend: &Backend, kind: &KindName, namespace: &str) -> ApiResult<bool> {
     let page = Page {
         limit: 1,
         ..Page::default()
     };
     let list = backend.objects.list(kind, Some(namespace), page).await;
-    Ok(!list.map_err(|e| registry_error(&e))?.items.is_empty())
+    Ok(!list?.items.is_empty())
 }
 
 /// Returns the warning about the instances that are deleted with a project. Fails if one of them is protected.
@@ -106,11 +105,11 @@ async fn instance_warning(
     instance_kind: InstanceKind,
     project: &str,
     namespace: &str,
-) -> Result<Option<String>, Box<Status>> {
+) -> ApiResult<Option<String>> {
     let kind = instance_kind.instances();
     let (mut names, mut more) = (Vec::new(), 0_usize);
     let mut pages = backend.objects.pager(kind, Some(namespace));
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             let tenant = parse_or_placeholder(kind, stored);
             if !object::is_terminating(&tenant) {

@@ -7,9 +7,8 @@ use hanse_api::access::{Member, Principal, Subject, Target};
 use hanse_api::kinds::{KindName, PROJECT_INVITATIONS, PROJECTS};
 use hanse_api::name::check_label;
 use hanse_api::resources::Project;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::backend::{Backend, stored_json};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_state::objects::{ObjectError, ObjectKey, Op, StoredObject};
 use serde_json::{Value, json};
@@ -21,11 +20,11 @@ const MAX_ATTEMPTS: usize = 10;
 const MAX_LISTED: usize = 500;
 
 /// Lists the caller's invitations, or accepts (`update`) or declines (`delete`) one.
-pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, objects) = (request.info, &context.backend.objects);
     if info.verb == "list" {
         let (mut pages, mut items) = (objects.pager(&PROJECTS, None), Vec::new());
-        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        while let Some(list) = pages.next().await? {
             for stored in &list.items {
                 items.extend(
                     pending(context, request.principal, stored)
@@ -48,11 +47,7 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Re
         .ok_or_else(not_found)?;
     for _ in 0..MAX_ATTEMPTS {
         let key = ObjectKey::new(&PROJECTS, "", project);
-        let stored = objects
-            .get(&key)
-            .await
-            .map_err(|e| registry_error(&e))?
-            .ok_or_else(not_found)?;
+        let stored = objects.get(&key).await?.ok_or_else(not_found)?;
         let mut all = pending(context, request.principal, &stored).await?.into_iter();
         let (member, item) = all
             .find(|(_, item)| object::name(item) == info.name)
@@ -63,18 +58,14 @@ pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Re
         match objects.commit(vec![Op::Update { key, value, expected }]).await {
             Ok(_) => return Ok(item),
             Err(ObjectError::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(registry_error(&error)),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Box::new(Status::conflict(KIND.group, KIND.plural, &info.name)))
 }
 
 /// Returns a project's invitations for the caller and the caller's teams whose grantor may still change its members.
-async fn pending(
-    context: &Context,
-    caller: &Principal,
-    stored: &StoredObject,
-) -> Result<Vec<(Member, Value)>, Box<Status>> {
+async fn pending(context: &Context, caller: &Principal, stored: &StoredObject) -> ApiResult<Vec<(Member, Value)>> {
     // An undecodable project grants nothing.
     let project: Project = hanse_api::json::from_slice(&stored.value).unwrap_or_default();
     let (own, mut entries, mut found) = (Subject::for_principal(caller), project.spec.invitations, Vec::new());

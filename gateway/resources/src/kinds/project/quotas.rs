@@ -6,8 +6,7 @@ use hanse_api::kinds::PROJECTS;
 use hanse_api::name::project_of_namespace;
 use hanse_api::quota::Quotas;
 use hanse_api::resources::InstanceKind;
-use hanse_api::status::{Reason, Status};
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object;
 use hanse_state::objects::Objects;
 use serde_json::{Value, json};
@@ -34,11 +33,7 @@ pub(super) async fn add_status(objects: &Objects, project: &mut Value) {
 
 /// Keeps members from escaping their quota by giving a tenant cluster to another owner or to no one. They could keep
 /// using it with credentials that it has issued.
-pub(crate) async fn admit_owner(
-    authz_context: AuthzContext<'_>,
-    old: Option<&Value>,
-    new: &Value,
-) -> Result<(), Box<Status>> {
+pub(crate) async fn admit_owner(authz_context: AuthzContext<'_>, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let owner_of = |tenant: &Value| ObjectAccess::from_non_cluster_spec(&tenant["spec"]).owner;
     let (owner, namespace) = (owner_of(new), object::meta_str(new, "namespace"));
     // Creating a tenant cluster for someone else is reserved for a project's administrators in any case.
@@ -46,7 +41,7 @@ pub(crate) async fn admit_owner(
         return Ok(());
     }
     let quotas = hanse_quota::project_quotas(&authz_context.backend.objects, namespace).await;
-    if quotas.map_err(|error| registry_error(&error))?.user.is_empty() {
+    if quotas?.user.is_empty() {
         return Ok(());
     }
     let (allowed, problem) = if owner == Owner::default() {

@@ -3,17 +3,16 @@
 use hanse_api::json;
 use hanse_api::kinds::{CLUSTERS, PROJECTS, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::resources::{InstanceKind, Project, VirtualClusterTemplate};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, get_typed};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::undecodable::parse_or_placeholder;
 use serde_json::{Value, json};
 
-pub(crate) async fn project_clusters(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn project_clusters(backend: &Backend, name: &str) -> ApiResult<Value> {
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
     let mut clusters = Vec::new();
     let mut pages = backend.objects.pager(&CLUSTERS, None);
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in list.items.iter().filter(|c| project.spec.allows_cluster(&c.name)) {
             clusters.push(parse_or_placeholder(&CLUSTERS, stored));
         }
@@ -24,7 +23,7 @@ pub(crate) async fn project_clusters(backend: &Backend, name: &str) -> Result<Va
 }
 
 /// Returns the templates that a project allows. This is how its members see them.
-pub(crate) async fn project_templates(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn project_templates(backend: &Backend, name: &str) -> ApiResult<Value> {
     let project: Project = get_typed(backend, &PROJECTS, name).await?;
     Ok(json!({
         "kind": "ProjectTemplates", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
@@ -35,14 +34,10 @@ pub(crate) async fn project_templates(backend: &Backend, name: &str) -> Result<V
     }))
 }
 
-async fn allowed_templates(
-    backend: &Backend,
-    project: &Project,
-    kind: InstanceKind,
-) -> Result<Vec<Value>, Box<Status>> {
+async fn allowed_templates(backend: &Backend, project: &Project, kind: InstanceKind) -> ApiResult<Vec<Value>> {
     let mut templates = Vec::new();
     let mut pages = backend.objects.pager(kind.templates(), None);
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         let allowed = list
             .items
             .iter()

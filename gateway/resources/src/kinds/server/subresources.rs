@@ -7,9 +7,9 @@ use crate::kinds::access_key::create::{create_join_token, invalid};
 use hanse_api::access::Principal;
 use hanse_api::kinds::{REVOKED_KEYS, SERVERS};
 use hanse_api::resources::{RevokedKey, Server};
-use hanse_api::status::{Reason, Status};
+use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::backend::{get_typed, stored_json};
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_auth::authn::Identity;
 use hanse_auth::authn::service_account::ANNOTATION_ROTATE_KEYS;
@@ -35,7 +35,7 @@ pub(crate) async fn serve(
     (principal, caller): (&Principal, &Identity),
     info: &RequestInfo,
     request: &Value,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     if info.verb != "create" {
         return Err(method_not_allowed());
     }
@@ -58,7 +58,7 @@ async fn update_peer_address(
     principal: &Principal,
     name: &str,
     request: &Value,
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     let server: Server = get_typed(&context.backend, &SERVERS, name).await?;
     let address = request["spec"]["raft"].as_str().unwrap_or_default();
     let is_address = address
@@ -69,12 +69,7 @@ async fn update_peer_address(
         return Err(invalid("Server", name, "spec.raft", message));
     }
     if !context.backend.objects.is_dry_run() {
-        context
-            .backend
-            .objects
-            .record_start()
-            .await
-            .map_err(|error| registry_error(&error))?;
+        context.backend.objects.record_start().await?;
         let result = context
             .cluster_status
             .update_peer_address(server.spec.id, address)
@@ -92,14 +87,14 @@ async fn update_peer_address(
 }
 
 /// Marks every `RevokedKey` that is not marked yet, so that the `key_rotation` controller replaces the tenants' keys.
-async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Result<Value, Box<Status>> {
+async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> ApiResult<Value> {
     if name != REMOVED_SERVERS {
         let message = format!("a key rotation applies to all removed servers; use the name {REMOVED_SERVERS:?}");
         return Err(Box::new(Status::new(Reason::NotFound, message)));
     }
     let objects = &context.backend.objects;
     let revoked = objects.list(&REVOKED_KEYS, None, Page::default()).await;
-    let revoked = revoked.map_err(|error| registry_error(&error))?;
+    let revoked = revoked?;
     let mut ops = Vec::new();
     for stored in &revoked.items {
         let mut key: RevokedKey = serde_json::from_slice(&stored.value).map_err(|_| {
@@ -121,12 +116,9 @@ async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Re
     let count = ops.len();
     if count > 0 && !objects.is_dry_run() {
         // Changes of revoked keys have no audit events of their own.
-        objects.record_start().await.map_err(|error| registry_error(&error))?;
+        objects.record_start().await?;
         for chunk in ops.chunks(MAX_MARKS_PER_COMMIT) {
-            objects
-                .commit(chunk.to_vec())
-                .await
-                .map_err(|error| registry_error(&error))?;
+            objects.commit(chunk.to_vec()).await?;
         }
         tracing::info!(
             user = principal.user,
@@ -146,6 +138,6 @@ async fn rotate_keys(context: &Context, principal: &Principal, name: &str) -> Re
 pub(crate) fn membership_error(context: &str, error: &MembershipError) -> Box<Status> {
     match error {
         MembershipError::Rejected(reason) => Box::new(Status::new(Reason::Conflict, format!("{context}: {reason}"))),
-        MembershipError::Store(error) => registry_error(&ObjectError::Store(error.clone())),
+        MembershipError::Store(error) => Box::<Status>::from(ObjectError::Store(error.clone())),
     }
 }

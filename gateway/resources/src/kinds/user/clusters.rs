@@ -5,14 +5,13 @@ use crate::context::Context;
 use crate::request::SpecialRequest;
 use hanse_api::access::{Action, Owner, Principal, Target};
 use hanse_api::kinds::{CLUSTERS, STORAGE_GROUP, USERS};
-use hanse_api::status::Status;
-use hanse_apiserver::errors::registry_error;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::undecodable::parse_or_placeholder;
 use hanse_auth::authz::roles::{KINDS_WITH_ACCESS_RULES, RoleCache, object_access};
 use serde_json::{Value, json};
 
 /// Returns the principal of the user or team that the request is about.
-async fn subject(context: &Context, request: &SpecialRequest<'_>) -> Result<Principal, Box<Status>> {
+async fn subject(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Principal> {
     let name = request.info.name.clone();
     let mut owner = Owner::default();
     match request.info.resource == USERS.plural {
@@ -35,11 +34,11 @@ fn build_response(request: &SpecialRequest<'_>, kind: &str, field: &str, items: 
 }
 
 /// Returns the connected clusters that the subject may use and the caller may get.
-pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let principal = subject(context, request).await?;
     let mut items = Vec::new();
     let mut pages = context.backend.objects.pager(&CLUSTERS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             let name = stored.name.as_str();
             let object = Target::Resource {
@@ -71,12 +70,12 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
 }
 
 /// Returns the objects whose owner or access list names the subject, with the verbs that this grants.
-pub(crate) async fn object_permissions(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn object_permissions(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let principal = subject(context, request).await?;
     let (mut items, mut roles) = (Vec::new(), RoleCache::new(&context.authorizer, &principal));
     for kind in KINDS_WITH_ACCESS_RULES {
         let mut pages = context.backend.objects.pager(kind, None).local();
-        while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+        while let Some(list) = pages.next().await? {
             for stored in &list.items {
                 let object = parse_or_placeholder(kind, stored);
                 let project = hanse_api::name::project_of_namespace(&stored.namespace);

@@ -11,9 +11,8 @@ use hanse_api::kinds::{PROJECTS, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{Project, Team, TeamSpec, User};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::{Backend, get_typed};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::handlers::list::{ListScope, collect};
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::object;
@@ -34,7 +33,7 @@ fn assigned_via(user: &str, team: &str, owner: bool) -> Value {
 }
 
 /// Returns the permissions of a user.
-pub(crate) async fn of_user(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn of_user(context: &Context, name: &str) -> ApiResult<Value> {
     let user: User = get_typed(&context.backend, &USERS, name).await?;
     let rbac = context.authorizer.rbac().snapshot().await?;
     let direct_roles: Vec<String> = user.spec.cluster_roles.iter().map(|role| role.name.clone()).collect();
@@ -51,7 +50,7 @@ pub(crate) async fn of_user(context: &Context, name: &str) -> Result<Value, Box<
 }
 
 /// Returns the permissions that a team grants its members, and those members.
-pub(crate) async fn of_team(context: &Context, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn of_team(context: &Context, name: &str) -> ApiResult<Value> {
     let team: Team = get_typed(&context.backend, &TEAMS, name).await?;
     let rbac = context.authorizer.rbac().snapshot().await?;
     let mut response = common_permissions(context, &rbac, &rbac.team_principal(name), &[]).await?;
@@ -62,10 +61,10 @@ pub(crate) async fn of_team(context: &Context, name: &str) -> Result<Value, Box<
 }
 
 /// Returns the users that a team names or that belong to one of its groups.
-async fn members(backend: &Backend, team: &TeamSpec) -> Result<Vec<Value>, Box<Status>> {
+async fn members(backend: &Backend, team: &TeamSpec) -> ApiResult<Vec<Value>> {
     let mut members = Vec::new();
     let mut pages = backend.objects.pager(&USERS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             // An undecodable user belongs to no team.
             let user = hanse_api::json::from_slice::<User>(&stored.value).ok();
@@ -84,7 +83,7 @@ async fn common_permissions(
     rbac: &RbacSnapshot,
     principal: &Principal,
     direct_roles: &[String],
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     let (cluster_roles, management_roles) = management_roles(rbac, principal, direct_roles);
     let projects = memberships(context, principal).await?;
     Ok(json!({
@@ -190,10 +189,10 @@ impl ProjectMembership {
 }
 
 /// Returns the projects in which the principal has a role.
-async fn memberships(context: &Context, principal: &Principal) -> Result<Vec<ProjectMembership>, Box<Status>> {
+async fn memberships(context: &Context, principal: &Principal) -> ApiResult<Vec<ProjectMembership>> {
     let mut projects = Vec::new();
     let mut pages = context.backend.objects.pager(&PROJECTS, None).local();
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             let Ok(project) = hanse_api::json::from_slice::<Project>(&stored.value) else {
                 // An undecodable project grants no permissions.
@@ -222,7 +221,7 @@ async fn tenant_cluster_roles(
     context: &Context,
     principal: &Principal,
     projects: &[ProjectMembership],
-) -> Result<Vec<Value>, Box<Status>> {
+) -> ApiResult<Vec<Value>> {
     let kind = REGISTRY.find(
         VIRTUAL_CLUSTER_INSTANCES.group,
         VIRTUAL_CLUSTER_INSTANCES.version,

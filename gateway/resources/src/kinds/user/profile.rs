@@ -6,9 +6,8 @@ use crate::kinds::access_key::create::invalid;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::USERS;
 use hanse_api::resources::User;
-use hanse_api::status::Status;
+use hanse_api::status::{ApiResult, Status};
 use hanse_apiserver::backend::{Backend, get_typed};
-use hanse_apiserver::errors::registry_error;
 use hanse_apiserver::object;
 use hanse_auth::authn::sessions;
 use hanse_auth::passwords::reset::{PasswordSetter, change_password};
@@ -26,7 +25,7 @@ const MAX_DATA_LEN: usize = 64 * 1024;
 const MAX_TEXT_LEN: usize = 256;
 
 /// Returns a user's profile.
-pub(crate) async fn profile(backend: &Backend, name: &str) -> Result<Value, Box<Status>> {
+pub(crate) async fn profile(backend: &Backend, name: &str) -> ApiResult<Value> {
     let user: User = get_typed(backend, &USERS, name).await?;
     let mut profile = json!({
         "kind": "UserProfile", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
@@ -42,7 +41,7 @@ pub(crate) async fn profile(backend: &Backend, name: &str) -> Result<Value, Box<
 }
 
 /// Validates a profile update and returns the fields to change.
-fn parse_changes(name: &str, body: &Value) -> Result<Vec<(&'static str, String)>, Box<Status>> {
+fn parse_changes(name: &str, body: &Value) -> ApiResult<Vec<(&'static str, String)>> {
     let field_error =
         |field: &str, reason: &str| invalid("UserProfile", name, field, format!("Invalid value: {reason}"));
     let is_set = |value: &Value| !(value.is_null() || *value == "" || *value == json!({}));
@@ -80,11 +79,7 @@ fn parse_changes(name: &str, body: &Value) -> Result<Vec<(&'static str, String)>
 }
 
 /// Updates a user's profile and, if one is given, the password.
-pub(crate) async fn update_profile(
-    context: &Context,
-    request: &SpecialRequest<'_>,
-    name: &str,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn update_profile(context: &Context, request: &SpecialRequest<'_>, name: &str) -> ApiResult<Value> {
     let body = request.json()?;
     let changes = parse_changes(name, &body)?;
     let (authz_context, user_name) = (AuthzContext::new(context, request.principal), ("", Some(name)));
@@ -101,13 +96,7 @@ pub(crate) async fn update_profile(
     if !changes.is_empty() {
         let key = ObjectKey::new(&USERS, "", name);
         let missing = || Box::new(Status::not_found(USERS.group, USERS.plural, name));
-        let stored = context
-            .backend
-            .objects
-            .get(&key)
-            .await
-            .map_err(|e| registry_error(&e))?
-            .ok_or_else(missing)?;
+        let stored = context.backend.objects.get(&key).await?.ok_or_else(missing)?;
         let mut user = Backend::parse(&stored)?;
         object::meta_mut(&mut user).remove("resourceVersion");
         for (field, text) in changes {
@@ -135,7 +124,7 @@ async fn set_password(
     request: &SpecialRequest<'_>,
     name: &str,
     passwords: (Zeroizing<String>, Zeroizing<String>),
-) -> Result<(), Box<Status>> {
+) -> ApiResult<()> {
     let (caller, is_self) = (request.identity, request.principal.user == name);
     let authz_context = AuthzContext::new(context, request.principal);
     let may_impersonate = match authz_context
@@ -155,20 +144,16 @@ async fn set_password(
     change_password(&context.backend, &context.passwords, setter, name, passwords).await
 }
 
-async fn commit(backend: &Backend, op: Op, name: &str) -> Result<(), Box<Status>> {
+async fn commit(backend: &Backend, op: Op, name: &str) -> ApiResult<()> {
     match backend.objects.commit(vec![op]).await {
         Ok(_) => Ok(()),
         Err(ObjectError::PreconditionFailed { .. }) => Err(Box::new(Status::conflict(USERS.group, USERS.plural, name))),
-        Err(error) => Err(registry_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// Ends all sessions of a user, including the current one unless `spec.keepCurrentSession` is set.
-pub(crate) async fn sign_out(
-    backend: &Backend,
-    request: &SpecialRequest<'_>,
-    name: &str,
-) -> Result<Value, Box<Status>> {
+pub(crate) async fn sign_out(backend: &Backend, request: &SpecialRequest<'_>, name: &str) -> ApiResult<Value> {
     let _: User = get_typed(backend, &USERS, name).await?;
     let keep_current = request.json()?["spec"]["keepCurrentSession"] == true && request.principal.user == name;
     let key = if keep_current {

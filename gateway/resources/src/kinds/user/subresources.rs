@@ -6,15 +6,15 @@ use crate::kinds::hooks_of;
 use crate::request::SpecialRequest;
 use hanse_api::kinds::{ACCESS_KEYS, KindName, OWNED_ACCESS_KEYS, TEAMS, USERS};
 use hanse_api::resources::{Team, User};
-use hanse_api::status::Status;
+use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::get_typed;
-use hanse_apiserver::errors::{method_not_allowed, registry_error};
+use hanse_apiserver::errors::method_not_allowed;
 use hanse_apiserver::hooks::Caller;
 use hanse_apiserver::undecodable::parse_or_placeholder;
 use serde_json::{Value, json};
 
 /// Dispatches an authorized request to its subresource.
-pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> Result<Value, Box<Status>> {
+pub(crate) async fn serve(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let (info, name) = (request.info, request.info.name.as_str());
     match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
         ("users", "profile", "get") => profile::profile(&context.backend, name).await,
@@ -41,12 +41,12 @@ async fn access_keys(
     context: &Context,
     request: &SpecialRequest<'_>,
     (response_kind, field): (&str, &str),
-) -> Result<Value, Box<Status>> {
+) -> ApiResult<Value> {
     const KEY_KIND: &KindName = &OWNED_ACCESS_KEYS;
     let name = request.info.name.as_str();
     let mut keys = Vec::new();
     let mut pages = context.backend.objects.pager(&ACCESS_KEYS, None);
-    while let Some(list) = pages.next().await.map_err(|e| registry_error(&e))? {
+    while let Some(list) = pages.next().await? {
         for stored in &list.items {
             let key = parse_or_placeholder(&ACCESS_KEYS, stored);
             if key["spec"][field] == name {
