@@ -53,8 +53,9 @@ fn lose_entries(data: &Path) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.delete_range(Cf::Log, first, end);
     engine.write(batch, true)?;
-    let mark = format!("hanse log mark 1\n{}\n", index + 1);
-    fs::write(data.join("raft/log-management.mark"), mark).context("write the watermark file")
+    let mark = format!("hanse log mark 1\n{}\nterm 0\n", index + 1);
+    hanse_state::engine::marker_file::write(&data.join("raft/log-management.mark"), &mark)
+        .context("write the watermark file")
 }
 
 /// Returns the member called `name`, as member `via` lists it.

@@ -132,7 +132,7 @@ impl InFlightWrites {
             // Ignore the rejection of an earlier attempt. Mistaking it for this attempt's would apply the write twice.
             if let Some(open) = self.0.lock().as_mut()
                 && let Entry::Occupied(found) = open.entry(sequence)
-                && (term == 0 || term == found.get().term)
+                && term == found.get().term
             {
                 // The caller may have stopped waiting.
                 found.remove().failure.send(failure).ok();
@@ -383,8 +383,7 @@ mod tests {
         let mut retry = link.send(5, &proposal(1, 1)).unwrap();
         link.in_flight.handle_failures(vec![rejection(3, 1)]);
         assert_eq!(retry.failure().now_or_never(), None);
-        // An older server does not send the term.
-        link.in_flight.handle_failures(vec![rejection(0, 1)]);
+        link.in_flight.handle_failures(vec![rejection(5, 1)]);
         assert_eq!(retry.failure().await, ForwardFailure::Rejected("no".into()));
     }
 }

@@ -26,19 +26,18 @@ const MAX_QUEUED_CONFIRMATIONS: usize = 1024;
 pub(crate) type ConfirmationRequest = oneshot::Sender<Option<u64>>;
 
 /// Collects `first` and all other queued requests, yielding to other tasks as long as that produces more.
-async fn collect_batch(
-    first: ConfirmationRequest,
-    queue: &mut mpsc::Receiver<ConfirmationRequest>,
-) -> Vec<ConfirmationRequest> {
+///
+/// A round costs one heartbeat per member, however many reads share it. On an idle server this adds no delay.
+pub(super) async fn collect_batch<T>(first: T, queue: &mut mpsc::Receiver<T>) -> Vec<T> {
     let mut waiting = vec![first];
     loop {
         let before = waiting.len();
-        while waiting.len() < MAX_QUEUED_CONFIRMATIONS
+        while waiting.len() < queue.max_capacity()
             && let Ok(next) = queue.try_recv()
         {
             waiting.push(next);
         }
-        if waiting.len() == before || waiting.len() == MAX_QUEUED_CONFIRMATIONS {
+        if waiting.len() == before || waiting.len() == queue.max_capacity() {
             return waiting;
         }
         tokio::task::yield_now().await;

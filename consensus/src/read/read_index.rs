@@ -12,7 +12,7 @@
 use crate::codec::pb;
 use crate::group::Group;
 use crate::log::watermark::LogWatermark;
-use crate::read::confirm_leadership::LeadershipConfirmer;
+use crate::read::confirm_leadership::{LeadershipConfirmer, collect_batch};
 use crate::read::metrics::ReadMetrics;
 use crate::transport::peers::TrafficClass;
 use crate::transport::streams::ReusableStream;
@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 
 /// Maximum number of reads that wait for a read index. Further reads are rejected.
 const MAX_WAITING_READS: usize = 16_384;
@@ -37,27 +36,6 @@ struct LeaderStream {
     leader: NodeId,
     member: Arc<Member>,
     requests: ReusableStream<pb::ReadIndexRequest, tonic::Streaming<pb::ReadIndexReply>>,
-}
-
-/// Collects `first` and all other queued reads into a batch.
-///
-/// A round costs one heartbeat per member, however many reads share it. This function therefore yields to other tasks
-/// as long as that produces more reads. On an idle server it adds no delay.
-async fn collect_batch(first: ReadWaiter, queue: &mut mpsc::Receiver<ReadWaiter>) -> Vec<ReadWaiter> {
-    let mut waiting = vec![first];
-    loop {
-        let before = waiting.len();
-        while waiting.len() < MAX_WAITING_READS {
-            match queue.try_recv() {
-                Ok(next) => waiting.push(next),
-                Err(_) => break,
-            }
-        }
-        if waiting.len() == before || waiting.len() == MAX_WAITING_READS {
-            return waiting;
-        }
-        tokio::task::yield_now().await;
-    }
 }
 
 /// Returns true if the two members are a majority of the voters. In joint consensus they must be a majority of both
@@ -276,14 +254,8 @@ impl Reader {
             term: self.term_for_request(leader).await,
         };
         let mut client = self.group.peers.client(leader, member, TrafficClass::Control).ok()?;
-        let mut unary_client = client.clone();
         let open = |requests| async move { client.read_indexes(requests).await };
-        let reply = match stream.requests.send_request(request, open).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                unary_client.read_index(request).await.ok()?.into_inner()
-            }
-            response => response.ok()?,
-        };
+        let reply = stream.requests.send_request(request, open).await.ok()?;
         reply.is_leader.then_some(reply.index)
     }
 }

@@ -187,10 +187,6 @@ impl Rejoin {
                 let reason = format!("{} rejected the request: {}", member.name, status.message());
                 return Err(ConsensusError::RejoinFailed { id: self.old, reason });
             }
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-                let reason = "is the leader and runs an older version that does not support rejoining: upgrade it";
-                return Ok(Err(format!("{} {reason}", member.name)));
-            }
             Ok(Err(status)) => return Ok(Err(format!("{}: {}", member.name, status.message()))),
             Ok(Ok(reply)) => reply.into_inner(),
         };

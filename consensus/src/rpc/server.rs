@@ -101,7 +101,7 @@ impl Service {
             .get(TARGET_ID_HEADER)
             .and_then(|target| target.to_str().ok());
         match target.map(str::parse::<u64>) {
-            // Older versions do not send a target ID.
+            // The ID guards against a reused address. It is not a credential, so a caller may omit it.
             None => Ok(caller),
             Some(Ok(id)) if id == self.local_status.id() => Ok(caller),
             Some(_) => Err(Status::failed_precondition(format!(

@@ -75,7 +75,7 @@ impl SnapshotChecksum {
     }
 }
 
-/// Returns the checksum of one chunk. It is never 0, which means that there is no checksum.
+/// Returns the checksum of one chunk. It is never 0, the value of a missing field.
 pub(crate) fn chunk_checksum(chunk: &[u8]) -> u64 {
     let digest = digest(&SHA256, chunk);
     let first = digest

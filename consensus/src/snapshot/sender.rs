@@ -107,14 +107,10 @@ impl SnapshotSender {
     }
 }
 
-/// Returns true if the error concerns the connection rather than the snapshot. Older servers do not support resuming.
+/// Returns true if the error concerns the connection rather than the snapshot.
 fn is_resumable(status: &Status) -> bool {
     !matches!(
         status.code(),
-        Code::InvalidArgument
-            | Code::NotFound
-            | Code::Unimplemented
-            | Code::PermissionDenied
-            | Code::FailedPrecondition
+        Code::InvalidArgument | Code::NotFound | Code::PermissionDenied | Code::FailedPrecondition
     )
 }

@@ -291,7 +291,7 @@ impl PartialTransfer {
 }
 
 impl SnapshotWriter {
-    /// Verifies and appends a chunk. Older senders pass a `checksum` of 0, which is not checked.
+    /// Verifies and appends a chunk.
     ///
     /// # Errors
     ///
@@ -300,7 +300,7 @@ impl SnapshotWriter {
         if chunk.is_empty() || chunk.len() > MAX_CHUNK_BYTES {
             return invalid("snapshot", format!("a chunk of {} bytes", chunk.len()));
         }
-        if checksum != 0 && checksum != chunk_checksum(chunk) {
+        if checksum != chunk_checksum(chunk) {
             return invalid(
                 "snapshot",
                 format!("chunk {} does not match its checksum", self.checksum.chunks),
@@ -523,7 +523,9 @@ mod tests {
             files(dir.path())
         );
         let mut whole = spool.receive(9).unwrap();
-        CHUNKS.iter().for_each(|chunk| whole.add(chunk, 0).unwrap());
+        CHUNKS
+            .iter()
+            .for_each(|chunk| whole.add(chunk, chunk_checksum(chunk)).unwrap());
         let whole = whole.finish(&tail()).unwrap();
         interrupted_transfer(&spool, 10);
         assert!(
@@ -555,7 +557,8 @@ mod tests {
                 value: vec![number; 20].into(),
             };
             let chunk = pb::SnapshotChunk { rows: vec![row] };
-            incoming.add(&prost::Message::encode_to_vec(&chunk), 0).unwrap();
+            let chunk = prost::Message::encode_to_vec(&chunk);
+            incoming.add(&chunk, chunk_checksum(&chunk)).unwrap();
         }
         let tail = incoming.checksum.tail();
         spool.mark_installing(incoming.finish(&tail).unwrap()).unwrap();

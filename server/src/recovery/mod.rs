@@ -408,7 +408,8 @@ pub(crate) mod tests {
         for dir_name in ["store", "raft"] {
             fs::create_dir_all(dir.join(dir_name)).unwrap();
         }
-        fs::write(dir.join("raft/server-id"), format!("hanse server id 1\n{id:x}\n")).unwrap();
+        hanse_state::engine::marker_file::write(&dir.join("raft/server-id"), &format!("hanse server id 1\n{id:x}\n"))
+            .unwrap();
         fs::write(dir.join("store/data"), format!("of {id}")).unwrap();
     }
 

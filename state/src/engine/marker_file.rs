@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-/// Prefix of the checksum line. Files from earlier versions have no such line.
+/// Prefix of the checksum line.
 const CHECKSUM_PREFIX: &str = "sum ";
 
 /// Returns the first half of the SHA-256 of `text`, in hexadecimal.
@@ -47,13 +47,7 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
     };
     let lines = text.strip_suffix('\n').ok_or_else(damaged)?;
     let last = lines.rfind('\n').map_or(0, |before| before + 1);
-    let Some(found) = lines[last..].strip_prefix(CHECKSUM_PREFIX) else {
-        return if text.contains(CHECKSUM_PREFIX) {
-            Err(damaged())
-        } else {
-            Ok(Some(text))
-        };
-    };
+    let found = lines[last..].strip_prefix(CHECKSUM_PREFIX).ok_or_else(damaged)?;
     let valid = found == checksum(&text[..last]);
     valid.then(|| Some(text[..last].to_owned())).ok_or_else(damaged)
 }
@@ -69,36 +63,19 @@ mod tests {
         let path = dir.path().join("small");
         assert_eq!(read(&path).unwrap(), None);
         write(&path, TEXT).unwrap();
+        assert_eq!(read(&path).unwrap().unwrap(), TEXT);
         let good = fs::read(&path).unwrap();
-        let lines = |text: &str| text.lines().take(2).collect::<Vec<_>>().join("\n");
         let check = |bytes: &[u8]| {
             fs::write(&path, bytes).unwrap();
-            if let Ok(found) = read(&path) {
-                assert_eq!(
-                    lines(&found.unwrap()),
-                    lines(TEXT),
-                    "{:?}",
-                    String::from_utf8_lossy(bytes)
-                );
-            }
+            assert!(read(&path).is_err(), "{:?}", String::from_utf8_lossy(bytes));
         };
         for bit in 0..good.len() * 8 {
             let mut flipped = good.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
             check(&flipped);
         }
-        for end in TEXT.len()..good.len() {
+        for end in 0..good.len() {
             check(&good[..end]);
         }
-        for end in [1, TEXT.len() - 1] {
-            fs::write(&path, &good[..end]).unwrap();
-            assert!(read(&path).is_err());
-        }
-        fs::write(&path, TEXT).unwrap();
-        assert_eq!(
-            read(&path).unwrap().unwrap(),
-            TEXT,
-            "a file in the earlier format is readable"
-        );
     }
 }

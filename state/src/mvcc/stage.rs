@@ -182,7 +182,7 @@ impl Stage {
         tenant: &str,
         epoch: Option<u64>,
     ) -> Result<CommandResult, ApplyError> {
-        validate::check_logged_txn(&txn).map_err(ApplyError::Rejected)?;
+        validate::check_txn(&txn).map_err(ApplyError::Rejected)?;
         let before = self.revision;
         let response = WriteTxn::new(self, space).run(txn, &[])?;
         if let Some(epoch) = epoch.filter(|_| self.revision > before) {

@@ -67,7 +67,13 @@ pub fn check_txn(req: &pb::TxnRequest) -> Result<(), StoreError> {
     if total_ops(req) > MAX_TXN_TOTAL_OPS {
         return Err(StoreError::TooManyOps);
     }
-    check_logged_txn(req)
+    if req.encoded_len() > MAX_REQUEST_BYTES {
+        return Err(StoreError::TooLarge);
+    }
+    check_ops(req, MAX_TXN_OPS, MAX_TXN_DEPTH)?;
+    write_set(&req.success)?;
+    write_set(&req.failure)?;
+    Ok(())
 }
 
 fn total_ops(req: &pb::TxnRequest) -> usize {
@@ -76,18 +82,6 @@ fn total_ops(req: &pb::TxnRequest) -> usize {
         _ => 1,
     };
     req.compare.len() + req.success.iter().chain(&req.failure).map(count).sum::<usize>()
-}
-
-/// Validates a transaction from the log. Earlier versions had no limit on the total number of operations, and all
-/// members must reach the same result.
-pub(crate) fn check_logged_txn(req: &pb::TxnRequest) -> Result<(), StoreError> {
-    if req.encoded_len() > MAX_REQUEST_BYTES {
-        return Err(StoreError::TooLarge);
-    }
-    check_ops(req, MAX_TXN_OPS, MAX_TXN_DEPTH)?;
-    write_set(&req.success)?;
-    write_set(&req.failure)?;
-    Ok(())
 }
 
 /// Returns true if neither branch of the transaction writes.

@@ -178,16 +178,13 @@ fn read_checkpoint(path: &Path) -> io::Result<DurablePosition> {
     let next_index = (lines.next() == Some(HEADER))
         .then(|| lines.next().and_then(|line| line.parse().ok()))
         .flatten();
-    let next_index =
-        next_index.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid or damaged log watermark"))?;
-    // Earlier versions did not write a term.
     let term = lines
         .next()
         .and_then(|line| line.strip_prefix(TERM_PREFIX)?.parse().ok());
-    Ok(DurablePosition {
-        next_index,
-        term: term.unwrap_or(0),
-    })
+    let position = next_index
+        .zip(term)
+        .map(|(next_index, term)| DurablePosition { next_index, term });
+    position.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid or damaged log watermark"))
 }
 
 #[cfg(test)]
@@ -296,18 +293,10 @@ mod tests {
     }
 
     #[test]
-    fn old_format_is_read_and_corrupt_file_is_rejected() {
+    fn corrupt_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("group-0.mark");
-        fs::write(&path, "hanse log mark 1\n77\n").unwrap();
         let open = || LogWatermark::open(Some(path.clone()));
-        assert_eq!(
-            open().unwrap().position(),
-            DurablePosition {
-                next_index: 77,
-                term: 0
-            }
-        );
         fs::write(&path, "garbage\n").unwrap();
         assert_eq!(open().unwrap_err().kind(), io::ErrorKind::InvalidData);
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Simulates lost entries by raising the watermark beyond the end of the log.
 fn lose_entries(cluster: &Cluster, id: NodeId) {
     let watermark = cluster.data_dir(id).join("log-tenants.mark");
-    std::fs::write(watermark, "hanse log mark 1\n100000\n").unwrap();
+    hanse_state::engine::marker_file::write(&watermark, "hanse log mark 1\n100000\nterm 0\n").unwrap();
 }
 
 /// Requests a new ID with the certificate of the server `name`.

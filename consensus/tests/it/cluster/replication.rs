@@ -379,7 +379,7 @@ async fn lost_log_entries_prevent_startup() {
     // Wait until the killed server has released its files, because it may still write the watermark.
     drop(open_rocks(cluster.data_dir(1).join("db")).await);
     let watermark = cluster.data_dir(1).join("log-tenants.mark");
-    std::fs::write(&watermark, "hanse log mark 1\n100000\n").unwrap();
+    hanse_state::engine::marker_file::write(&watermark, "hanse log mark 1\n100000\nterm 0\n").unwrap();
     let error = cluster.try_boot(1).await.unwrap_err();
     assert!(
         matches!(error, ConsensusError::LogLost { expected: 99_999, .. }),

@@ -66,8 +66,8 @@ async fn data_of_every_earlier_version_opens_with_equal_content_and_hashes() {
     let all = golden();
     assert_eq!(
         all.len(),
-        MAX_LEVEL as usize - 1,
-        "expected one directory per feature level, starting with the second"
+        MAX_LEVEL as usize - 3,
+        "expected one directory per feature level, starting with the fourth"
     );
     for dir in all {
         let work = tempfile::tempdir().unwrap();

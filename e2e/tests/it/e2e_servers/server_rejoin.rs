@@ -58,7 +58,11 @@ fn start(installation: &Installation, region: &str) -> Result<()> {
 
 /// Raises the log watermark, so that the log appears to have lost acknowledged entries.
 fn lose_entries(data: &Path) -> Result<()> {
-    fs::write(data.join("raft/log-management.mark"), "hanse log mark 1\n1000000\n").context("damage the log")
+    hanse_state::engine::marker_file::write(
+        &data.join("raft/log-management.mark"),
+        "hanse log mark 1\n1000000\nterm 0\n",
+    )
+    .context("damage the log")
 }
 
 /// Starts the server of a region directly, waits for it to exit by itself, and returns its log.
