@@ -6,6 +6,7 @@
 //! - [`kinds`]: names of all kinds, annotations and finalizers.
 //! - [`resources`]: spec, status and validation of each kind.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
+//! - [`requests`]: bodies of subresources and of resources that are not stored.
 //! - [`protobuf`]: edits of the objects in a tenant's key space.
 //! - [`access`]: the authorization model.
 //! - [`limits`]: what one identity, project or connected cluster may consume.
@@ -50,6 +51,7 @@ pub mod quantity;
 pub mod quorum;
 pub mod quota;
 pub mod registry;
+pub mod requests;
 pub mod resources;
 pub mod retention;
 pub mod secret_sync;
