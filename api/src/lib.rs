@@ -3,7 +3,7 @@
 //! This crate has no I/O, clock, randomness or async runtime. Wire formats follow Kubernetes (`metav1`) and vCluster
 //! Platform (`management.loft.sh/v1`). Kinds that are specific to Hanse are in `hanse.dev/v1`.
 //!
-//! - [`kinds`]: names of all kinds, annotations and finalizers.
+//! - [`kinds`]: names and properties of all kinds, as `registry.rs` declares them.
 //! - [`resources`]: spec, status and validation of each kind.
 //! - [`json`], [`stored`]: strict decoding, so that all readers of an object see the same value.
 //! - [`requests`]: bodies of subresources and of resources that are not stored.
@@ -50,7 +50,7 @@ pub mod protobuf;
 pub mod quantity;
 pub mod quorum;
 pub mod quota;
-pub mod registry;
+mod registry;
 pub mod requests;
 pub mod resources;
 pub mod retention;

@@ -245,8 +245,6 @@ pub struct ServedKind {
     pub stored_as: KindName,
     /// True if objects can be deleted, and this kind is not an alias of another.
     pub is_deletable: bool,
-    /// True for short-lived objects that are deleted with their project regardless of finalizers.
-    pub is_ephemeral: bool,
 }
 
 /// Inputs to the garbage collection decision for one object.

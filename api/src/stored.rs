@@ -5,13 +5,9 @@
 use crate::json::{self, Error};
 use crate::kinds::{self, KindName};
 use crate::meta::ObjectMeta;
-use crate::resources::{
-    AccessKey, App, AppInstance, Cluster, ClusterAccess, ClusterRoleTemplate, Drill, GpuReservation, Identity,
-    IdentityProvider, NodeClaim, NodeProfile, NodeProvider, OidcClient, PlacementPolicy, Project, ProjectSecret,
-    Region, Snapshot, Team, User, VirtualClusterInstance, VirtualClusterTemplate,
-};
-use serde::Deserialize;
+use crate::{limits, nodes, quota, resources};
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// An object of a kind that has no Rust type, or that only the server writes.
@@ -21,22 +17,77 @@ struct AnyObject {
     _metadata: ObjectMeta,
 }
 
+/// The functions that need the Rust type of a kind that users write.
+struct Codec {
+    check: fn(&Value) -> Result<(), Error>,
+    respell: fn(&Value, &Value) -> Result<Value, Error>,
+}
+
+impl Codec {
+    fn of<T: Serialize + DeserializeOwned>() -> Self {
+        Self {
+            check: |object| json::decode::<T>(object).map(drop),
+            respell: |written, new| json::encode_over(written, &json::decode::<T>(new)?),
+        }
+    }
+}
+
+macro_rules! bind_types {
+    (@resource $name:ident $(user_written)? $(server_written)? ($type:ty)) => {
+        impl hanse_meta::Resource for $type {
+            const KIND: KindName = kinds::$name;
+        }
+    };
+    (@resource $name:ident $(user_written_as)? $(untyped)? ($($type:ty)?)) => {};
+    (@codec $(user_written)? $(user_written_as)? ($type:ty)) => { Some(Codec::of::<$type>()) };
+    (@codec $writer:ident $type:tt) => { None };
+    ($($(#[$doc:meta])* $name:ident: $writer:ident $type:tt = $kind:expr;)*) => {
+        $(bind_types!(@resource $name $writer $type);)*
+
+        fn codec(kind: &KindName) -> Option<Codec> {
+            $(if kind.plural == kinds::$name.plural && kind.group == kinds::$name.group {
+                return bind_types!(@codec $writer $type);
+            })*
+            None
+        }
+    };
+}
+crate::registry::with_kinds!(bind_types);
+
+/// Returns true if users write the objects of `kind`, and it has a Rust type.
+pub fn is_user_written(kind: &KindName) -> bool {
+    codec(kind).is_some()
+}
+
+/// Returns the object `new`, with everything that has not changed spelled as in `written`, if users write `kind`.
+///
+/// # Errors
+///
+/// Returns an error if either object does not match the type of `kind`.
+pub fn respell(kind: &KindName, written: &Value, new: &Value) -> Result<Value, Error> {
+    codec(kind).map_or_else(|| Ok(new.clone()), |codec| (codec.respell)(written, new))
+}
+
 /// Returns the `spec` of `object` as a controller stores it when it updates the status: without most empty values, and
 /// with defaults. Returns `None` if controllers do not encode objects of `kind`, or if the object is undecodable.
 pub fn reencoded_spec(kind: &KindName, object: &Value) -> Option<Value> {
-    fn reencode<T: DeserializeOwned + serde::Serialize>(object: &Value) -> Option<Value> {
+    fn reencode<T: DeserializeOwned + Serialize>(object: &Value) -> Option<Value> {
         let mut encoded = serde_json::to_value(json::decode::<T>(object).ok()?).ok()?;
         encoded.get_mut("spec").map(Value::take)
     }
     match *kind {
-        kinds::APP_INSTANCES => reencode::<AppInstance>(object),
-        kinds::CLUSTERS => reencode::<Cluster>(object),
-        kinds::GPU_RESERVATIONS => reencode::<GpuReservation>(object),
-        kinds::NODE_CLAIMS => reencode::<NodeClaim>(object),
-        kinds::NODE_PROVIDERS => reencode::<NodeProvider>(object),
-        kinds::REGIONS => reencode::<Region>(object),
-        kinds::VIRTUAL_CLUSTER_INSTANCES | kinds::SPACE_INSTANCES => reencode::<VirtualClusterInstance>(object),
-        kinds::VIRTUAL_CLUSTER_TEMPLATES | kinds::SPACE_TEMPLATES => reencode::<VirtualClusterTemplate>(object),
+        kinds::APP_INSTANCES => reencode::<resources::AppInstance>(object),
+        kinds::CLUSTERS => reencode::<resources::Cluster>(object),
+        kinds::GPU_RESERVATIONS => reencode::<resources::GpuReservation>(object),
+        kinds::NODE_CLAIMS => reencode::<resources::NodeClaim>(object),
+        kinds::NODE_PROVIDERS => reencode::<resources::NodeProvider>(object),
+        kinds::REGIONS => reencode::<resources::Region>(object),
+        kinds::VIRTUAL_CLUSTER_INSTANCES | kinds::SPACE_INSTANCES => {
+            reencode::<resources::VirtualClusterInstance>(object)
+        }
+        kinds::VIRTUAL_CLUSTER_TEMPLATES | kinds::SPACE_TEMPLATES => {
+            reencode::<resources::VirtualClusterTemplate>(object)
+        }
         _ => None,
     }
 }
@@ -47,36 +98,9 @@ pub fn reencoded_spec(kind: &KindName, object: &Value) -> Option<Value> {
 ///
 /// Returns an error with the path of the first field that does not match the type.
 pub fn check(kind: &KindName, object: &Value) -> Result<(), Error> {
-    fn decodes<T: DeserializeOwned>(object: &Value) -> Result<(), Error> {
-        json::decode::<T>(object).map(drop)
-    }
-    match *kind {
-        kinds::ACCESS_KEYS => decodes::<AccessKey>(object),
-        kinds::APPS => decodes::<App>(object),
-        kinds::APP_INSTANCES => decodes::<AppInstance>(object),
-        kinds::CLUSTERS => decodes::<Cluster>(object),
-        kinds::CLUSTER_ACCESSES => decodes::<ClusterAccess>(object),
-        kinds::CLUSTER_ROLE_TEMPLATES => decodes::<ClusterRoleTemplate>(object),
-        kinds::DRILLS => decodes::<Drill>(object),
-        kinds::GPU_RESERVATIONS => decodes::<GpuReservation>(object),
-        kinds::IDENTITIES => decodes::<Identity>(object),
-        kinds::IDENTITY_PROVIDERS => decodes::<IdentityProvider>(object),
-        kinds::NODE_CLAIMS => decodes::<NodeClaim>(object),
-        kinds::NODE_PROFILES => decodes::<NodeProfile>(object),
-        kinds::NODE_PROVIDERS => decodes::<NodeProvider>(object),
-        kinds::OIDC_CLIENTS => decodes::<OidcClient>(object),
-        kinds::PLACEMENT_POLICIES => decodes::<PlacementPolicy>(object),
-        kinds::PRICE_LISTS => decodes::<crate::resources::price_list::PriceList>(object),
-        kinds::PROJECTS => decodes::<Project>(object),
-        kinds::PROJECT_SECRETS | kinds::SHARED_SECRETS => decodes::<ProjectSecret>(object),
-        kinds::REGIONS => decodes::<Region>(object),
-        kinds::SNAPSHOTS => decodes::<Snapshot>(object),
-        kinds::TEAMS => decodes::<Team>(object),
-        kinds::USERS => decodes::<User>(object),
-        kinds::SPACE_INSTANCES | kinds::VIRTUAL_CLUSTER_INSTANCES => decodes::<VirtualClusterInstance>(object),
-        kinds::SPACE_TEMPLATES | kinds::VIRTUAL_CLUSTER_TEMPLATES => decodes::<VirtualClusterTemplate>(object),
-        kinds::WEBHOOKS => decodes::<crate::resources::webhook::Webhook>(object),
-        _ => decodes::<AnyObject>(object),
+    match codec(kind) {
+        Some(codec) => (codec.check)(object),
+        None => json::decode::<AnyObject>(object).map(drop),
     }
 }
 

@@ -3,44 +3,13 @@
 //!
 //! Status updates are not audited, because they only record state.
 
-use hanse_api::kinds::{
-    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DRILLS, ENROLMENT_TOKENS, IDENTITIES,
-    JOIN_TOKENS, KindName, NODE_CLAIMS, NODE_ENVIRONMENTS, PROJECT_SECRETS, PROJECTS, REGIONS, SERVERS, SHARED_SECRETS,
-    SNAPSHOTS, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES, WEBHOOKS,
-};
+use hanse_api::kinds::{Audit, ENROLMENT_TOKENS, JOIN_TOKENS};
 use hanse_controller::StepCtx;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{AuditAuthor, ObjectKey, Op};
 use serde_json::{Value, json};
 use std::sync::Arc;
-
-/// Kinds whose creation and deletion are audited: those that users manage.
-const AUDITED_KINDS: &[KindName] = &[
-    ACCESS_KEYS,
-    APP_INSTANCES,
-    APPS,
-    SPACE_INSTANCES,
-    CLUSTER_ROLE_TEMPLATES,
-    CLUSTERS,
-    DRILLS,
-    ENROLMENT_TOKENS,
-    IDENTITIES,
-    JOIN_TOKENS,
-    NODE_CLAIMS,
-    NODE_ENVIRONMENTS,
-    PROJECT_SECRETS,
-    PROJECTS,
-    REGIONS,
-    SERVERS,
-    SHARED_SECRETS,
-    SNAPSHOTS,
-    TEAMS,
-    USERS,
-    VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
-    WEBHOOKS,
-];
 
 struct ServerAuthor {
     server: String,
@@ -138,9 +107,7 @@ impl AuditAuthor for ServerAuthor {
                 Op::Update { key, .. } if [ENROLMENT_TOKENS, JOIN_TOKENS].contains(&key.kind) => ("update", key),
                 Op::Update { .. } | Op::Require { .. } | Op::RequireNone { .. } => return None,
             };
-            AUDITED_KINDS
-                .contains(&key.kind)
-                .then(|| self.event(verb, key).to_string())
+            (key.kind.traits.audit == Audit::Always).then(|| self.event(verb, key).to_string())
         };
         ops.iter().filter_map(event).collect()
     }
@@ -149,7 +116,7 @@ impl AuditAuthor for ServerAuthor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::kinds::{AUDIT_EVENTS, INTENTS};
+    use hanse_api::kinds::{AUDIT_EVENTS, INTENTS, KindName, SERVERS, USERS, VIRTUAL_CLUSTER_INSTANCES};
     use hanse_runtime::clock::SystemClock;
     use hanse_runtime::rng::SystemRng;
     use serde_json::Value;

@@ -6,20 +6,11 @@
 
 use hanse_api::Timestamp;
 use hanse_api::intent::{AgentReport, CONFIG_DIGEST_LENGTH, Runtime, SpaceReport, TenantReport};
-use hanse_api::kinds::{HANSE_GROUP, KindName};
+pub use hanse_api::kinds::OBSERVATIONS;
 use hanse_api::kubernetes_version::{MAX_VERSIONS, Version};
 use hanse_api::meta::Object;
 use hanse_api::tenant_config::helm::parse_chart_version;
 use serde::{Deserialize, Serialize};
-
-/// Kind of the latest stored observation of each connected cluster, named after the cluster. The API does not serve it.
-pub const OBSERVATIONS: KindName = KindName {
-    group: HANSE_GROUP,
-    version: "v1",
-    kind: "Observation",
-    plural: "observations",
-    namespaced: false,
-};
 
 /// Maximum stored length of one tenant's message, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = hanse_api::intent::MAX_MESSAGE_BYTES;

@@ -1,8 +1,7 @@
 //! Chooses the management objects that are stored sealed, and seals those that an earlier version has written.
 
-use hanse_api::kinds::{self, KindName};
+use hanse_api::kinds;
 use hanse_consensus::Node;
-use hanse_regions::observation::OBSERVATIONS;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -12,28 +11,6 @@ use hanse_state::{Role, Store as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The kinds that can contain a password parameter or its default, something that was rendered from one, or an error
-/// that quotes that. The URL of a webhook is often a credential too.
-const SEALED_KINDS: &[KindName] = &[
-    kinds::APP_INSTANCES,
-    kinds::APPS,
-    kinds::DELETED_VIRTUAL_CLUSTERS,
-    kinds::EVENTS,
-    kinds::INTENT_RECORDS,
-    kinds::INTENTS,
-    kinds::NODE_CLAIMS,
-    kinds::NODE_ENVIRONMENTS,
-    kinds::NODE_LOGS,
-    kinds::NODE_POOL_SETS,
-    kinds::SNAPSHOTS,
-    kinds::SPACE_INSTANCES,
-    kinds::SPACE_TEMPLATES,
-    kinds::VIRTUAL_CLUSTER_INSTANCES,
-    kinds::VIRTUAL_CLUSTER_TEMPLATES,
-    kinds::WEBHOOK_DELIVERIES,
-    kinds::WEBHOOKS,
-    OBSERVATIONS,
-];
 /// Interval between attempts to seal existing objects.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -47,7 +24,7 @@ pub(crate) fn open(
 ) -> Arc<SealedStore> {
     let store = Arc::new(SealedStore::new(
         node.management(),
-        SEALED_KINDS,
+        &Vec::from_iter(kinds::ALL.iter().copied().filter(|kind| kind.traits.sealed)),
         sealer.clone(),
         Arc::clone(rng),
     ));

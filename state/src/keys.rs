@@ -256,17 +256,17 @@ mod tests {
 
     const PROJECTS: KindName = KindName {
         group: LOFT_GROUP,
-        version: "v1",
         kind: "Project",
         plural: "projects",
         namespaced: false,
+        ..hanse_meta::kinds::AUDIT_CHAINS
     };
     const VIRTUAL_CLUSTER_INSTANCES: KindName = KindName {
         group: LOFT_GROUP,
-        version: "v1",
         kind: "VirtualClusterInstance",
         plural: "virtualclusterinstances",
         namespaced: true,
+        ..hanse_meta::kinds::AUDIT_CHAINS
     };
 
     #[test]

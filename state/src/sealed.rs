@@ -303,10 +303,10 @@ mod tests {
 
     const KIND: KindName = KindName {
         group: "example.com",
-        version: "v1",
         kind: "Thing",
         plural: "things",
         namespaced: false,
+        ..hanse_meta::kinds::AUDIT_CHAINS
     };
 
     #[tokio::test]

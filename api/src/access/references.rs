@@ -4,39 +4,17 @@
 
 use super::subject::Subject;
 use crate::kinds::{
-    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, DELETED_PROJECTS,
-    DELETED_VIRTUAL_CLUSTERS, IDENTITIES, KindName, OIDC_GRANTS, PASSWORDS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS,
-    SIGN_OUTS, SNAPSHOTS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    self, DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, InProject, KindName, PASSWORDS, PROJECTS, SHARED_SECRETS,
+    SIGN_OUTS, Subjects, TEAMS, VIRTUAL_CLUSTER_INSTANCES,
 };
 use serde_json::Value;
 
-/// Kinds that can refer to a user or team. Credentials come first, so that their owner cannot add references while the
-/// others are being removed.
-pub const REFERRING_KINDS: [KindName; 22] = [
-    PASSWORDS,
-    IDENTITIES,
-    ACCESS_KEYS,
-    OIDC_GRANTS,
-    SIGN_OUTS,
-    TEAMS,
-    PROJECTS,
-    DELETED_PROJECTS,
-    CLUSTER_ACCESSES,
-    CLUSTERS,
-    VIRTUAL_CLUSTER_TEMPLATES,
-    VIRTUAL_CLUSTER_INSTANCES,
-    DELETED_VIRTUAL_CLUSTERS,
-    SNAPSHOTS,
-    PROJECT_SECRETS,
-    SHARED_SECRETS,
-    CLUSTER_ROLE_TEMPLATES,
-    USERS,
-    SPACE_TEMPLATES,
-    SPACE_INSTANCES,
-    APPS,
-    APP_INSTANCES,
-];
+/// Returns the kinds that can refer to a user or team. Credentials come first, so that their owner cannot add
+/// references while the others are being removed.
+pub fn referring_kinds() -> Vec<&'static KindName> {
+    let credentials = kinds::with(|traits| traits.subjects == Subjects::Credential);
+    [credentials, kinds::with(|traits| traits.subjects == Subjects::Named)].concat()
+}
 
 /// Lists in a `spec` whose entries have `users` and `teams`.
 const RULE_LISTS: [&str; 3] = ["/access", "/extraAccessRules", "/template/access/rules"];
@@ -66,7 +44,7 @@ pub fn remove_references(kind: &KindName, object: &mut Value, subject: &Subject)
     if [PASSWORDS, SIGN_OUTS].contains(kind) {
         return delete_if(one == "user" && object["metadata"]["name"] == name);
     }
-    if [IDENTITIES, ACCESS_KEYS, OIDC_GRANTS].contains(kind) {
+    if kind.traits.subjects == Subjects::Credential {
         return delete_if(object["spec"][one] == name);
     }
     let mut changed = false;
@@ -128,15 +106,8 @@ fn remove_owner(kind: &KindName, spec: &mut Value, field: &str, name: &str) -> b
         owner.remove(field);
         owner.is_empty()
     });
-    let is_in_project = [
-        APP_INSTANCES,
-        SPACE_INSTANCES,
-        VIRTUAL_CLUSTER_INSTANCES,
-        DELETED_VIRTUAL_CLUSTERS,
-        PROJECT_SECRETS,
-        SNAPSHOTS,
-    ]
-    .contains(kind);
+    // Shared secrets belong to the installation.
+    let is_in_project = kind.traits.project != InProject::No && *kind != SHARED_SECRETS;
     if let Some(spec) = spec.as_object_mut().filter(|_| is_last && !is_in_project) {
         spec.remove("owner");
     }
@@ -160,6 +131,7 @@ fn remove_from_rules(rules: Option<&mut Value>, field: &str, name: &str) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kinds::{ACCESS_KEYS, CLUSTER_ACCESSES, VIRTUAL_CLUSTER_TEMPLATES};
     use serde_json::json;
 
     #[test]

@@ -1,29 +1,11 @@
 //! What is kept of a deleted project, and what a restore makes of it.
 
-use crate::kinds::{
-    DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, KindName, PROJECT_SECRETS, SHARED_SECRETS, SNAPSHOTS, WEBHOOKS,
-};
+use crate::kinds::DELETED_PROJECTS;
 use crate::meta::{Object, ObjectMeta};
 use crate::resources::{DeletedProject, DeletedProjectSpec};
 use crate::time::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
-
-/// Returns true if objects of `kind` stay in the namespace of a deleted project until it is purged. They run nothing.
-pub fn is_kept(kind: &KindName) -> bool {
-    [
-        DELETED_VIRTUAL_CLUSTERS,
-        PROJECT_SECRETS,
-        SHARED_SECRETS,
-        SNAPSHOTS,
-        WEBHOOKS,
-    ]
-    .contains(kind)
-        || matches!(
-            (kind.group, kind.plural),
-            ("", "configmaps" | "secrets" | "serviceaccounts")
-        )
-}
 
 /// Returns true if `project` has members, invitations or quotas. It is then kept even if it contains nothing.
 pub fn is_configured(project: &Value) -> bool {

@@ -20,7 +20,7 @@ pub const ANNOTATION_PREFIX: &str = "limits.hanse.dev/";
 pub const DEFAULTS_NAME: &str = "hanse-limits";
 /// Resource in `hanse.dev` on which the verb `update` allows changing limits. It exists only in roles, and is not
 /// namespaced, so neither ownership nor a project role grants it.
-pub const PERMISSION_RESOURCE: &str = "limits";
+pub const PERMISSION_RESOURCE: &str = crate::kinds::LIMITS.plural;
 /// Value of a limit that is set to `unlimited`.
 pub const UNLIMITED: u64 = u64::MAX;
 

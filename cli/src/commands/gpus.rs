@@ -6,18 +6,9 @@ use crate::error::{Error, Result};
 use crate::flags::OutputArgs;
 use crate::output::table::Table;
 use clap::{Args, ValueEnum};
-use hanse_api::kinds::{HANSE_GROUP, KindName};
+use hanse_api::kinds::GPU_CAPACITIES;
 use hanse_api::nodes::capacity::{GpuCapacity, RegionGpus};
 use serde::Deserialize;
-
-/// The capacity report, which is computed for each request.
-const GPU_CAPACITIES: KindName = KindName {
-    group: HANSE_GROUP,
-    version: "v1",
-    kind: "GpuCapacity",
-    plural: "gpucapacities",
-    namespaced: false,
-};
 
 /// Options of `gpus`.
 #[derive(Debug, Args)]

@@ -1,6 +1,5 @@
 //! `hanse owner`: hands over an object in two steps, because a user becomes an owner only by their own write.
 
-use super::user::password::SELF_KIND;
 use crate::app::App;
 use crate::client::ManagementClient;
 use crate::error::{Error, ErrorClass, Result};
@@ -9,7 +8,7 @@ use crate::objects::{self, MAX_UPDATE_ATTEMPTS};
 use crate::tenant;
 use clap::{Args, Subcommand};
 use hanse_api::access::OWNERSHIP_OFFER;
-use hanse_api::kinds::{PROJECT_SECRETS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{PROJECT_SECRETS, SELVES, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::{check_subdomain, project_namespace};
 use serde_json::{Value, json};
 
@@ -62,7 +61,7 @@ pub(crate) async fn owner(app: &App, command: OwnerCommand) -> Result<()> {
             app.output.line(&format!("{} is no longer offered", object.name))
         }
         OwnerCommand::Take { object, team } => {
-            let me: Value = management.create(&SELF_KIND, None, &json!({})).await?;
+            let me: Value = management.create(&SELVES, None, &json!({})).await?;
             let (field, name) = match team.as_deref().or(me["status"]["team"]["name"].as_str()) {
                 Some(team) => ("team", team),
                 None => ("user", objects::text(&me, "/status/user/name")),

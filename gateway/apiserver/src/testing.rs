@@ -40,13 +40,7 @@ static ACCOUNT: Message = message(&[
 
 /// A built-in kind with one list that merges by key and one that is atomic.
 pub(crate) static SERVICE_ACCOUNT: TestKind = TestKind {
-    names: &KindName {
-        group: "",
-        version: "v1",
-        kind: "ServiceAccount",
-        plural: "serviceaccounts",
-        namespaced: true,
-    },
+    names: &hanse_api::kinds::SERVICE_ACCOUNTS,
     schemas: KindSchemas::default,
     native: Some(BuiltinTraits {
         message: &ACCOUNT,

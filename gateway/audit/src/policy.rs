@@ -5,33 +5,12 @@
 //! object always has an event at `Metadata` level or higher, because it is committed together with its link in the
 //! chain. The bodies of secret resources are never recorded.
 
-use hanse_api::kinds::{HANSE_GROUP, KindName, LOFT_GROUP, STORAGE_GROUP};
+use hanse_api::kinds::{self, KindName, LOFT_GROUP, STORAGE_GROUP};
 use hanse_apiserver::registry::KindRegistry;
 use hanse_apiserver::request_info::RequestInfo;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// Group and plural name of the resources whose bodies are never recorded, in addition to kinds with a sealed field.
-const SECRET_RESOURCES: &[(&str, &str)] = &[
-    ("", "secrets"),
-    (LOFT_GROUP, "accesskeys"),
-    (LOFT_GROUP, "appinstances"),
-    (LOFT_GROUP, "oidcclients"),
-    (LOFT_GROUP, "ownedaccesskeys"),
-    (LOFT_GROUP, "rendervirtualclustertemplates"),
-    (LOFT_GROUP, "resetaccesskeys"),
-    (LOFT_GROUP, "selves"),
-    (STORAGE_GROUP, "accesskeys"),
-    (HANSE_GROUP, "enrolmenttokens"),
-    (HANSE_GROUP, "oidckeys"),
-    // These have password parameters, and what was rendered from them.
-    (LOFT_GROUP, "spaceinstances"),
-    (LOFT_GROUP, "virtualclusterinstances"),
-    (STORAGE_GROUP, "spaceinstances"),
-    (STORAGE_GROUP, "virtualclusterinstances"),
-    (HANSE_GROUP, "deletedvirtualclusters"),
-    (HANSE_GROUP, "virtualclustersnapshots"),
-];
 /// Subresources of any kind whose bodies are never recorded.
 const SECRET_SUBRESOURCES: &[&str] = &[
     "accesskey",
@@ -269,7 +248,9 @@ fn is_secret(registry: &KindRegistry, group: &str, resource: &str, subresource: 
         let names = kind.names();
         (names.group, names.plural) == (group, resource)
     });
-    SECRET_RESOURCES.contains(&(group, resource))
+    // The storage group serves the same objects.
+    let group = if group == STORAGE_GROUP { LOFT_GROUP } else { group };
+    kinds::find(group, resource).is_some_and(|kind| kind.traits.secret)
         || SECRET_SUBRESOURCES.contains(&subresource)
         || kind.is_some_and(|kind| kind.secret_field().is_some())
 }
@@ -349,7 +330,7 @@ impl AuditPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hanse_api::kinds::{PROJECT_SECRETS, SHARED_SECRETS};
+    use hanse_api::kinds::{PROJECT_SECRETS, SECRETS, SHARED_SECRETS};
     use hanse_api::status::Cause;
     use hanse_apiserver::kind::{Column, Kind};
     use hanse_apiserver::query::Query;
@@ -359,15 +340,6 @@ mod tests {
     fn policy(rules: Value) -> AuditPolicy {
         AuditPolicy::new(serde_json::from_value(rules).unwrap(), 1000)
     }
-
-    /// Returns the level for a request by user `ann` in group `devs` to `target`, or `-` if no rule matches.
-    const SECRETS: KindName = KindName {
-        group: "",
-        version: "v1",
-        kind: "Secret",
-        plural: "secrets",
-        namespaced: true,
-    };
 
     /// A kind with a secret field.
     struct Secret(&'static KindName);
@@ -402,6 +374,7 @@ mod tests {
         }
     }
 
+    /// Returns the level for a request by user `ann` in group `devs` to `target`, or `-` if no rule matches.
     fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> &'static str {
         let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
         let registry = KindRegistry {

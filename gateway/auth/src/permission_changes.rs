@@ -2,9 +2,8 @@
 
 use hanse_api::access::{ObjectAccess, changes_roles};
 use hanse_api::kinds::{
-    ACCESS_KEYS, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS, IDENTITIES, KindName,
-    LOGIN_SESSIONS, PROJECT_SECRETS, PROJECTS, SHARED_SECRETS, SIGN_OUTS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS,
-    USERS, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
+    self, ACCESS_KEYS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, IDENTITIES, KindName, LOGIN_SESSIONS, PROJECT_SECRETS,
+    PROJECTS, SHARED_SECRETS, SIGN_OUTS, TEAMS, USERS,
 };
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
@@ -35,23 +34,8 @@ impl PermissionChanges {
 
 /// Kinds that [`crate::rbac_cache`] caches.
 const CACHED_KINDS: [KindName; 3] = [TEAMS, CLUSTER_ROLE_TEMPLATES, CLUSTER_ACCESSES];
-const UNCACHED_KINDS: [KindName; 15] = [
-    ACCESS_KEYS,
-    CLUSTERS,
-    SIGN_OUTS,
-    IDENTITIES,
-    LOGIN_SESSIONS,
-    USERS,
-    PROJECTS,
-    VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
-    PROJECT_SECRETS,
-    SHARED_SECRETS,
-    SPACE_INSTANCES,
-    SPACE_TEMPLATES,
-    APPS,
-    APP_INSTANCES,
-];
+/// Kinds without access rules of their own that authentication and authorization read for each request.
+const READ_KINDS: [KindName; 5] = [ACCESS_KEYS, SIGN_OUTS, IDENTITIES, LOGIN_SESSIONS, PROJECTS];
 
 /// Change counter for the cached teams and roles.
 #[derive(Clone, Debug, Default)]
@@ -77,8 +61,11 @@ pub fn watch_permissions(
 ) -> (PermissionChanges, Generation) {
     let (sender, generation) = (Arc::new(watch::Sender::new(0)), Generation::default());
     let changes = PermissionChanges(sender.subscribe());
-    let kinds = CACHED_KINDS.map(|kind| (kind, Some(generation.clone())));
-    for (kind, generation) in kinds.into_iter().chain(UNCACHED_KINDS.map(|kind| (kind, None))) {
+    for &kind in kinds::ALL {
+        let generation = CACHED_KINDS.contains(&kind).then(|| generation.clone());
+        if generation.is_none() && !kind.traits.access.has_rules() && !READ_KINDS.contains(&kind) {
+            continue;
+        }
         let watcher = KindWatcher {
             kind,
             sender: Arc::clone(&sender),
@@ -154,13 +141,11 @@ impl KindWatcher {
     /// change with every agent report, and projects get new names and descriptions.
     fn affects_permissions(&self, new: &StoredObject, old: Option<&StoredObject>) -> bool {
         let changes: fn(&Value, &Value) -> bool = match self.kind {
-            APPS
-            | APP_INSTANCES
-            | CLUSTERS
-            | VIRTUAL_CLUSTER_INSTANCES
-            | SPACE_INSTANCES
-            | SPACE_TEMPLATES
-            | VIRTUAL_CLUSTER_TEMPLATES => |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new),
+            // More than the access rules of these decides about permissions.
+            USERS | TEAMS | PROJECT_SECRETS | SHARED_SECRETS => return true,
+            kind if kind.traits.access.has_rules() => {
+                |old, new| ObjectAccess::from_object(old) != ObjectAccess::from_object(new)
+            }
             PROJECTS => |old, new| changes_roles(&old["spec"], &new["spec"]),
             _ => return true,
         };

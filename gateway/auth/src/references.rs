@@ -2,7 +2,7 @@
 //! name inherits nothing.
 
 use futures::stream::{self, StreamExt};
-use hanse_api::access::references::{Cleanup, REFERRING_KINDS, remove_references};
+use hanse_api::access::references::{Cleanup, referring_kinds, remove_references};
 use hanse_api::access::{Owner, Subject};
 use hanse_api::kinds::KindName;
 use hanse_api::status::{ApiResult, Reason, Status};
@@ -34,7 +34,7 @@ pub async fn remove_all(objects: &Objects, owner: &Owner, revision: i64) -> ApiR
         key: ObjectKey::new(owner_kind, "", name),
         revision,
     };
-    for kind in &REFERRING_KINDS {
+    for kind in referring_kinds() {
         let mut pages = objects.pager(kind, None);
         while let Some(list) = pages.next().await? {
             let clean = move |stored: StoredObject| removal.clean(kind, stored);

@@ -6,9 +6,7 @@
 
 use futures::FutureExt;
 use hanse_api::access::{ObjectAccess, Principal, Subject};
-use hanse_api::kinds::{
-    APP_INSTANCES, KindName, PROJECT_SECRETS, PROJECTS, SPACE_INSTANCES, USERS, VIRTUAL_CLUSTER_INSTANCES,
-};
+use hanse_api::kinds::{self, KindName, PROJECTS, USERS};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};
@@ -245,13 +243,10 @@ pub struct SubjectIndex {
 impl SubjectIndex {
     /// Creates empty indexes. Spawn [`SubjectIndex::run`] to fill them.
     pub fn new(metrics: &Registry) -> Self {
-        let kinds = Arc::new([
-            KindIndex::new(PROJECTS, project_subjects),
-            KindIndex::new(VIRTUAL_CLUSTER_INSTANCES, object_subjects),
-            KindIndex::new(SPACE_INSTANCES, object_subjects),
-            KindIndex::new(PROJECT_SECRETS, object_subjects),
-            KindIndex::new(APP_INSTANCES, object_subjects),
-        ]);
+        let shareable = kinds::with(|traits| traits.shareable).into_iter();
+        let kinds = std::iter::once(KindIndex::new(PROJECTS, project_subjects))
+            .chain(shareable.map(|kind| KindIndex::new(*kind, object_subjects)))
+            .collect();
         let help = "Number of filtered lists, by whether they were served from the subject index or by a full scan.";
         let lists = register(
             metrics,

@@ -4,7 +4,6 @@
 use crate::context::Context;
 use crate::kinds::REGISTRY;
 use crate::kinds::dispatch::api_server;
-use crate::kinds::project::contents::is_ephemeral;
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::handlers::delete::{self, DeleteOptions, ObjectRef};
@@ -17,7 +16,6 @@ pub fn served_kinds() -> Vec<ServedKind> {
         names: *kind.names(),
         stored_as: *kind.stored_as(),
         is_deletable: is_deletable(*kind),
-        is_ephemeral: is_ephemeral(*kind),
     };
     REGISTRY.kinds.iter().map(describe).collect()
 }

@@ -2,7 +2,8 @@
 
 use crate::admission::AuthzContext;
 use hanse_api::kinds::{
-    FINALIZER_PREFIX, HANSE_GROUP, KindName, PLATFORM_NAMESPACE, PROJECTS, VIRTUAL_CLUSTER_INSTANCES,
+    CONFIG_MAPS, FINALIZER_PREFIX, HANSE_GROUP, KindName, LIMITS, PLATFORM_NAMESPACE, PROJECTS,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::limits::{
     self, ANNOTATION_PREFIX, DEFAULTS_NAME, LimitScope, LimitValues, PERMISSION_RESOURCE, StringMap, tenant,
@@ -12,22 +13,6 @@ use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object::{self, finalizers, meta_str};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
 use serde_json::Value;
-
-const CONFIG_MAPS: KindName = KindName {
-    group: "",
-    version: "v1",
-    kind: "ConfigMap",
-    plural: "configmaps",
-    namespaced: true,
-};
-
-const PERMISSION: KindName = KindName {
-    group: HANSE_GROUP,
-    version: "v1",
-    kind: "Limit",
-    plural: PERMISSION_RESOURCE,
-    namespaced: false,
-};
 
 fn strings(map: &Value) -> StringMap {
     let entries = map.as_object().into_iter().flatten();
@@ -92,7 +77,7 @@ fn is_defaults(kind: &KindName, object: &Value) -> bool {
 
 /// Fails with 403 unless the caller may change limits. `action` completes "cannot".
 async fn require_permission(authz_context: AuthzContext<'_>, action: &str) -> ApiResult<()> {
-    let result = authz_context.require("update", &PERMISSION, None, ("", None)).await;
+    let result = authz_context.require("update", &LIMITS, None, ("", None)).await;
     result.map_err(|status| match status.reason {
         Reason::Forbidden => {
             let message = format!(

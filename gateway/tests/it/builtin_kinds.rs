@@ -1,20 +1,13 @@
 //! Tests of built-in Kubernetes kinds: authorization, lifecycle, and the read-only RBAC views.
 
 use crate::fixture::{API, Fixture, soon};
-use hanse_api::kinds::{KindName, PROJECTS};
+use hanse_api::kinds::{PROJECTS, SECRETS};
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
 
 const ROOT: &str = "/kubernetes/management";
 const CORE: &str = "/kubernetes/management/api/v1/namespaces/p-default";
 const RBAC: &str = "/kubernetes/management/apis/rbac.authorization.k8s.io/v1";
-const SECRETS: KindName = KindName {
-    group: "",
-    version: "v1",
-    kind: "Secret",
-    plural: "secrets",
-    namespaced: true,
-};
 
 #[tokio::test]
 async fn secrets_are_sealed_and_unknown_fields_are_dropped() {

@@ -1,6 +1,6 @@
 //! Reads the limits of a project from the local replica.
 
-use hanse_api::kinds::{DELETED_PROJECTS, KindName, PLATFORM_NAMESPACE, PROJECTS};
+use hanse_api::kinds::{CONFIG_MAPS, DELETED_PROJECTS, PLATFORM_NAMESPACE, PROJECTS};
 use hanse_api::limits::{DEFAULTS_NAME, LimitScope, LimitValues, StringMap};
 use hanse_api::meta::ObjectMeta;
 use hanse_api::name::project_of_namespace;
@@ -11,14 +11,6 @@ use serde::de::DeserializeOwned;
 
 use crate::error::StepError;
 use crate::reconciler::StepCtx;
-
-const CONFIG_MAPS: KindName = KindName {
-    group: "",
-    version: "v1",
-    kind: "ConfigMap",
-    plural: "configmaps",
-    namespaced: true,
-};
 
 /// The fields of a project or a ConfigMap that set limits.
 #[derive(Default, Deserialize)]

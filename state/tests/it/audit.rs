@@ -18,10 +18,10 @@ use std::sync::Arc;
 
 const PROJECTS: KindName = KindName {
     group: LOFT_GROUP,
-    version: "v1",
     kind: "Project",
     plural: "projects",
     namespaced: false,
+    ..hanse_meta::kinds::AUDIT_CHAINS
 };
 
 fn memory() -> SharedEngine {

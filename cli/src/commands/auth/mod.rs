@@ -11,19 +11,10 @@ use crate::objects;
 use crate::output::Format;
 use crate::output::table::Table;
 use clap::{Args, Subcommand};
-use hanse_api::kinds::{HANSE_GROUP, IDENTITY_PROVIDERS, KindName, USERS};
+use hanse_api::kinds::{IDENTITY_PROVIDERS, USERS, WHO_CAN_REVIEWS};
 use hanse_api::name::{check_label, project_namespace};
 use resources::Resource;
 use serde_json::{Value, json};
-
-/// Kind of the review that lists the subjects allowed to perform an action.
-const WHO_CAN: KindName = KindName {
-    group: HANSE_GROUP,
-    version: "v1",
-    kind: "WhoCanReview",
-    plural: "whocanreviews",
-    namespaced: false,
-};
 
 const AUTHORIZATION_API: &str = "/kubernetes/management/apis/authorization.k8s.io/v1";
 
@@ -196,7 +187,7 @@ async fn explain(app: &App, management: &ManagementClient, check: &AccessCheckAr
 /// Lists the users and teams that may perform the action, each with the rule that allows it.
 async fn who_can(app: &App, management: &ManagementClient, check: &AccessCheckArgs) -> Result<()> {
     let body = json!({ "spec": { "resourceAttributes": resolve_attributes(management, check).await? } });
-    let review: Value = management.create(&WHO_CAN, None, &body).await?;
+    let review: Value = management.create(&WHO_CAN_REVIEWS, None, &body).await?;
     let subjects = review["status"]["allowed"]
         .as_array()
         .map(Vec::as_slice)

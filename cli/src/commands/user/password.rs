@@ -10,19 +10,11 @@ use crate::error::{Error, ErrorClass, Result};
 use crate::objects::{self, not_found_error, require_exists};
 use crate::output::secret;
 use clap::Args;
-use hanse_api::kinds::{KindName, LOFT_GROUP, RESET_ACCESS_KEYS, USERS};
+use hanse_api::kinds::{RESET_ACCESS_KEYS, SELVES, USERS};
 use serde_json::{Value, json};
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
-
-pub(crate) const SELF_KIND: KindName = KindName {
-    group: LOFT_GROUP,
-    version: "v1",
-    kind: "Self",
-    plural: "selves",
-    namespaced: false,
-};
 
 /// Options of `user password`.
 #[derive(Clone, Debug, Args)]
@@ -49,7 +41,7 @@ pub(crate) struct ResetPasswordArgs {
 
 /// Returns the name of the logged-in user.
 async fn current_user_name(management: &ManagementClient) -> Result<String> {
-    let review: Value = management.create(&SELF_KIND, None, &json!({})).await?;
+    let review: Value = management.create(&SELVES, None, &json!({})).await?;
     match objects::text(&review, "/status/user/name") {
         "" => Err(Error::usage(
             "you are logged in as a team, which has no password; specify a user",

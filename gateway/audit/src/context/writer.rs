@@ -5,30 +5,13 @@ use super::event::{self, EventDetails, ObjectReference};
 use crate::budget::BYTES_PER_EVENT;
 use crate::policy::{self, AuditLevel, AuditPolicy, AuditStage};
 use hanse_api::ObjectMeta;
-use hanse_api::kinds::{
-    ACCESS_KEYS, CHARGES, DRILL_LOCKS, EVENTS, KindName, LOGIN_GRANTS, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS,
-    QUOTA_ACCOUNTS, QUOTA_GUARDS, REVOKED_KEYS, SPENT_LOGINS,
-};
+use hanse_api::kinds::{ACCESS_KEYS, Audit, InProject, KindName, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS};
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{AuditAuthor, Op};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// Resources whose changes are not audited. Most are internal bookkeeping that no user requested.
-const UNAUDITED_RESOURCES: [&str; 9] = [
-    // Events and leases change constantly and grant no permissions.
-    EVENTS.plural,
-    "leases",
-    DRILL_LOCKS.plural,
-    LOGIN_GRANTS.plural,
-    REVOKED_KEYS.plural,
-    SPENT_LOGINS.plural,
-    CHARGES.plural,
-    QUOTA_ACCOUNTS.plural,
-    QUOTA_GUARDS.plural,
-];
 
 /// Kinds that a login creates and a logout changes. Their owner is the user who logged in or out.
 const LOGIN_KINDS: [KindName; 3] = [ACCESS_KEYS, OIDC_GRANTS, LOGIN_SESSIONS];
@@ -75,7 +58,7 @@ impl AuditWriter {
     fn pay_for_history(&self, ops: &[Op]) {
         for op in ops {
             if let Op::Create { key, value } | Op::Update { key, value, .. } = op {
-                let is_routine = [EVENTS.plural, "leases"].contains(&key.kind.plural);
+                let is_routine = key.kind.traits.project == InProject::Ephemeral;
                 let covered = if is_routine { 0 } else { BYTES_PER_EVENT };
                 self.context.spend_bytes(value.len().saturating_sub(covered));
             }
@@ -114,7 +97,7 @@ impl AuditAuthor for AuditWriter {
     fn events(&self, ops: &[Op]) -> Vec<String> {
         let now = self.clock.wall();
         let parsed = self.context.parse_request();
-        let is_audited = |op: &&Op| op.is_write() && !UNAUDITED_RESOURCES.contains(&op.key().kind.plural);
+        let is_audited = |op: &&Op| op.is_write() && op.key().kind.traits.audit != Audit::Never;
         self.record_login_user(ops);
         self.pay_for_history(ops);
         let rule_level = self

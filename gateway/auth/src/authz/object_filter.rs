@@ -5,8 +5,8 @@ use super::Authorizer;
 use super::roles::{RoleCache, tenant_of_snapshot};
 use async_trait::async_trait;
 use hanse_api::access::{Action, Membership, Principal, ProjectRole, Role, Roles, Scope, Target, decide};
-use hanse_api::kinds::{KindName, PROJECTS};
-use hanse_api::name::project_namespace;
+use hanse_api::kinds::{HANSE_GROUP, InProject, KindName, LOFT_GROUP, PROJECTS};
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::Project;
 use hanse_api::status::ApiResult;
 use hanse_apiserver::authorization::{AccessControl, Fallback, ObjectFilter};
@@ -66,9 +66,15 @@ fn query_indexes(
     None
 }
 
+/// Returns true if a caller who may not list all objects of `kind` gets the visible ones. Kubernetes' own kinds and the
+/// storage group deny such a list, as their clients expect.
+fn has_filtered_lists(kind: &KindName) -> bool {
+    *kind == PROJECTS || kind.traits.project != InProject::No && [LOFT_GROUP, HANSE_GROUP].contains(&kind.group)
+}
+
 /// Returns the treatment of a denied request for objects of `kind`.
 async fn fallback(authorizer: &Authorizer, principal: &Principal, kind: &dyn Kind, info: &RequestInfo) -> Fallback {
-    if principal.scope.proxy_only || !info.subresource.is_empty() || kind.project("p-x", "x").is_none() {
+    if principal.scope.proxy_only || !info.subresource.is_empty() || !has_filtered_lists(kind.names()) {
         return Fallback::Forbidden;
     }
     let is_collection = info.name.is_empty() && matches!(info.verb.as_str(), "list" | "watch");
@@ -133,7 +139,12 @@ fn allows_get(principal: &Principal, kind: &KindName, namespace: Option<&str>, n
 impl ObjectFilter for RoleCache<'_> {
     async fn may_get(&mut self, kind: &dyn Kind, object: &Value) -> bool {
         let (namespace, name) = (object::meta_str(object, "namespace"), object::name(object));
-        let Some(project) = kind.project(namespace, name) else {
+        let project = if *kind.names() == PROJECTS {
+            Some(name)
+        } else {
+            project_of_namespace(namespace)
+        };
+        let Some(project) = project.filter(|_| has_filtered_lists(kind.names())) else {
             return false;
         };
         let tenant = tenant_of_snapshot(self.authorizer, kind.names(), object).await;

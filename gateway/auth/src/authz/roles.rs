@@ -7,9 +7,8 @@ use hanse_api::access::{
     decide,
 };
 use hanse_api::kinds::{
-    APP_INSTANCES, APPS, CLUSTERS, DELETED_VIRTUAL_CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, PROJECTS,
-    SHARED_SECRETS, SNAPSHOTS, SPACE_INSTANCES, SPACE_TEMPLATES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
+    self, Access, CLUSTERS, KindName, PLATFORM_NAMESPACE, PROJECTS, SPACE_INSTANCES, TEAMS, USERS,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
 use hanse_api::name::{check_label, project_namespace, project_of_namespace};
 use hanse_api::resources::{Project, ProjectSpec, User};
@@ -111,14 +110,7 @@ impl<'a> RoleCache<'a> {
             return true;
         }
         let (management, namespace) = (self.management().await, project_namespace(project));
-        [
-            VIRTUAL_CLUSTER_INSTANCES,
-            SPACE_INSTANCES,
-            PROJECT_SECRETS,
-            APP_INSTANCES,
-        ]
-        .iter()
-        .any(|kind| {
+        kinds::with(|traits| traits.shareable).iter().any(|kind| {
             let all = |subresource| Target::Resource {
                 group: kind.group,
                 resource: kind.plural,
@@ -234,22 +226,6 @@ pub(super) async fn get_local<T: DeserializeOwned>(authorizer: &Authorizer, key:
     }
 }
 
-/// Kinds whose objects carry their own access rules.
-pub const KINDS_WITH_ACCESS_RULES: [&KindName; 12] = [
-    &CLUSTERS,
-    &VIRTUAL_CLUSTER_INSTANCES,
-    &VIRTUAL_CLUSTER_TEMPLATES,
-    &DELETED_VIRTUAL_CLUSTERS,
-    &PROJECT_SECRETS,
-    &SHARED_SECRETS,
-    &USERS,
-    &TEAMS,
-    &SPACE_INSTANCES,
-    &SPACE_TEMPLATES,
-    &APPS,
-    &APP_INSTANCES,
-];
-
 /// Returns the access rules of the object that `target` names, if its kind has any. Projects are covered by
 /// [`Membership`] instead.
 ///
@@ -266,10 +242,8 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
             name: Some(name),
             ..
         } => {
-            let kind = KINDS_WITH_ACCESS_RULES
-                .into_iter()
-                .chain([&SNAPSHOTS])
-                .find(|k| (k.group, k.plural, k.namespaced) == (group, resource, namespace.is_some()))?;
+            let kind = kinds::find(group, resource)
+                .filter(|kind| kind.traits.access != Access::None && kind.namespaced == namespace.is_some())?;
             ObjectKey::new(kind, namespace.unwrap_or_default(), name)
         }
         Target::Space { project, name } => ObjectKey::new(&SPACE_INSTANCES, project_namespace(project), name),
@@ -296,7 +270,7 @@ pub(super) async fn load_object_access(authorizer: &Authorizer, target: &Target<
 /// Returns the tenant cluster whose owner and access list apply to `object`, if that is a snapshot. Once the tenant
 /// cluster is deleted, only the owner in the snapshot applies.
 pub(super) async fn tenant_of_snapshot(authorizer: &Authorizer, kind: &KindName, object: &Value) -> Option<Value> {
-    if *kind != SNAPSHOTS {
+    if kind.traits.access != Access::OfTenant {
         return None;
     }
     let (namespace, spec) = (object["metadata"]["namespace"].as_str()?, &object["spec"]);
@@ -308,16 +282,7 @@ pub(super) async fn tenant_of_snapshot(authorizer: &Authorizer, kind: &KindName,
 /// Extracts the access rules from a stored object of `kind`. The rules in a template's definition apply to its tenant
 /// clusters, not to the template.
 pub fn object_access(kind: &KindName, object: &Value) -> ObjectAccess {
-    match [
-        APPS,
-        APP_INSTANCES,
-        USERS,
-        TEAMS,
-        SPACE_TEMPLATES,
-        VIRTUAL_CLUSTER_TEMPLATES,
-    ]
-    .contains(kind)
-    {
+    match kind.traits.access == Access::List {
         true => {
             let mut access = ObjectAccess::from_non_cluster_spec(&object["spec"]);
             access.grantors = Grantors::of(object);

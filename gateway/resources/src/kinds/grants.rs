@@ -3,23 +3,12 @@
 use crate::admission::AuthzContext;
 use hanse_api::access::grantors::{ANNOTATION_TAKE_OVER, Grantors, Grants, WEBHOOK};
 use hanse_api::access::{GROUP_TEAM_PREFIX, Member, OWNERSHIP_OFFER, ObjectAccess, Principal, Subject, changes_grants};
-use hanse_api::kinds::{
-    APP_INSTANCES, KindName, PROJECT_SECRETS, PROJECTS, SPACE_INSTANCES, TEAMS, USERS, VIRTUAL_CLUSTER_INSTANCES,
-    WEBHOOKS,
-};
+use hanse_api::kinds::{KindName, PROJECTS, TEAMS, USERS, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_apiserver::object::{self, member_mut, meta_str};
 use hanse_auth::authz::roles::RoleCache;
 use serde_json::{Map, Value, json};
-
-/// Kinds in a project whose objects can be shared.
-pub(super) const SHAREABLE_KINDS: [KindName; 4] = [
-    VIRTUAL_CLUSTER_INSTANCES,
-    SPACE_INSTANCES,
-    PROJECT_SECRETS,
-    APP_INSTANCES,
-];
 
 /// Makes the caller the owner of a new object that has none. vCluster Platform clients omit the owner and rely on this
 /// default.
@@ -150,9 +139,7 @@ fn grants_in(kind: &KindName, object: &Value) -> Option<Grants> {
                 .collect(),
         ),
         WEBHOOKS => Some(Grants::from([(WEBHOOK.to_owned(), vec![spec["url"].clone()])])),
-        _ => SHAREABLE_KINDS
-            .contains(kind)
-            .then(|| ObjectAccess::from_spec(spec).shares()),
+        _ => kind.traits.shareable.then(|| ObjectAccess::from_spec(spec).shares()),
     }
 }
 
@@ -177,7 +164,7 @@ pub(super) async fn record_grantors(
     let AuthzContext {
         authorizer, principal, ..
     } = authz_context;
-    let project = project_of_namespace(namespace).filter(|_| SHAREABLE_KINDS.contains(kind));
+    let project = project_of_namespace(namespace).filter(|_| kind.traits.shareable);
     if let Some(project) = project
         && !RoleCache::new(authorizer, principal).belongs_to(project).await
     {

@@ -1,6 +1,5 @@
 //! The `members` subresource of projects and connected clusters, and the users and teams that a write may name.
 
-use super::grants::SHAREABLE_KINDS;
 use crate::admission::{AuthzContext, TypedChange, added};
 use crate::context::Context;
 use hanse_api::access::{ObjectAccess, Subject};
@@ -144,7 +143,7 @@ fn everyone() -> Subject {
 
 /// Returns the subjects that an object names before and after a write.
 fn named_subjects(kind: &KindName, old: Option<&Value>, new: &Value) -> ApiResult<(BTreeSet<Subject>, Vec<Subject>)> {
-    let shared = |object: &Value| match SHAREABLE_KINDS.contains(kind) {
+    let shared = |object: &Value| match kind.traits.shareable {
         true => Subject::shared_with(&ObjectAccess::from_spec(&object["spec"])),
         false => Subject::shared_with(&ObjectAccess::from_non_cluster_spec(&object["spec"])),
     };

@@ -1,21 +1,13 @@
 //! Read-only core namespaces, derived from projects. kubectl looks up a namespace before it creates an object in it.
 
 use crate::admission::KindHooks;
-use hanse_api::kinds::{KindName, PROJECTS};
+use hanse_api::kinds::{KindName, NAMESPACES, PROJECTS};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{Column, Kind, READ_VERBS, cell, column};
 use hanse_apiserver::object;
 use hanse_state::objects::ObjectKey;
 use serde_json::{Value, json};
-
-const NAMESPACES: KindName = KindName {
-    group: "",
-    version: "v1",
-    kind: "Namespace",
-    plural: "namespaces",
-    namespaced: false,
-};
 
 pub(super) struct Namespaces;
 

@@ -2,7 +2,7 @@
 
 use futures::stream::{self, StreamExt};
 use hanse_api::json;
-use hanse_api::kinds::{APP_INSTANCES, KindName};
+use hanse_api::kinds::{APP_INSTANCES, InProject, KindName};
 use hanse_api::name::project_namespace;
 use hanse_api::ownership::{DeletionState, Propagation, ServedKind};
 use hanse_api::status::Reason;
@@ -41,7 +41,7 @@ pub(super) async fn delete_contents(
             continue;
         }
         visited.push(kind.stored_as);
-        let cleared = if kind.is_ephemeral {
+        let cleared = if kind.stored_as.traits.project == InProject::Ephemeral {
             delete_in_batches(ctx, &kind.stored_as, &namespace).await.map(|()| true)
         } else {
             delete_kind(ctx, api_server, &kind.stored_as, &namespace).await

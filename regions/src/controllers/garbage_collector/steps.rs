@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use hanse_api::deletion::project;
-use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, PROJECTS};
+use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, InProject, PROJECTS};
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::ownership::{
@@ -105,7 +105,7 @@ async fn empty_project(
     let is_purge = step.key.kind == DELETED_PROJECTS || period.is_zero();
     let (kept, deleted): (Vec<&ServedKind>, Vec<&ServedKind>) = kinds
         .iter()
-        .partition(|kind| !is_purge && project::is_kept(&kind.stored_as));
+        .partition(|kind| !is_purge && kind.stored_as.traits.project == InProject::Kept);
     if !delete_contents(ctx, api_server, &deleted, name).await? {
         return Ok(StepOutcome::Converged);
     }

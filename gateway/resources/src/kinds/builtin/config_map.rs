@@ -1,8 +1,7 @@
 //! ConfigMaps.
 
 use super::secret::{count, too_long, validate_immutable, validate_key};
-use super::{BuiltinKind, core, invalid};
-use hanse_api::kinds::KindName;
+use super::{BuiltinKind, invalid};
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{BuiltinTraits, column};
@@ -11,8 +10,6 @@ use serde_json::{Value, json};
 
 const DATA: &str = "data";
 const BINARY: &str = "binaryData";
-
-const NAMES: KindName = core("ConfigMap", "configmaps");
 
 static MESSAGE: Message = message(&[
     METADATA,
@@ -27,7 +24,7 @@ static MESSAGE: Message = message(&[
 ]);
 
 pub(crate) static CONFIG_MAPS: BuiltinKind = BuiltinKind {
-    names: &NAMES,
+    names: &hanse_api::kinds::CONFIG_MAPS,
     singular: "configmap",
     short_names: &["cm"],
     description: "Non-secret key-value data, as used by Kubernetes tools.",

@@ -11,19 +11,11 @@ use hanse_apiserver::kind::{Column, Kind, READ_VERBS, VirtualStorage, cell, colu
 use hanse_state::objects::Objects;
 use serde_json::{Value, json};
 
-const NAMES: KindName = KindName {
-    group: "apiextensions.k8s.io",
-    version: "v1",
-    kind: "CustomResourceDefinition",
-    plural: "customresourcedefinitions",
-    namespaced: false,
-};
-
 pub(crate) struct Definitions;
 
 impl Kind for Definitions {
     fn names(&self) -> &'static KindName {
-        &NAMES
+        &hanse_api::kinds::CUSTOM_RESOURCE_DEFINITIONS
     }
 
     fn singular(&self) -> &'static str {
@@ -106,6 +98,7 @@ fn definition(kind: &dyn Kind) -> Value {
         kind: name,
         plural,
         namespaced,
+        ..
     } = *kind.names();
     let mut schema = schema::for_kind(kind).json.clone();
     schema["properties"]["metadata"] = json!({ "type": "object" });

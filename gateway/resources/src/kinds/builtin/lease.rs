@@ -1,18 +1,12 @@
 //! Leases, which controllers use for leader election. Region coordinators use a separate kind that clients cannot
 //! write.
 
-use super::{BuiltinKind, core, field_error};
-use hanse_api::kinds::KindName;
+use super::{BuiltinKind, field_error};
+use hanse_api::kinds::LEASES;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{BuiltinTraits, cell, column};
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, embedded, explicit, message};
 use serde_json::{Value, json};
-
-/// Names of the Lease kind.
-pub(crate) const LEASES: KindName = KindName {
-    group: "coordination.k8s.io",
-    ..core("Lease", "leases")
-};
 
 static SPEC: Message = message(&[
     explicit(

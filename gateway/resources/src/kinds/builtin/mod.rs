@@ -57,16 +57,6 @@ pub(super) struct Conversion {
     from_stored: fn(Value) -> Value,
 }
 
-const fn core(kind: &'static str, plural: &'static str) -> KindName {
-    KindName {
-        group: "",
-        version: "v1",
-        kind,
-        plural,
-        namespaced: true,
-    }
-}
-
 fn field_error(reason: &str, field: impl Into<String>, message: impl Into<String>) -> Cause {
     Cause {
         reason: reason.into(),

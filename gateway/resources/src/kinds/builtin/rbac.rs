@@ -10,7 +10,7 @@ use hanse_api::access::{
     self, GROUP_ADMINS, GROUP_AUTHENTICATED, GROUP_TEAM_PREFIX, Membership, ObjectAccess, PROJECT_ADMIN, PROJECT_USER,
     PROJECT_VIEWER, PolicyRule, Principal, ProjectRole, Roles,
 };
-use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, KindName, PROJECTS, TEAMS, USERS};
+use hanse_api::kinds::{self, CLUSTER_ROLE_TEMPLATES, KindName, PROJECTS, RBAC_GROUP, TEAMS, USERS};
 use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::user::MANAGEMENT_ADMIN;
 use hanse_api::resources::{ClusterRoleTemplate, Project, Team, User};
@@ -21,23 +21,6 @@ use hanse_state::objects::Objects;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-
-const GROUP: &str = "rbac.authorization.k8s.io";
-
-const fn names(kind: &'static str, plural: &'static str, namespaced: bool) -> KindName {
-    KindName {
-        group: GROUP,
-        version: "v1",
-        kind,
-        plural,
-        namespaced,
-    }
-}
-
-const CLUSTER_ROLE_NAMES: KindName = names("ClusterRole", "clusterroles", false);
-const CLUSTER_ROLE_BINDING_NAMES: KindName = names("ClusterRoleBinding", "clusterrolebindings", false);
-const ROLE_NAMES: KindName = names("Role", "roles", true);
-const ROLE_BINDING_NAMES: KindName = names("RoleBinding", "rolebindings", true);
 
 static RULE: Message = message(&[
     field(1, "verbs", FieldType::StringList, "Allowed verbs."),
@@ -117,7 +100,7 @@ const fn native(message: &'static Message) -> BuiltinTraits {
 }
 
 pub(crate) static CLUSTER_ROLES: Rbac = Rbac {
-    names: &CLUSTER_ROLE_NAMES,
+    names: &kinds::CLUSTER_ROLES,
     singular: "clusterrole",
     description: "A role of the management API in Kubernetes' format: a ClusterRoleTemplate or a built-in role. It is \
          computed, not stored.",
@@ -126,7 +109,7 @@ pub(crate) static CLUSTER_ROLES: Rbac = Rbac {
 };
 
 pub(crate) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
-    names: &CLUSTER_ROLE_BINDING_NAMES,
+    names: &kinds::CLUSTER_ROLE_BINDINGS,
     singular: "clusterrolebinding",
     description: "The users and teams that have a global role, derived from their `clusterRoles`. It is computed, not stored.",
     native: native(&BINDING),
@@ -134,7 +117,7 @@ pub(crate) static CLUSTER_ROLE_BINDINGS: Rbac = Rbac {
 };
 
 pub(crate) static ROLES: Rbac = Rbac {
-    names: &ROLE_NAMES,
+    names: &kinds::ROLES,
     singular: "role",
     description: "Always empty. Projects have no roles of their own; role bindings grant cluster roles to their members.",
     native: native(&ROLE),
@@ -142,7 +125,7 @@ pub(crate) static ROLES: Rbac = Rbac {
 };
 
 pub(crate) static ROLE_BINDINGS: Rbac = Rbac {
-    names: &ROLE_BINDING_NAMES,
+    names: &kinds::ROLE_BINDINGS,
     singular: "rolebinding",
     description: "The subjects that have a role in a project, derived from its owner and `members`. It is computed, not \
          stored.",
@@ -306,7 +289,7 @@ fn project_rules(role: ProjectRole) -> Vec<PolicyRule> {
 }
 
 fn subject(kind: &str, name: &str) -> Value {
-    json!({ "kind": kind, "apiGroup": GROUP, "name": name })
+    json!({ "kind": kind, "apiGroup": RBAC_GROUP, "name": name })
 }
 
 fn team(name: &str) -> Value {
@@ -316,7 +299,7 @@ fn team(name: &str) -> Value {
 fn binding(role: &str, subjects: &[Value]) -> Value {
     json!({
         "metadata": { "name": role }, "subjects": subjects,
-        "roleRef": { "apiGroup": GROUP, "kind": "ClusterRole", "name": role },
+        "roleRef": { "apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": role },
     })
 }
 

@@ -1,9 +1,8 @@
 //! Core Secrets. Their data is stored sealed, and `stringData` is a write-only alternative to `data`.
 
-use super::{BuiltinKind, core, field_error, forbidden, invalid, required};
+use super::{BuiltinKind, field_error, forbidden, invalid, required};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use hanse_api::kinds::KindName;
 use hanse_api::resources::secret::MAX_SECRET_BYTES;
 use hanse_api::status::Cause;
 use hanse_apiserver::kind::{BuiltinTraits, Column, cell, column};
@@ -13,8 +12,6 @@ use serde_json::{Map, Value, json};
 
 const DATA: &str = "data";
 const COLUMNS: &[Column] = &[column("Type", "Type of the secret"), column("Data", "Number of values")];
-
-const NAMES: KindName = core("Secret", "secrets");
 
 static MESSAGE: Message = message(&[
     METADATA,
@@ -45,7 +42,7 @@ static MESSAGE: Message = message(&[
 ]);
 
 pub(crate) static SECRETS: BuiltinKind = BuiltinKind {
-    names: &NAMES,
+    names: &hanse_api::kinds::SECRETS,
     singular: "secret",
     short_names: &[],
     description: "Key-value data that is stored sealed, as used by Kubernetes tools for Helm releases and controller \

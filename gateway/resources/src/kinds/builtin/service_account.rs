@@ -1,14 +1,11 @@
 //! Service accounts, which charts and controllers create for themselves. Here they are only names and cannot
 //! authenticate.
 
+use super::BuiltinKind;
 use super::event::OBJECT_REFERENCE;
-use super::{BuiltinKind, core};
-use hanse_api::kinds::KindName;
 use hanse_apiserver::kind::BuiltinTraits;
 use hanse_apiserver::protobuf::descriptors::{FieldType, METADATA, Message, atomic, explicit, field, message};
 use serde_json::{Value, json};
-
-const NAMES: KindName = core("ServiceAccount", "serviceaccounts");
 
 /// Error message for `kubectl create token`.
 pub(super) const NO_TOKENS_MESSAGE: &str = "service accounts of the management API have no tokens: use the access key of a user or a team instead (hanse \
@@ -39,7 +36,7 @@ static MESSAGE: Message = message(&[
 ]);
 
 pub(crate) static SERVICE_ACCOUNTS: BuiltinKind = BuiltinKind {
-    names: &NAMES,
+    names: &hanse_api::kinds::SERVICE_ACCOUNTS,
     singular: "serviceaccount",
     short_names: &["sa"],
     description: "A service account, as charts create them. It has no permissions and no token here; give applications the \

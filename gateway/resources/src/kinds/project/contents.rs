@@ -2,10 +2,9 @@
 
 use crate::admission::AuthzContext;
 use crate::kinds::REGISTRY;
-use crate::kinds::builtin::lease::LEASES;
 use crate::kinds::deletion_protection::check_deletion_protection;
 use hanse_api::deletion::project::is_configured;
-use hanse_api::kinds::{EVENTS, FINALIZER_CONTENTS, KindName, PROJECTS};
+use hanse_api::kinds::{FINALIZER_CONTENTS, InProject, KindName, PROJECTS};
 use hanse_api::limits::UNDELETE_SECONDS;
 use hanse_api::name::project_namespace;
 use hanse_api::resources::InstanceKind;
@@ -35,12 +34,6 @@ pub(crate) static PROJECT_KINDS: LazyLock<Vec<&'static dyn Kind>> = LazyLock::ne
     contents
 });
 
-/// Returns true for short-lived kinds that controllers write (events and leases). Deleting them with their project
-/// needs no separate permission.
-pub(crate) fn is_ephemeral(kind: &dyn Kind) -> bool {
-    [&EVENTS, &LEASES].contains(&kind.stored_as())
-}
-
 /// Plans the deletion of a project with all its contents. Fails if the caller may not delete them or a tenant cluster
 /// is protected.
 pub(crate) async fn delete_plan(
@@ -54,7 +47,9 @@ pub(crate) async fn delete_plan(
     for kind in PROJECT_KINDS.iter().copied() {
         if !has_any(backend, kind.stored_as(), &namespace).await? {
             guards.push(Op::none_created_since(kind.stored_as(), &namespace, 0));
-        } else if let Some(authz_context) = authz_context.filter(|_| !is_ephemeral(kind)) {
+        } else if let Some(authz_context) =
+            authz_context.filter(|_| kind.names().traits.project != InProject::Ephemeral)
+        {
             authz_context
                 .require("delete", kind.names(), None, (&namespace, None))
                 .await?;
@@ -138,27 +133,6 @@ fn warning(kind: InstanceKind, project: &str, names: &[String], more: usize) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn every_namespaced_kind_is_deleted_with_its_project() {
-        let plurals: Vec<&str> = PROJECT_KINDS.iter().map(|kind| kind.names().plural).collect();
-        for one in [
-            "virtualclusterinstances",
-            "appinstances",
-            "projectsecrets",
-            "secrets",
-            "configmaps",
-            "serviceaccounts",
-            "events",
-            "leases",
-        ] {
-            assert_eq!(
-                plurals.iter().filter(|plural| **plural == one).count(),
-                1,
-                "{plurals:?}"
-            );
-        }
-    }
 
     #[test]
     fn warning_names_the_first_tenants_and_counts_the_rest() {

@@ -7,7 +7,7 @@ use hanse_api::access::{Action, Owner, Principal, Target};
 use hanse_api::kinds::{CLUSTERS, STORAGE_GROUP, USERS};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::undecodable::parse_or_placeholder;
-use hanse_auth::authz::roles::{KINDS_WITH_ACCESS_RULES, RoleCache, object_access};
+use hanse_auth::authz::roles::{RoleCache, object_access};
 use serde_json::{Value, json};
 
 /// Returns the principal of the user or team that the request is about.
@@ -73,7 +73,7 @@ pub(crate) async fn clusters(context: &Context, request: &SpecialRequest<'_>) ->
 pub(crate) async fn object_permissions(context: &Context, request: &SpecialRequest<'_>) -> ApiResult<Value> {
     let principal = subject(context, request).await?;
     let (mut items, mut roles) = (Vec::new(), RoleCache::new(&context.authorizer, &principal));
-    for kind in KINDS_WITH_ACCESS_RULES {
+    for kind in hanse_api::kinds::with(|traits| traits.access.has_rules()) {
         let mut pages = context.backend.objects.pager(kind, None).local();
         while let Some(list) = pages.next().await? {
             for stored in &list.items {
