@@ -9,6 +9,7 @@
 //! - [`requests`]: bodies of subresources and of resources that are not stored.
 //! - [`protobuf`]: edits of the objects in a tenant's key space.
 //! - [`access`]: the authorization model.
+//! - [`audit_event`]: the events of the audit log.
 //! - [`limits`]: what one identity, project or connected cluster may consume.
 //! - [`tenant_config`]: the settings of a tenant cluster's `vcluster.yaml`.
 //! - [`sleep`], [`kubernetes_version`], [`version_skew`]: rules for sleep and for upgrades.
@@ -31,6 +32,7 @@
 
 pub mod access;
 pub mod apps;
+pub mod audit_event;
 pub mod cost;
 pub mod deletion;
 mod duration;

@@ -2,6 +2,7 @@
 
 use crate::gateway::Gateway;
 use hanse_api::apps::protocol::{AppCall, AppJob, record_result};
+use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::intent::AppTask;
 use hanse_api::kinds::APP_INSTANCES;
 use hanse_api::name::check_subdomain;
@@ -72,27 +73,16 @@ impl Gateway {
 
     /// Records the identity and the secrets that an agent receives. helm's requests do not pass through the gateway.
     async fn audit_job(&self, cluster: &str, task: &AppTask, action: &str, job: &AppJob) -> Result<(), StatusCode> {
-        let (deps, kind) = (&self.state.deps, &APP_INSTANCES);
-        let now = deps.clock.wall().to_micro_time();
+        let deps = &self.state.deps;
         let secrets: Vec<String> = (job.content.iter())
             .flat_map(|content| content.chart.secrets())
             .map(|secret| format!("{}/{}", secret.project, secret.name))
             .collect();
-        let event = json!({
-            "apiVersion": "audit.k8s.io/v1", "kind": "Event", "level": "Metadata", "auditID": deps.rng.uuid(),
-            "stage": "RequestReceived", "requestURI": "", "verb": action,
-            "user": { "username": format!("system:hanse:agent:{cluster}"), "groups": ["system:hanse:agents"] },
-            "impersonatedUser": { "username": job.identity.user, "groups": job.identity.groups },
-            "objectRef": {
-                "apiGroup": kind.group, "apiVersion": kind.version, "resource": kind.plural,
-                "namespace": task.namespace, "name": task.name,
-            },
-            "requestReceivedTimestamp": now, "stageTimestamp": now,
-            "annotations": {
-                "authorization.k8s.io/decision": "allow", "hanse.dev/target": "management",
-                "hanse.dev/secrets": secrets.join(","),
-            },
-        });
+        let object = ObjectReference::new(&APP_INSTANCES, &task.namespace, &task.name);
+        let user = AuditUser::agent(cluster);
+        let mut event = AuditEvent::new(deps.rng.uuid(), user, action, object, deps.clock.wall());
+        event.impersonated_user = Some(AuditUser::in_groups(&job.identity.user, job.identity.groups.clone()));
+        event.annotate("hanse.dev/secrets", secrets.join(","));
         deps.objects
             .record_audit_events(vec![event.to_string()])
             .await

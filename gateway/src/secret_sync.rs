@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::grantors::REGISTRATION;
 use hanse_api::access::{ObjectAccess, Owner, Target};
+use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::kinds::{KindName, PLATFORM_NAMESPACE, PROJECT_SECRETS, SHARED_SECRETS};
 use hanse_api::name::{check_subdomain, project_of_namespace};
 use hanse_api::resources::InstanceKind;
@@ -22,7 +23,7 @@ use hanse_apiserver::backend::Backend;
 use hanse_auth::permission_changes::PermissionChanges;
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::ObjectKey;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,34 +169,14 @@ impl Subscription {
             InstanceKind::Tenant => "hanse.dev/tenants",
             InstanceKind::Space => "hanse.dev/spaces",
         };
-        let ((kind, namespace), now) = (self.source(), deps.clock.wall().to_micro_time());
+        let (kind, namespace) = self.source();
         let project = project_of_namespace(&self.namespace).unwrap_or_default();
-        let event = json!({
-            "apiVersion": "audit.k8s.io/v1",
-            "kind": "Event",
-            "level": "Metadata",
-            "auditID": deps.rng.uuid(),
-            "stage": "RequestReceived",
-            "requestURI": "",
-            "verb": "deliver",
-            "user": { "username": format!("system:hanse:agent:{}", self.cluster), "groups": ["system:hanse:agents"] },
-            "sourceIPs": Vec::from_iter(session.map(|session| session.remote.ip().to_canonical().to_string())),
-            "objectRef": {
-                "apiGroup": kind.group,
-                "apiVersion": kind.version,
-                "resource": kind.plural,
-                "namespace": namespace,
-                "name": secret,
-                "resourceVersion": revision.to_string(),
-            },
-            "requestReceivedTimestamp": now,
-            "stageTimestamp": now,
-            "annotations": {
-                "authorization.k8s.io/decision": "allow",
-                "hanse.dev/target": "management",
-                recipients: format!("{project}/{}", self.tenant),
-            },
-        });
+        let mut object = ObjectReference::new(kind, namespace, secret);
+        object.resource_version = revision.to_string();
+        let user = AuditUser::agent(&self.cluster);
+        let mut event = AuditEvent::new(deps.rng.uuid(), user, "deliver", object, deps.clock.wall());
+        event.source_ips = Vec::from_iter(session.map(|session| session.remote.ip().to_canonical().to_string()));
+        event.annotate(recipients, format!("{project}/{}", self.tenant));
         let write = deps.objects.record_audit_events(vec![event.to_string()]);
         let error = match timeout(deps.clock.as_ref(), AUDIT_TIMEOUT, write).await {
             Ok(Ok(())) => return true,

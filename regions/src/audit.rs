@@ -3,12 +3,12 @@
 //!
 //! Status updates are not audited, because they only record state.
 
+use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::kinds::{Audit, ENROLMENT_TOKENS, JOIN_TOKENS};
 use hanse_controller::StepCtx;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{AuditAuthor, ObjectKey, Op};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 struct ServerAuthor {
@@ -48,7 +48,7 @@ pub(crate) fn with_change_reason(ctx: &StepCtx, server: &str, verb: &str, key: &
         rng: Arc::clone(&ctx.rng),
     };
     let mut event = author.event(verb, key);
-    event["annotations"]["hanse.dev/reason"] = reason.into();
+    event.annotate("hanse.dev/reason", reason);
     StepCtx {
         objects: ctx.objects.with_author(Arc::new(FixedAuthor(vec![event.to_string()]))),
         ..ctx.clone()
@@ -64,36 +64,12 @@ pub(crate) fn already_audited(ctx: &StepCtx) -> StepCtx {
 }
 
 impl ServerAuthor {
-    fn event(&self, verb: &str, key: &ObjectKey) -> Value {
-        let now = self.clock.wall().to_micro_time();
-        let ObjectKey { kind, namespace, name } = key;
-        let mut event = json!({
-            "apiVersion": "audit.k8s.io/v1",
-            "kind": "Event",
-            "level": "Metadata",
-            "auditID": self.rng.uuid(),
-            "stage": "ResponseComplete",
-            "requestURI": "",
-            "verb": verb,
-            "user": {
-                "username": format!("system:hanse:server:{}", self.server),
-                "groups": ["system:hanse:servers"],
-            },
-            "objectRef": {
-                "apiGroup": kind.group,
-                "apiVersion": kind.version,
-                "resource": kind.plural,
-                "name": name,
-            },
-            "responseStatus": { "metadata": {}, "code": if verb == "create" { 201 } else { 200 } },
-            "requestReceivedTimestamp": now,
-            "stageTimestamp": now,
-            "annotations": { "authorization.k8s.io/decision": "allow", "hanse.dev/target": "management" },
-        });
-        if !namespace.is_empty() {
-            event["objectRef"]["namespace"] = namespace.as_str().into();
-        }
-        event
+    fn event(&self, verb: &str, key: &ObjectKey) -> AuditEvent {
+        let name = format!("system:hanse:server:{}", self.server);
+        let user = AuditUser::in_groups(&name, vec!["system:hanse:servers".into()]);
+        let object = ObjectReference::new(&key.kind, &key.namespace, &key.name);
+        let code = if verb == "create" { 201 } else { 200 };
+        AuditEvent::new(self.rng.uuid(), user, verb, object, self.clock.wall()).completed(code)
     }
 }
 

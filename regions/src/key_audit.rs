@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hanse_api::Timestamp;
+use hanse_api::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use hanse_api::intent::TenantIntent;
 use hanse_api::kinds::CLUSTERS;
 use hanse_runtime::clock::{SharedClock, timeout};
@@ -16,7 +17,6 @@ use hanse_state::mvcc::MAX_EVENTS;
 use hanse_state::objects::Objects;
 use hanse_tunnel::SessionInfo;
 use parking_lot::Mutex;
-use serde_json::json;
 
 /// Maximum number of tenant clusters that one event names, so that it fits the store's size limit.
 const MAX_TENANTS_PER_EVENT: usize = 64;
@@ -149,34 +149,13 @@ impl KeyAudit {
     }
 
     fn event(&self, cluster: &str, source: &str, tenants: &[&str]) -> String {
-        let now = self.clock.wall().to_micro_time();
-        let event = json!({
-            "apiVersion": "audit.k8s.io/v1",
-            "kind": "Event",
-            "level": "Metadata",
-            "auditID": self.rng.uuid(),
-            "stage": "RequestReceived",
-            "requestURI": "",
-            "verb": "deliver",
-            "user": { "username": format!("system:hanse:agent:{cluster}"), "groups": ["system:hanse:agents"] },
-            "sourceIPs": [source],
-            "objectRef": {
-                "apiGroup": CLUSTERS.group,
-                "apiVersion": CLUSTERS.version,
-                "resource": CLUSTERS.plural,
-                "subresource": "tenantkeys",
-                "name": cluster,
-            },
-            "requestReceivedTimestamp": now,
-            "stageTimestamp": now,
-            "annotations": {
-                "authorization.k8s.io/decision": "allow",
-                "hanse.dev/target": "management",
-                "hanse.dev/server": self.server,
-                "hanse.dev/tenants": tenants.join(","),
-            },
-        });
-        event.to_string()
+        let mut object = ObjectReference::new(&CLUSTERS, "", cluster);
+        object.subresource = "tenantkeys".into();
+        let user = AuditUser::agent(cluster);
+        let mut event = AuditEvent::new(self.rng.uuid(), user, "deliver", object, self.clock.wall());
+        event.source_ips = vec![source.to_owned()];
+        event.annotate("hanse.dev/server", self.server.as_str());
+        event.annotate("hanse.dev/tenants", tenants.join(",")).to_string()
     }
 }
 

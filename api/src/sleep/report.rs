@@ -7,6 +7,7 @@ use super::annotations::{
 use super::history::percent_asleep;
 use super::settings::AutoSleep;
 use super::{last_activity, unix_seconds};
+use crate::audit_event::{AuditEvent, AuditUser, ObjectReference};
 use crate::name::project_of_namespace;
 use crate::resources::sleep_status::{SleepType, Wake, WakeCause};
 use crate::resources::{InstanceKind, VirtualClusterInstance};
@@ -96,22 +97,8 @@ pub fn sleep_mode_config(
 /// Returns the audit event of a sleep or a wake that is not a request to the management API. `vci` is the result, and
 /// `user` the one who caused it. The verb is `sleep` or `wake`.
 pub fn audit_event(vci: &VirtualClusterInstance, user: &str, id: &str, now: Timestamp) -> String {
-    let (kind, now) = (InstanceKind::of(vci).instances(), now.to_micro_time());
-    let event = json!({
-        "apiVersion": "audit.k8s.io/v1", "kind": "Event", "level": "Metadata", "auditID": id,
-        "stage": "ResponseComplete", "requestURI": "",
-        "verb": if vci.status.is_asleep() { "sleep" } else { "wake" },
-        "user": { "username": user },
-        "objectRef": {
-            "apiGroup": kind.group, "apiVersion": kind.version, "resource": kind.plural,
-            "namespace": vci.metadata.namespace, "name": vci.metadata.name,
-        },
-        "responseStatus": { "metadata": {}, "code": 200 },
-        "requestReceivedTimestamp": now, "stageTimestamp": now,
-        "annotations": {
-            "authorization.k8s.io/decision": "allow", "hanse.dev/target": "management",
-            "hanse.dev/reason": vci.status.message,
-        },
-    });
-    event.to_string()
+    let object = ObjectReference::new(InstanceKind::of(vci).instances(), vci.namespace(), vci.name());
+    let verb = if vci.status.is_asleep() { "sleep" } else { "wake" };
+    let mut event = AuditEvent::new(id.to_owned(), AuditUser::named(user), verb, object, now).completed(200);
+    event.annotate("hanse.dev/reason", &vci.status.message).to_string()
 }

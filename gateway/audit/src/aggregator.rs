@@ -4,7 +4,7 @@
 //! neither lost nor able to push other events out of the log.
 
 use crate::context::{Denial, DenialKey, event};
-use serde_json::{Value, json};
+use hanse_api::audit_event::{AuditEvent, AuditUser, COUNT, DECISION};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) const MAX_DISTINCT_DENIALS: usize = 128;
 pub(crate) const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 struct CountedEvent {
-    event: Value,
+    event: AuditEvent,
     count: u64,
 }
 
@@ -76,14 +76,14 @@ impl DenialAggregator {
 }
 
 impl CountedEvent {
-    fn merge(&mut self, event: &Value, count: u64) {
+    fn merge(&mut self, event: &AuditEvent, count: u64) {
         self.count = self.count.saturating_add(count);
-        self.event["stageTimestamp"] = event["stageTimestamp"].clone();
+        self.event.stage_timestamp.clone_from(&event.stage_timestamp);
     }
 
     fn into_event(mut self) -> String {
         if self.count > 1 {
-            self.event["annotations"]["hanse.dev/count"] = self.count.to_string().into();
+            self.event.annotate(COUNT, self.count.to_string());
         }
         event::serialize_bounded(self.event)
     }
@@ -91,29 +91,17 @@ impl CountedEvent {
     /// Builds the event for an overflow bucket, without the fields that differ between its denials.
     fn into_overflow_event(self) -> String {
         let Self { event, count } = self;
-        let mut summary = json!({
-            "user": { "username": "system:hanse:aggregated" },
-            "requestURI": "",
-            "verb": "",
-            "annotations": {
-                "authorization.k8s.io/decision": "forbid",
-                "hanse.dev/count": count.to_string(),
-                "hanse.dev/aggregated": format!("more than {MAX_DISTINCT_DENIALS} distinct denials at once; these were only counted"),
-            },
-        });
-        for field in [
-            "apiVersion",
-            "kind",
-            "level",
-            "auditID",
-            "stage",
-            "responseStatus",
-            "requestReceivedTimestamp",
-            "stageTimestamp",
-        ] {
-            summary[field] = event[field].clone();
-        }
-        summary.to_string()
+        let mut summary = AuditEvent {
+            user: AuditUser::named("system:hanse:aggregated"),
+            audit_id: event.audit_id,
+            response_status: event.response_status,
+            request_received_timestamp: event.request_received_timestamp,
+            stage_timestamp: event.stage_timestamp,
+            ..AuditEvent::default()
+        };
+        let reason = format!("more than {MAX_DISTINCT_DENIALS} distinct denials at once; these were only counted");
+        summary.annotate(DECISION, "forbid").annotate(COUNT, count.to_string());
+        summary.annotate("hanse.dev/aggregated", reason).to_string()
     }
 }
 
@@ -121,9 +109,10 @@ impl CountedEvent {
 mod tests {
     use super::*;
     use hanse_api::Timestamp;
+    use serde_json::Value;
 
-    fn at(millis: i64) -> Value {
-        Timestamp::from_millis(millis).to_micro_time().into()
+    fn at(millis: i64) -> String {
+        Timestamp::from_millis(millis).to_micro_time()
     }
 
     fn denial(user: &str, code: u16, millis: i64) -> Denial {
@@ -135,7 +124,11 @@ mod tests {
                 target: "/x".into(),
                 code,
             },
-            event: json!({ "user": { "username": user }, "stageTimestamp": at(millis), "annotations": {} }),
+            event: AuditEvent {
+                user: AuditUser::named(user),
+                stage_timestamp: at(millis),
+                ..AuditEvent::default()
+            },
             count: 1,
         }
     }

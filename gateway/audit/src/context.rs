@@ -6,9 +6,10 @@ mod throttling;
 pub mod writer;
 
 use crate::policy::{AuditLevel, AuditPolicy, AuditStage, AuditTarget, RequestAttributes, RuleMatch};
-use event::{EventDetails, ObjectReference, RecordedBody};
+use event::{Body, RecordedBody};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
+use hanse_api::audit_event::{AuditEvent, ResponseStatus};
 use hanse_api::kinds::{HANSE_GROUP, LOFT_GROUP, STORAGE_GROUP};
 use hanse_api::status::Status;
 use hanse_apiserver::query::Query;
@@ -17,7 +18,7 @@ use hanse_apiserver::request_info::{self, RequestInfo};
 use hanse_state::objects::ObjectKey;
 use http::header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL, USER_AGENT};
 use http::{HeaderName, Method, Request, Uri};
-use serde_json::Value;
+use serde_json::json;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,7 +81,7 @@ pub struct AuditContext {
     /// User who logged in or out, if that is known only from the changed objects.
     login_user: OnceLock<String>,
     /// Status returned to the caller, if the request failed.
-    error_status: OnceLock<Value>,
+    error_status: OnceLock<ResponseStatus>,
     /// Budget that pays for the events, unless the caller has no limit.
     payer: OnceLock<throttling::Payer>,
 }
@@ -224,33 +225,23 @@ impl AuditContext {
         if rule_match.is_some_and(|rule_match| !rule_match.records_stage(AuditStage::RequestReceived)) {
             return None;
         }
-        let details = EventDetails {
-            target: &parsed.target,
-            verb: &parsed.verb,
-            reference: parsed.info.as_ref().and_then(ObjectReference::from_request),
-            stage: AuditStage::RequestReceived,
-            level: AuditLevel::Metadata,
-            code: None,
-            denial_reason: None,
-            user: None,
-        };
         self.spend();
-        Some(event::build_text(self, &details, now))
+        Some(event::serialize_bounded(event::build(self, &parsed, now)))
     }
 
     /// Returns the event for a restore of the tenant `object`: before it starts, or after it has ended with `code`.
     pub fn restore_event(&self, target: &str, object: &ObjectKey, code: Option<u16>, now: Timestamp) -> String {
-        let details = EventDetails {
-            target,
-            verb: "restore",
-            reference: Some(ObjectReference::from_object_key(object, None)),
-            stage: code.map_or(AuditStage::RequestReceived, |_| AuditStage::ResponseComplete),
-            level: AuditLevel::Metadata,
-            code,
-            denial_reason: None,
-            user: None,
+        let request = ParsedRequest {
+            target: target.to_owned(),
+            verb: "restore".to_owned(),
+            info: None,
         };
-        event::build_text(self, &details, now)
+        let mut event = event::build(self, &request, now);
+        event.object_ref = Some(event::stored_object(object));
+        if let Some(code) = code {
+            event = event.completed(code);
+        }
+        event::serialize_bounded(event)
     }
 
     /// Returns the event for a completed request, if a rule asks for one and no change has already recorded it.
@@ -268,52 +259,33 @@ impl AuditContext {
         if is_recorded || self.omits_response(code) || !rule_match.records_stage(stage) {
             return None;
         }
-        let details = EventDetails {
-            target: &parsed.target,
-            verb: &parsed.verb,
-            reference: self.reference(&parsed),
-            stage,
-            // A response object is available only for changes and for failures, where it is the error status.
-            level: match self.error_status.get() {
-                Some(_) => rule_match.level,
-                None => rule_match.level.min(AuditLevel::Request),
-            },
-            code: Some(code),
-            denial_reason: None,
-            user: None,
-        };
-        let mut event = event::build(self, &details, now);
+        let mut event = event::build(self, &parsed, now).completed(code);
+        // A response object is available only for changes and for failures, where it is the error status.
+        (event.stage, event.level) = (stage, rule_match.level.min(AuditLevel::Request));
+        if let Some(object) = &mut event.object_ref
+            && parsed.verb == "create"
+            && object.name.is_empty()
+        {
+            object.name = event::bounded(self.created_name().unwrap_or_default());
+        }
         if let Some(error_status) = self.error_status.get() {
-            event["responseStatus"] = error_status.clone();
+            (event.level, event.response_status) = (rule_match.level, Some(error_status.clone()));
             if rule_match.level == AuditLevel::RequestResponse {
-                event::attach_body(&mut event, event::RESPONSE_FIELD, Ok(error_status.clone()));
+                Body::Response.set(&mut event, Ok(json!(error_status)));
             }
         }
         if let Some(sent) = self.request_body.get() {
-            event::attach_body(&mut event, event::REQUEST_FIELD, sent.clone());
+            Body::Request.set(&mut event, sent.clone());
         }
         self.spend();
         Some(event::serialize_bounded(event))
     }
 
-    /// Returns the object that the request refers to. The URL of a create request has no name, so it is taken from the
-    /// request body or the error status.
-    fn reference(&self, parsed: &ParsedRequest) -> Option<ObjectReference> {
-        let mut reference = parsed.info.as_ref().and_then(ObjectReference::from_request)?;
-        if parsed.verb == "create" && reference.name.is_empty() {
-            let sent = self.request_body.get().and_then(|sent| sent.as_ref().ok());
-            let body_name = sent.and_then(|sent| sent["metadata"]["name"].as_str());
-            let error_status = || {
-                self.error_status
-                    .get()
-                    .and_then(|error_status| error_status["details"]["name"].as_str())
-            };
-            body_name
-                .or_else(error_status)
-                .unwrap_or_default()
-                .clone_into(&mut reference.name);
-        }
-        Some(reference)
+    /// Returns the name in the body or in the error of a create request, whose URL has none.
+    fn created_name(&self) -> Option<&str> {
+        let sent = self.request_body.get().and_then(|sent| sent.as_ref().ok());
+        sent.and_then(|sent| sent["metadata"]["name"].as_str())
+            .or_else(|| Some(self.error_status.get()?.details.as_ref()?.name.as_str()))
     }
 
     /// Returns the event and aggregation key for a denied request, or `None` if a rule omits it.
@@ -328,16 +300,6 @@ impl AuditContext {
         if rule_match.is_some_and(|rule_match| !rule_match.records_stage(AuditStage::ResponseComplete)) {
             return None;
         }
-        let details = EventDetails {
-            target: &parsed.target,
-            verb: &parsed.verb,
-            reference: parsed.info.as_ref().and_then(ObjectReference::from_request),
-            stage: AuditStage::ResponseComplete,
-            level: AuditLevel::Metadata,
-            code: Some(code),
-            denial_reason: Some(reason),
-            user: None,
-        };
         let user = self.user_info().map(|user_info| user_info.user.user.clone());
         let key = DenialKey {
             // An unauthenticated client can request any number of paths, so they all share one key.
@@ -355,7 +317,7 @@ impl AuditContext {
             source: self.source,
             code,
         };
-        let event = event::build(self, &details, now);
+        let event = event::denied(event::build(self, &parsed, now), code, reason);
         let count = self.failed_logins.load(Ordering::Relaxed).max(1);
         Some(self.pay_for_denial(Denial { key, event, count }))
     }
@@ -374,7 +336,7 @@ pub(crate) struct DenialKey {
 /// A denied request.
 pub struct Denial {
     pub(crate) key: DenialKey,
-    pub(crate) event: Value,
+    pub(crate) event: AuditEvent,
     /// Number of denials that this represents.
     pub(crate) count: u64,
 }

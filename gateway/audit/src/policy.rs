@@ -5,6 +5,7 @@
 //! object always has an event at `Metadata` level or higher, because it is committed together with its link in the
 //! chain. The bodies of secret resources are never recorded.
 
+pub use hanse_api::audit_event::{AuditLevel, AuditStage};
 use hanse_api::kinds::{self, KindName, LOFT_GROUP, STORAGE_GROUP};
 use hanse_apiserver::registry::KindRegistry;
 use hanse_apiserver::request_info::RequestInfo;
@@ -24,54 +25,6 @@ const SECRET_SUBRESOURCES: &[&str] = &[
 
 /// Default of `audit.proxied_events_per_minute`.
 pub(crate) const DEFAULT_PROXIED_EVENTS_PER_MINUTE: u32 = 120;
-
-/// Level of detail of an event. Each level includes the previous ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum AuditLevel {
-    /// No event is recorded.
-    None,
-    /// Records the user, action, source and outcome.
-    #[default]
-    Metadata,
-    /// Also records the request body.
-    Request,
-    /// Also records the resulting object.
-    RequestResponse,
-}
-
-impl AuditLevel {
-    /// Returns the name used in events.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::None => "None",
-            Self::Metadata => "Metadata",
-            Self::Request => "Request",
-            Self::RequestResponse => "RequestResponse",
-        }
-    }
-}
-
-/// Stage of a request at which an event is created.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AuditStage {
-    /// The request was allowed and has not run yet.
-    RequestReceived,
-    /// A long-running response has started.
-    ResponseStarted,
-    /// The response is complete.
-    ResponseComplete,
-}
-
-impl AuditStage {
-    /// Returns the name used in events.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::RequestReceived => "RequestReceived",
-            Self::ResponseStarted => "ResponseStarted",
-            Self::ResponseComplete => "ResponseComplete",
-        }
-    }
-}
 
 /// Target API of a request. The names are those of vCluster Platform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -375,7 +328,7 @@ mod tests {
     }
 
     /// Returns the level for a request by user `ann` in group `devs` to `target`, or `-` if no rule matches.
-    fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> &'static str {
+    fn level_at(policy: &AuditPolicy, target: AuditTarget, method: &str, path: &str) -> String {
         let info = request_info::parse(path, &method.parse().unwrap(), &Query::default()).unwrap();
         let registry = KindRegistry {
             kinds: vec![&Secret(&PROJECT_SECRETS), &Secret(&SHARED_SECRETS), &Secret(&SECRETS)],
@@ -393,10 +346,10 @@ mod tests {
         };
         policy
             .match_request(&request)
-            .map_or("-", |rule_match| rule_match.level.name())
+            .map_or("-".to_owned(), |rule_match| format!("{:?}", rule_match.level))
     }
 
-    fn level(rules: Value, method: &str, path: &str) -> &'static str {
+    fn level(rules: Value, method: &str, path: &str) -> String {
         level_at(&policy(rules), AuditTarget::Management, method, path)
     }
 

@@ -3,15 +3,15 @@
 //! Every value that a caller controls is truncated. Query values are redacted, except for parameters that are known to
 //! contain no secrets.
 
-use super::{AuditContext, UserInfo};
-use crate::policy::{AuditLevel, AuditStage};
+use super::{AuditContext, ParsedRequest, UserInfo};
 use hanse_api::Timestamp;
 use hanse_api::access::Principal;
-use hanse_api::status::Status;
+use hanse_api::audit_event::{AuditEvent, AuditStage, AuditUser, DECISION, ObjectReference, ResponseStatus, TARGET};
+use hanse_api::status::{Details, Reason, Status};
 use hanse_apiserver::request_info::RequestInfo;
 use hanse_state::mvcc::MAX_EVENT_BYTES;
 use hanse_state::objects::ObjectKey;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// Maximum length of a caller-controlled field.
 const MAX_TEXT: usize = 512;
@@ -57,89 +57,9 @@ const UNREDACTED_PARAMS: &[&str] = &[
     "generation",
 ];
 
-/// Event fields that do not come from the request's [`AuditContext`].
-pub(crate) struct EventDetails<'a> {
-    /// Target API of the request.
-    pub(crate) target: &'a str,
-    pub(crate) verb: &'a str,
-    pub(crate) reference: Option<ObjectReference>,
-    pub(crate) stage: AuditStage,
-    pub(crate) level: AuditLevel,
-    pub(crate) code: Option<u16>,
-    /// Reason for the denial, if the request was denied.
-    pub(crate) denial_reason: Option<&'a str>,
-    /// User name, if it is known only from the outcome, as for a login.
-    pub(crate) user: Option<&'a str>,
-}
-
-/// The object that a request refers to.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ObjectReference {
-    pub(crate) group: String,
-    pub(crate) version: String,
-    pub(crate) resource: String,
-    pub(crate) subresource: String,
-    pub(crate) namespace: String,
-    pub(crate) name: String,
-    pub(crate) uid: String,
-}
-
-impl ObjectReference {
-    pub(crate) fn from_request(info: &RequestInfo) -> Option<Self> {
-        info.is_resource.then(|| Self {
-            group: info.group.clone(),
-            version: info.version.clone(),
-            resource: info.resource.clone(),
-            subresource: info.subresource.clone(),
-            namespace: info.namespace.clone(),
-            name: info.name.clone(),
-            uid: String::new(),
-        })
-    }
-
-    pub(crate) fn from_object_key(key: &ObjectKey, uid: Option<String>) -> Self {
-        Self {
-            group: key.kind.group.to_owned(),
-            version: key.kind.version.to_owned(),
-            resource: key.kind.plural.to_owned(),
-            subresource: String::new(),
-            namespace: key.namespace.clone(),
-            name: key.name.clone(),
-            uid: uid.unwrap_or_default(),
-        }
-    }
-
-    fn to_json(&self) -> Value {
-        let mut out = Map::new();
-        for (field, text) in [
-            ("apiGroup", &self.group),
-            ("apiVersion", &self.version),
-            ("resource", &self.resource),
-            ("subresource", &self.subresource),
-            ("namespace", &self.namespace),
-            ("name", &self.name),
-            ("uid", &self.uid),
-        ] {
-            if !text.is_empty() {
-                out.insert(field.to_owned(), truncate(text, MAX_TEXT).into());
-            }
-        }
-        out.into()
-    }
-}
-
-/// Builds an event in its stored form: canonical JSON within the store's size limit.
-pub(crate) fn build_text(context: &AuditContext, details: &EventDetails<'_>, now: Timestamp) -> String {
-    serialize_bounded(build(context, details, now))
-}
-
 /// A request or response body, or the reason why it is omitted.
 pub type RecordedBody = Result<Value, String>;
 
-/// Event field for the request body.
-pub(crate) const REQUEST_FIELD: &str = "requestObject";
-/// Event field for the resulting object.
-pub(crate) const RESPONSE_FIELD: &str = "responseObject";
 /// Maximum nesting depth of a recorded body. JSON parsers accept 128 levels, and the body is nested in other objects.
 const MAX_DEPTH: usize = 64;
 
@@ -170,127 +90,138 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Adds a body to an event, or an annotation with the reason why it is omitted.
-pub(crate) fn attach_body(event: &mut Value, field: &str, object: RecordedBody) {
-    match object {
-        Ok(object) => event[field] = object,
-        Err(reason) => event["annotations"][format!("hanse.dev/{field}-omitted")] = reason.into(),
+/// One of the two bodies of an event.
+#[derive(Clone, Copy)]
+pub(crate) enum Body {
+    Request,
+    Response,
+}
+
+impl Body {
+    /// Sets the body, or replaces it by an annotation with the reason why it is omitted.
+    pub(crate) fn set(self, event: &mut AuditEvent, body: RecordedBody) {
+        let (field, omitted) = match self {
+            Self::Request => (&mut event.request_object, "hanse.dev/requestObject-omitted"),
+            Self::Response => (&mut event.response_object, "hanse.dev/responseObject-omitted"),
+        };
+        *field = body
+            .map_err(|reason| event.annotations.insert(omitted.to_owned(), reason))
+            .ok();
     }
 }
 
-/// Serializes an event. If it is too large, the bodies are dropped first, and then the groups.
-pub(crate) fn serialize_bounded(mut event: Value) -> String {
-    let text = event.to_string();
-    if text.len() <= MAX_EVENT_BYTES {
-        return text;
+/// Returns the stored form of an event: canonical JSON within the store's size limit. If it is too large, the bodies
+/// are dropped first, and then the groups.
+pub(crate) fn serialize_bounded(mut event: AuditEvent) -> String {
+    loop {
+        let text = event.to_string();
+        let body = match (&event.response_object, &event.request_object) {
+            _ if text.len() <= MAX_EVENT_BYTES => return text,
+            (Some(_), _) => Body::Response,
+            (None, Some(_)) => Body::Request,
+            (None, None) => break,
+        };
+        body.set(&mut event, Err("the event would be too long".to_owned()));
     }
-    for field in [RESPONSE_FIELD, REQUEST_FIELD] {
-        let removed = event.as_object_mut().and_then(|event| event.remove(field));
-        if removed.is_some() {
-            attach_body(&mut event, field, Err("the event would be too long".to_owned()));
-            let text = event.to_string();
-            if text.len() <= MAX_EVENT_BYTES {
-                return text;
-            }
-        }
+    for user in event.impersonated_user.iter_mut().chain([&mut event.user]) {
+        user.groups = Some(Vec::new());
     }
-    for field in ["user", "impersonatedUser"] {
-        if event[field].is_object() {
-            event[field]["groups"] = json!([]);
-        }
-    }
-    event["annotations"]["hanse.dev/omitted"] = "groups".into();
+    event.annotate("hanse.dev/omitted", "groups");
     // Escaping can double the length of every field. The store would reject the event together with its whole batch.
     if event.to_string().len() > MAX_EVENT_BYTES {
-        event["requestURI"] = truncate(event["requestURI"].as_str().unwrap_or_default(), MAX_TEXT).into();
+        event.request_uri = bounded(&event.request_uri);
     }
     event.to_string()
 }
 
-/// Builds an event.
-pub(crate) fn build(context: &AuditContext, details: &EventDetails<'_>, now: Timestamp) -> Value {
-    let mut event = json!({
-        "apiVersion": "audit.k8s.io/v1",
-        "kind": "Event",
-        "level": details.level.name(),
-        "auditID": context.id,
-        "stage": details.stage.name(),
-        "requestURI": redacted_uri(context),
-        "verb": details.verb,
-        "sourceIPs": [context.source.to_string()],
-        "requestReceivedTimestamp": context.received.to_micro_time(),
-        "stageTimestamp": now.to_micro_time(),
-    });
-    event["user"] = match (context.user_info(), details.user) {
-        (Some(user_info), _) => caller_json(user_info),
-        (None, Some(user)) => json!({ "username": truncate(user, MAX_TEXT) }),
-        (None, None) => json!({ "username": "system:anonymous", "groups": ["system:unauthenticated"] }),
+/// Builds the event of an allowed request at the `Metadata` level, before it runs.
+pub(super) fn build(context: &AuditContext, request: &ParsedRequest, now: Timestamp) -> AuditEvent {
+    let caller = context.user_info();
+    let anonymous = || AuditUser::in_groups("system:anonymous", vec!["system:unauthenticated".into()]);
+    let user_agent = context.user_agent.as_ref().and_then(|agent| agent.to_str().ok());
+    let mut event = AuditEvent {
+        audit_id: context.id.clone(),
+        stage: AuditStage::RequestReceived,
+        request_uri: redacted_uri(context),
+        verb: request.verb.clone(),
+        user: caller.map_or_else(anonymous, authenticated_user),
+        impersonated_user: caller.and_then(|caller| caller.impersonated.as_ref()).map(user),
+        source_ips: vec![context.source.to_string()],
+        user_agent: user_agent.map(bounded),
+        object_ref: request.info.as_ref().and_then(requested_object),
+        request_received_timestamp: context.received.to_micro_time(),
+        stage_timestamp: now.to_micro_time(),
+        ..AuditEvent::default()
     };
-    if let Some(other) = context
-        .user_info()
-        .and_then(|user_info| user_info.impersonated.as_ref())
-    {
-        event["impersonatedUser"] = user_json(other);
-    }
-    if let Some(agent) = context.user_agent.as_ref().and_then(|agent| agent.to_str().ok()) {
-        event["userAgent"] = truncate(agent, MAX_TEXT).into();
-    }
-    if let Some(reference) = &details.reference {
-        event["objectRef"] = reference.to_json();
-    }
-    let mut annotations = json!({
-        "authorization.k8s.io/decision": if details.denial_reason.is_some() { "forbid" } else { "allow" },
-        "hanse.dev/target": details.target,
-    });
-    if let Some(code) = details.code {
-        event["responseStatus"] = json!({ "metadata": {}, "code": code });
-        if let Some(reason) = details.denial_reason {
-            event["responseStatus"]["status"] = "Failure".into();
-            event["responseStatus"]["reason"] = if code == 401 { "Unauthorized" } else { "Forbidden" }.into();
-            event["responseStatus"]["message"] = truncate(reason, MAX_TEXT).into();
-            annotations["authorization.k8s.io/reason"] = truncate(reason, MAX_TEXT).into();
-        }
-    }
-    event["annotations"] = annotations;
+    event.annotate(DECISION, "allow").annotate(TARGET, &request.target);
     event
 }
 
+fn requested_object(info: &RequestInfo) -> Option<ObjectReference> {
+    info.is_resource.then(|| ObjectReference {
+        api_group: bounded(&info.group),
+        api_version: bounded(&info.version),
+        resource: bounded(&info.resource),
+        subresource: bounded(&info.subresource),
+        namespace: bounded(&info.namespace),
+        name: bounded(&info.name),
+        ..ObjectReference::default()
+    })
+}
+
+/// Returns the reference to a stored object.
+pub(super) fn stored_object(key: &ObjectKey) -> ObjectReference {
+    ObjectReference::new(&key.kind, &bounded(&key.namespace), &bounded(&key.name))
+}
+
+/// Returns `event` as that of a request that was denied with `code`.
+pub(super) fn denied(event: AuditEvent, code: u16, message: &str) -> AuditEvent {
+    let reason = if code == 401 {
+        Reason::Unauthorized
+    } else {
+        Reason::Forbidden
+    };
+    let mut event = AuditEvent {
+        response_status: Some(response_status(&Status::new(reason, message))),
+        ..event
+    };
+    event.annotate(DECISION, "forbid");
+    event.annotate("authorization.k8s.io/reason", bounded(message));
+    event.completed(code)
+}
+
 /// Converts an error status to the form used in `responseStatus`.
-pub(crate) fn response_status(status: &Status) -> Value {
-    let mut value = serde_json::to_value(status).unwrap_or_default();
-    if let Some(value) = value.as_object_mut() {
-        value.remove("apiVersion");
-        value.remove("kind");
-        value.insert("message".into(), truncate(&status.message, MAX_TEXT).into());
-        // Causes quote the request body and can be numerous.
-        if let Some(details) = value.get_mut("details").and_then(Value::as_object_mut) {
-            details.remove("causes");
-        }
+pub(crate) fn response_status(status: &Status) -> ResponseStatus {
+    // Causes quote the request body and can be numerous.
+    let without_causes = |details| Details {
+        causes: Vec::new(),
+        ..details
+    };
+    ResponseStatus {
+        metadata: Map::new(),
+        code: status.code,
+        status: "Failure".into(),
+        reason: Some(status.reason),
+        message: Some(bounded(&status.message)),
+        details: status.details.clone().map(without_causes),
     }
-    value
 }
 
-fn caller_json(user_info: &UserInfo) -> Value {
-    let mut user = user_json(&user_info.user);
-    if !user_info.key.is_empty() {
-        user["extra"] =
-            json!({ "authentication.kubernetes.io/credential-id": [format!("accesskey={}", user_info.key)] });
+fn authenticated_user(caller: &UserInfo) -> AuditUser {
+    let mut user = user(&caller.user);
+    if !caller.key.is_empty() {
+        let id = vec![format!("accesskey={}", caller.key)];
+        user.extra = [("authentication.kubernetes.io/credential-id".into(), id)].into();
     }
     user
 }
 
-fn user_json(principal: &Principal) -> Value {
-    let groups: Vec<String> = principal
-        .groups
-        .iter()
-        .take(MAX_GROUPS)
-        .map(|group| truncate(group, MAX_TEXT))
-        .collect();
-    let mut user = json!({ "username": truncate(&principal.user, MAX_TEXT), "groups": groups });
-    if !principal.uid.is_empty() {
-        user["uid"] = truncate(&principal.uid, MAX_TEXT).into();
+fn user(principal: &Principal) -> AuditUser {
+    let groups = principal.groups.iter().take(MAX_GROUPS).map(|group| bounded(group));
+    AuditUser {
+        uid: bounded(&principal.uid),
+        ..AuditUser::in_groups(&bounded(&principal.user), groups.collect())
     }
-    user
 }
 
 /// Returns the request URI with the values of unknown query parameters redacted. This covers all parameters of a login.
@@ -320,6 +251,11 @@ fn redacted_uri(context: &AuditContext) -> String {
     out
 }
 
+/// Truncates a value that the caller controls.
+pub(super) fn bounded(text: &str) -> String {
+    truncate(text, MAX_TEXT)
+}
+
 fn truncate(text: &str, limit: usize) -> String {
     let mut end = text.len().min(limit);
     while !text.is_char_boundary(end) {
@@ -334,6 +270,7 @@ mod tests {
     use crate::context::Destination;
     use hanse_apiserver::registry::KindRegistry;
     use http::Request;
+    use serde_json::json;
 
     static REGISTRY: KindRegistry = KindRegistry {
         kinds: Vec::new(),
@@ -356,23 +293,14 @@ mod tests {
         )
     }
 
-    fn test_details(code: u16) -> EventDetails<'static> {
-        EventDetails {
-            target: "management",
-            verb: "get",
-            reference: None,
-            stage: AuditStage::ResponseComplete,
-            level: AuditLevel::Metadata,
-            code: Some(code),
-            denial_reason: Some("no"),
-            user: None,
-        }
+    fn denial(context: &AuditContext, code: u16) -> AuditEvent {
+        let now = Timestamp::from_millis(1_700_000_000_500);
+        denied(build(context, &context.parse_request(), now), code, "no")
     }
 
     #[test]
     fn uri_is_redacted_and_truncated() {
-        let redacted =
-            |uri: &str| build(&test_context(uri), &test_details(403), Timestamp::default())["requestURI"].clone();
+        let redacted = |uri: &str| denial(&test_context(uri), 403).request_uri;
         assert_eq!(
             redacted("/auth/corp/callback?code=c4n4ry&state=s"),
             "/auth/corp/callback?code=...&state=..."
@@ -383,7 +311,7 @@ mod tests {
         );
         let rotation = "/keyring?step=retire&generation=2&force=true";
         assert_eq!(redacted(rotation), rotation);
-        assert!(redacted(&format!("/{}", "a".repeat(5000))).as_str().unwrap().len() <= MAX_URI);
+        assert!(redacted(&format!("/{}", "a".repeat(5000))).len() <= MAX_URI);
     }
 
     #[test]
@@ -407,25 +335,21 @@ mod tests {
                 assert_eq!(reparsed.to_string(), text, "{number}");
             }
         }
-        let mut event = build(&test_context("/x"), &test_details(403), Timestamp::default());
-        attach_body(&mut event, REQUEST_FIELD, Ok(json!({ "a": "x".repeat(9000) })));
-        attach_body(&mut event, RESPONSE_FIELD, Ok(json!({ "b": "x".repeat(9000) })));
+        let mut event = denial(&test_context("/x"), 403);
+        Body::Request.set(&mut event, Ok(json!({ "a": "x".repeat(9000) })));
+        Body::Response.set(&mut event, Ok(json!({ "b": "x".repeat(9000) })));
         let text = serialize_bounded(event);
         assert!(text.len() <= MAX_EVENT_BYTES, "{}", text.len());
         let event: Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(event[REQUEST_FIELD]["a"].as_str().unwrap().len(), 9000);
+        assert_eq!(event["requestObject"]["a"].as_str().unwrap().len(), 9000);
         assert!(
-            event["annotations"]["hanse.dev/responseObject-omitted"].is_string() && event[RESPONSE_FIELD].is_null()
+            event["annotations"]["hanse.dev/responseObject-omitted"].is_string() && event["responseObject"].is_null()
         );
     }
 
     #[test]
     fn events_match_kubernetes_format_and_are_bounded() {
-        let event = build(
-            &test_context("/x"),
-            &test_details(401),
-            Timestamp::from_millis(1_700_000_000_500),
-        );
+        let event = json!(denial(&test_context("/x"), 401));
         assert_eq!(event["requestReceivedTimestamp"], "2023-11-14T22:13:20.123000Z");
         assert_eq!(event["stageTimestamp"], "2023-11-14T22:13:20.500000Z");
         assert_eq!(event["user"]["username"], "system:anonymous");
@@ -444,7 +368,7 @@ mod tests {
             impersonated: None,
         };
         context.user_info.set(user_info).unwrap();
-        let text = build_text(&context, &test_details(403), Timestamp::default());
+        let text = serialize_bounded(denial(&context, 403));
         assert!(text.len() <= MAX_EVENT_BYTES, "{}", text.len());
         let event: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(event["annotations"]["hanse.dev/omitted"], "groups");

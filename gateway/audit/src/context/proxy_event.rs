@@ -1,10 +1,9 @@
 //! Builds the event for the response to a proxied request.
 
-use super::AuditContext;
-use super::event::{self, EventDetails, ObjectReference};
-use crate::policy::{AuditLevel, AuditPolicy, AuditStage};
+use super::{AuditContext, event};
+use crate::policy::{AuditPolicy, AuditStage};
 use hanse_api::Timestamp;
-use serde_json::Value;
+use hanse_api::audit_event::AuditEvent;
 use std::sync::atomic::Ordering;
 
 impl AuditContext {
@@ -28,26 +27,21 @@ impl AuditContext {
         code: Option<u16>,
         created_name: Option<String>,
         now: Timestamp,
-    ) -> Value {
-        let parsed = self.parse_request();
-        let mut reference = parsed.info.as_ref().and_then(ObjectReference::from_request);
-        if let (Some(reference), Some(name)) = (&mut reference, created_name) {
-            reference.name = name;
+    ) -> AuditEvent {
+        let mut event = event::build(self, &self.parse_request(), now);
+        if let (Some(object), Some(name)) = (&mut event.object_ref, created_name) {
+            object.name = event::bounded(&name);
         }
-        let details = EventDetails {
-            target: &parsed.target,
-            verb: &parsed.verb,
-            reference,
-            stage,
-            level: AuditLevel::Metadata,
-            code,
-            denial_reason: matches!(code, Some(401 | 403)).then_some("the cluster refused the request"),
-            user: None,
-        };
-        let mut event = event::build(self, &details, now);
-        if code.is_none() {
-            event["annotations"]["hanse.dev/outcome"] = "unknown: the client disconnected before the response".into();
+        match code {
+            Some(code @ (401 | 403)) => event = event::denied(event, code, "the cluster refused the request"),
+            Some(code) => event = event.completed(code),
+            None => {
+                event.annotate(
+                    "hanse.dev/outcome",
+                    "unknown: the client disconnected before the response",
+                );
+            }
         }
-        event
+        AuditEvent { stage, ..event }
     }
 }

@@ -84,8 +84,10 @@ impl AuditContext {
             self.spend();
             return denial;
         }
-        denial.event["annotations"]["hanse.dev/aggregated"] =
-            "the caller exceeded its rate of audit events; the count may include other requests".into();
+        denial.event.annotate(
+            "hanse.dev/aggregated",
+            "the caller exceeded its rate of audit events; the count may include other requests",
+        );
         denial.key = DenialKey {
             source: Ipv4Addr::UNSPECIFIED.into(),
             verb: String::new(),

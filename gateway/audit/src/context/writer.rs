@@ -1,15 +1,18 @@
 //! Adds the audit events of a change to the transaction that makes the change.
 
 use super::AuditContext;
-use super::event::{self, EventDetails, ObjectReference};
+use super::event::{self, Body};
 use crate::budget::BYTES_PER_EVENT;
-use crate::policy::{self, AuditLevel, AuditPolicy, AuditStage};
-use hanse_api::ObjectMeta;
+use crate::policy::{self, AuditLevel, AuditPolicy};
+use hanse_api::access::Owner;
+use hanse_api::audit_event::{AuditEvent, AuditUser};
+use hanse_api::json;
 use hanse_api::kinds::{ACCESS_KEYS, Audit, InProject, KindName, LOGIN_SESSIONS, OIDC_GRANTS, PASSWORDS};
+use hanse_api::meta::Object;
+use hanse_api::status::Details;
 use hanse_runtime::clock::SharedClock;
 use hanse_state::objects::{AuditAuthor, Op};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -35,11 +38,8 @@ impl AuditWriter {
             Op::Create { key, value } | Op::Update { key, value, .. }
                 if LOGIN_KINDS.contains(&key.kind) && self.context.user_info().is_none() =>
             {
-                let key: StoredObject = serde_json::from_slice(value).ok()?;
-                key.spec["user"]
-                    .as_str()
-                    .filter(|user| !user.is_empty())
-                    .map(str::to_owned)
+                let credential: Object<Owner, IgnoredAny> = json::from_slice(value).ok()?;
+                Some(credential.spec.user).filter(|user| !user.is_empty())
             }
             // A password that is set with a reset code is attributed to the password's user.
             Op::Create { key, .. } | Op::Update { key, .. }
@@ -67,30 +67,21 @@ impl AuditWriter {
 
     /// Adds the bodies that `level` includes to the event of a change: the request body if the request names this
     /// object, and the stored object.
-    fn add_bodies(&self, event: &mut Value, level: AuditLevel, op: &Op, is_request_target: bool) {
-        if level >= AuditLevel::Request
+    fn add_bodies(&self, event: &mut AuditEvent, op: &Op, is_request_target: bool) {
+        if event.level >= AuditLevel::Request
             && is_request_target
             && let Some(sent) = self.context.request_body.get()
         {
-            event::attach_body(event, event::REQUEST_FIELD, sent.clone());
+            Body::Request.set(event, sent.clone());
         }
-        if level >= AuditLevel::RequestResponse
+        if event.level >= AuditLevel::RequestResponse
             && let Op::Create { value, .. } | Op::Update { value, .. } = op
         {
-            let stored = serde_json::from_slice(value).map_err(|_| "not valid JSON".to_owned());
+            let stored = json::parse_stored(value).map_err(|_| "not valid JSON".to_owned());
             let stored = stored.and_then(|object| event::check_body(object, self.policy.max_body));
-            event::attach_body(event, event::RESPONSE_FIELD, stored);
+            Body::Response.set(event, stored);
         }
     }
-}
-
-/// The parts of a stored object that an event needs.
-#[derive(Deserialize)]
-struct StoredObject {
-    #[serde(default)]
-    metadata: ObjectMeta,
-    #[serde(default)]
-    spec: Value,
 }
 
 impl AuditAuthor for AuditWriter {
@@ -107,40 +98,43 @@ impl AuditAuthor for AuditWriter {
         let event = |op: &Op| {
             let object = match op {
                 Op::Create { value, .. } | Op::Update { value, .. } => {
-                    serde_json::from_slice::<StoredObject>(value).ok()
+                    json::from_slice::<Object<IgnoredAny, IgnoredAny>>(value).ok()
                 }
                 Op::Delete { .. } | Op::Require { .. } | Op::RequireNone { .. } => None,
             };
             let key = op.key();
-            let mut reference = ObjectReference::from_object_key(key, object.map(|object| object.metadata.uid));
+            let mut reference = event::stored_object(key);
+            reference.uid = object
+                .map(|object| event::bounded(&object.metadata.uid))
+                .unwrap_or_default();
             let request_info = parsed.info.as_ref().filter(|info| info.resource == key.kind.plural);
             if let Some(info) = request_info {
-                reference.subresource.clone_from(&info.subresource);
+                reference.subresource = event::bounded(&info.subresource);
             }
             // A change always has an event, regardless of the rules. Otherwise the hash chain would not cover it.
             let level = match rule_level {
                 Some(level) if !policy::is_hidden(self.context.registry, &key.kind) => level.max(AuditLevel::Metadata),
                 _ => AuditLevel::Metadata,
             };
-            let details = EventDetails {
-                target: &parsed.target,
-                verb: &parsed.verb,
-                reference: Some(reference),
-                stage: AuditStage::ResponseComplete,
-                level,
-                code: Some(if matches!(op, Op::Create { .. }) { 201 } else { 200 }),
-                denial_reason: None,
-                user: self.context.login_user.get().map(String::as_str),
-            };
-            let mut event = event::build(&self.context, &details, now);
+            let code = if matches!(op, Op::Create { .. }) { 201 } else { 200 };
+            let mut event = event::build(&self.context, &parsed, now).completed(code);
+            (event.level, event.object_ref) = (level, Some(reference));
+            if let (None, Some(user)) = (self.context.user_info(), self.context.login_user.get()) {
+                event.user = AuditUser::named(&event::bounded(user));
+            }
             let is_request_target = request_info.is_some_and(|info| info.name.is_empty() || info.name == key.name);
             if is_request_target && parsed.verb == "delete" && matches!(op, Op::Delete { .. }) {
                 // The response to a delete request is a Status that names the deleted object.
-                event["responseStatus"]["status"] = "Success".into();
-                event["responseStatus"]["details"] =
-                    json!({ "name": key.name, "group": key.kind.group, "kind": key.kind.plural });
+                let status = event.response_status.get_or_insert_default();
+                status.status = "Success".into();
+                status.details = Some(Details {
+                    name: key.name.clone(),
+                    group: key.kind.group.to_owned(),
+                    kind: key.kind.plural.to_owned(),
+                    ..Details::default()
+                });
             }
-            self.add_bodies(&mut event, level, op, is_request_target);
+            self.add_bodies(&mut event, op, is_request_target);
             self.context.spend();
             event::serialize_bounded(event)
         };

@@ -2,7 +2,7 @@
 
 use crate::context::event::serialize_bounded;
 use crate::event_class::EventClass;
-use serde_json::{Value, json};
+use hanse_api::audit_event::{AuditEvent, AuditUser, COUNT, TARGET};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,22 +16,25 @@ pub(super) const FULL_RETRY_DELAY: Duration = Duration::from_secs(4);
 const SUMMARY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of distinct summaries per account and interval. Further requests share one more.
 const MAX_SUMMARIES: usize = 8;
-/// Fields that the requests of one summary have in common.
-const SUMMARY_FIELDS: [&str; 9] = [
-    "/annotations/hanse.dev~1target",
-    "/user/username",
-    "/impersonatedUser/username",
-    "/sourceIPs",
-    "/verb",
-    "/objectRef/apiGroup",
-    "/objectRef/resource",
-    "/objectRef/subresource",
-    "/responseStatus/code",
-];
+
+/// Returns what the requests of one summary have in common.
+fn summary_key(event: &AuditEvent) -> String {
+    let object = event.object_ref.as_ref();
+    let common = (
+        event.annotations.get(TARGET),
+        &event.user.username,
+        event.impersonated_user.as_ref().map(|user| &user.username),
+        &event.source_ips,
+        &event.verb,
+        object.map(|object| [&object.api_group, &object.resource, &object.subresource]),
+        event.response_status.as_ref().map(|status| status.code),
+    );
+    format!("{common:?}")
+}
 
 /// The first of several similar events, and their number.
 struct Summary {
-    event: Value,
+    event: AuditEvent,
     count: u64,
 }
 
@@ -78,20 +81,20 @@ impl EventBuffer {
     }
 
     /// Adds an event, which must have been paid for if it is protected. Returns false if it went into a summary.
-    pub(super) fn add(&mut self, account: &str, class: EventClass, event: Value, now: Duration) -> bool {
+    pub(super) fn add(&mut self, account: &str, class: EventClass, event: AuditEvent, now: Duration) -> bool {
         if class == EventClass::Protected || self.reserve(account, class, now).is_ok() {
             self.events.push(serialize_bounded(event));
             return true;
         }
         let summaries = self.summaries.entry(account.to_owned()).or_default();
-        let key = Some(json!(SUMMARY_FIELDS.map(|field| event.pointer(field))).to_string());
+        let key = Some(summary_key(&event));
         let has_capacity = summaries.len() < MAX_SUMMARIES || summaries.contains_key(&key);
-        let time = event["stageTimestamp"].clone();
+        let time = event.stage_timestamp.clone();
         let summary = summaries
             .entry(key.filter(|_| has_capacity))
             .or_insert(Summary { event, count: 0 });
         summary.count += 1;
-        summary.event["stageTimestamp"] = time;
+        summary.event.stage_timestamp = time;
         false
     }
 
@@ -118,31 +121,27 @@ impl Summary {
         if count == 1 {
             return serialize_bounded(event);
         }
-        event["requestURI"] = "".into();
-        remove(event.get_mut("objectRef"), &["name", "namespace"]);
-        if is_mixed {
-            let differing = [
-                "objectRef",
-                "impersonatedUser",
-                "responseStatus",
-                "sourceIPs",
-                "userAgent",
-            ];
-            remove(Some(&mut event), &differing);
-            event["verb"] = "".into();
-            event["user"] = json!({ "username": account });
-            event["annotations"] = json!({});
+        event.request_uri.clear();
+        if let Some(object) = &mut event.object_ref {
+            object.name.clear();
+            object.namespace.clear();
         }
-        event["annotations"]["hanse.dev/count"] = count.to_string().into();
-        event["annotations"]["hanse.dev/aggregated"] =
-            "more requests than audit.proxied_events_per_minute allows; these were only counted".into();
+        if is_mixed {
+            event = AuditEvent {
+                user: AuditUser::named(account),
+                audit_id: event.audit_id,
+                stage: event.stage,
+                request_received_timestamp: event.request_received_timestamp,
+                stage_timestamp: event.stage_timestamp,
+                ..AuditEvent::default()
+            };
+        }
+        event.annotate(COUNT, count.to_string());
+        event.annotate(
+            "hanse.dev/aggregated",
+            "more requests than audit.proxied_events_per_minute allows; these were only counted",
+        );
         serialize_bounded(event)
-    }
-}
-
-fn remove(object: Option<&mut Value>, fields: &[&str]) {
-    if let Some(Value::Object(object)) = object {
-        object.retain(|field, _| !fields.contains(&field.as_str()));
     }
 }
 
@@ -150,11 +149,13 @@ fn remove(object: Option<&mut Value>, fields: &[&str]) {
 mod tests {
     use super::*;
     use EventClass::{Ordinary, Protected};
+    use serde_json::{Value, json};
 
     const START: Duration = Duration::ZERO;
 
-    fn event(resource: &str) -> Value {
-        json!({ "verb": "create", "objectRef": { "resource": resource, "name": "x" }, "annotations": {} })
+    fn event(resource: &str) -> AuditEvent {
+        hanse_api::json::decode(&json!({ "verb": "create", "objectRef": { "resource": resource, "name": "x" } }))
+            .unwrap()
     }
 
     fn counts(events: &[String]) -> Vec<u64> {
@@ -196,7 +197,7 @@ mod tests {
     fn waiting_events_are_bounded_across_accounts() {
         let mut buffer = EventBuffer::new(1, START);
         for n in 0..MAX_WAITING_EVENTS {
-            assert!(buffer.add(&n.to_string(), Ordinary, json!({}), START));
+            assert!(buffer.add(&n.to_string(), Ordinary, AuditEvent::default(), START));
         }
         assert!(!buffer.add("ann", Ordinary, event("pods"), START));
         assert_eq!(buffer.reserve("ann", Protected, START), Err(FULL_RETRY_DELAY));
