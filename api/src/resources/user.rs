@@ -81,6 +81,13 @@ pub struct UserStatus {
     pub teams: Vec<String>,
 }
 
+impl User {
+    /// Returns true if the user is neither disabled nor being deleted.
+    pub const fn is_enabled(&self) -> bool {
+        !self.spec.disabled && self.metadata.deletion_timestamp.is_none()
+    }
+}
+
 impl UserSpec {
     /// Returns the user's configured and identity provider groups, without reserved groups.
     pub fn own_groups(&self) -> Vec<String> {

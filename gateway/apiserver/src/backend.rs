@@ -6,10 +6,10 @@ use crate::kind::{Kind, api_version};
 use crate::object;
 use crate::registry::KindRegistry;
 use bytes::Bytes;
-use hanse_api::json;
 use hanse_api::kinds::KindName;
-use hanse_api::meta::ObjectMeta;
+use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::status::{ApiResult, Reason, Status};
+use hanse_api::{Resource, json};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -145,6 +145,17 @@ impl Backend {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns a new cluster-scoped object with the metadata of [`new_meta`].
+pub fn new_object<S>(backend: &Backend, name: &str, spec: S) -> Object<S, ()>
+where
+    Object<S, ()>: Resource,
+{
+    Object {
+        metadata: new_meta(backend, name),
+        ..Object::new(&Object::<S, ()>::KIND, "", name, spec)
     }
 }
 

@@ -51,6 +51,8 @@ pub struct Stored<K> {
     pub key: ObjectKey,
     /// Revision of the last change.
     pub revision: i64,
+    /// Revision of the creation.
+    pub created: i64,
     /// The object.
     pub object: K,
     written: Bytes,
@@ -88,6 +90,7 @@ impl<K: Serialize + DeserializeOwned> Stored<K> {
             object: json::from_slice(&stored.value).map_err(|error| json_error(&key, error))?,
             key,
             revision: stored.revision,
+            created: stored.created,
             written: stored.value,
         })
     }
@@ -220,6 +223,31 @@ impl<'a, K: Serialize + DeserializeOwned> Api<'a, K> {
     pub async fn get(&self, name: &str) -> Result<Stored<K>, ObjectError> {
         let not_found = || Status::not_found(self.kind.group, self.kind.plural, name).into();
         self.get_opt(name).await?.ok_or_else(not_found)
+    }
+
+    /// Reads an object that grants something. One that cannot be decoded grants nothing, so it counts as absent.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the name is invalid or the read fails.
+    pub async fn get_readable(&self, name: &str) -> Result<Option<Stored<K>>, ObjectError> {
+        match self.get_opt(name).await {
+            Err(error @ ObjectError::Json { .. }) => {
+                tracing::warn!(%error, "ignoring an object");
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
+    /// Returns the operation that stores `object` in place of whatever has this name now, even if that is undecodable.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the read fails or `object` cannot be encoded.
+    pub async fn replacement(&self, name: &str, object: &K) -> Result<Op, ObjectError> {
+        let old = self.objects.read(&self.key(name), self.local).await?;
+        Op::put(self.key(name), object, old.map(|old| old.revision))
     }
 
     /// Calls `visit` with each object or its decoding error, and returns the revision of the list. Only one page is in
