@@ -31,6 +31,7 @@ use hanse_api::kubernetes_version::Version;
 use hanse_runtime::clock::{Clock, SharedClock};
 use hanse_runtime::metrics::{Registry, export_process, register_callback};
 use hanse_runtime::metrics_endpoint;
+use hanse_runtime::process::rotate;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::assertion::Verifier;
@@ -583,7 +584,7 @@ fn rotate_all(layout: &Layout) -> Result<(), AgentError> {
         let dir = layout.tenant(&tenant).log();
         for name in files::list_names(&dir)?.iter().filter(|name| name.ends_with(".log")) {
             let path = dir.join(name);
-            if let Err(source) = process::rotate(&path, MAX_LOG_BYTES, MAX_ROTATED_LOGS) {
+            if let Err(source) = rotate(&path, MAX_LOG_BYTES, MAX_ROTATED_LOGS) {
                 // Keep going, so that the other logs stay bounded.
                 tracing::warn!(path = %path.display(), error = %source, "failed to rotate a log");
             }

@@ -1,7 +1,7 @@
 //! Access to the connected cluster's own Kubernetes API, if it has one. Connects to that API and reconciles the roles
 //! that ClusterAccess objects grant.
 
-use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, ForwardProxy, Token, client_tls};
+use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, Token, client_tls};
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
@@ -14,7 +14,9 @@ use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::CLUSTER_ADMIN;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::{load_certs, load_key};
+use hanse_runtime::proxy::Proxy;
 use hanse_runtime::supervisor::{TaskKind, error_chain};
+use http::Uri;
 use kube::config::{AuthInfo, KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -120,7 +122,7 @@ fn unusable(config: &KubernetesConfig, reason: String) -> AgentError {
 }
 
 /// Reads the kubeconfig or the pod's service account, and chooses the proxy for its server.
-async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<ForwardProxy>), AgentError> {
+async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<Proxy>), AgentError> {
     let Some(file) = &config.kubeconfig else {
         let access = Config::incluster().map_err(|error| unusable(config, error.to_string()))?;
         return Ok((access, None));
@@ -135,13 +137,25 @@ async fn read_access(config: &KubernetesConfig) -> Result<(Config, Option<Forwar
     let mut access = Config::from_custom_kubeconfig(kubeconfig, &options)
         .await
         .map_err(invalid)?;
-    let proxy = ForwardProxy::select(&access.cluster_url, proxy_url.as_deref(), |name| {
-        std::env::var(name).ok()
-    })
-    .map_err(|reason| unusable(config, reason))?;
+    let proxy = choose_proxy(&access.cluster_url, proxy_url, Proxy::from_env());
+    let proxy = proxy.map_err(|reason| unusable(config, reason.to_owned()))?;
     // Overrule kube's own choice, so that both clients take the same route.
-    access.proxy_url = proxy.as_ref().and_then(|proxy| proxy.url().parse().ok());
+    access.proxy_url = proxy.as_ref().and_then(|proxy| proxy.url.parse().ok());
     Ok((access, proxy))
+}
+
+/// Chooses the proxy for `server` as kubectl does: the kubeconfig's `proxy-url`, or else that of the environment.
+fn choose_proxy(server: &Uri, proxy_url: Option<String>, mut proxy: Proxy) -> Result<Option<Proxy>, &'static str> {
+    if let Some(url) = proxy_url.filter(|url| !url.is_empty()) {
+        (proxy.url, proxy.no_proxy) = (url, String::new());
+    }
+    let Ok(selected) = proxy.select(server) else {
+        return Err("the proxy in proxy-url or HTTPS_PROXY must have the form http://host:port");
+    };
+    if !proxy.url.contains("://") {
+        proxy.url.insert_str(0, "http://");
+    }
+    Ok(selected.map(|_| proxy))
 }
 
 /// Returns the `proxy-url` of the cluster that `context`, or else the current context, refers to.
@@ -154,7 +168,7 @@ fn proxy_url(kubeconfig: &Kubeconfig, context: Option<&String>) -> Option<String
 }
 
 /// Builds the endpoint of the API server that `config` describes. The error is a human-readable message.
-fn endpoint_from_config(owner: &str, config: &Config, proxy: Option<ForwardProxy>) -> Result<ApiEndpoint, String> {
+fn endpoint_from_config(owner: &str, config: &Config, proxy: Option<Proxy>) -> Result<ApiEndpoint, String> {
     let url = &config.cluster_url;
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
     if url.scheme_str() != Some("https") || host.is_empty() || !matches!(url.path(), "" | "/") {
@@ -243,6 +257,20 @@ mod tests {
         let (access, proxy) = read_access(&config).await.unwrap();
         let error = endpoint_from_config("it", &access, proxy).err();
         error.or_else(|| Client::try_from(access).err().map(|error| error.to_string()))
+    }
+
+    #[test]
+    fn proxy_of_the_kubeconfig_overrides_the_environment() {
+        let choose = |proxy_url: &str, no_proxy: &str| {
+            let (url, no_proxy) = ("env:1".to_owned(), no_proxy.to_owned());
+            let server = Uri::from_static("https://10.1.2.3:6443");
+            let chosen = choose_proxy(&server, Some(proxy_url.to_owned()), Proxy { url, no_proxy });
+            chosen.map(|proxy| proxy.unwrap_or_default().url)
+        };
+        assert_eq!(choose("", "").unwrap(), "http://env:1");
+        assert_eq!(choose("", "10.0.0.0/8").unwrap(), "");
+        assert_eq!(choose("http://own:2", "*").unwrap(), "http://own:2");
+        assert!(choose("socks5://ann:secret@p:1", "").is_err());
     }
 
     #[tokio::test]

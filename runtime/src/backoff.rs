@@ -20,9 +20,14 @@ impl Backoff {
         Self { min, max, attempts: 0 }
     }
 
+    /// Returns the delay without jitter for the retry `attempt`, which counts from 0.
+    pub fn delay(&self, attempt: u32) -> Duration {
+        self.min.saturating_mul(1 << attempt.min(20)).min(self.max)
+    }
+
     /// Returns the next delay.
     pub fn next(&mut self, rng: &dyn Rng) -> Duration {
-        let bound = self.min.saturating_mul(1 << self.attempts.min(20)).min(self.max);
+        let bound = self.delay(self.attempts);
         self.attempts = self.attempts.saturating_add(1);
         bound.mul_f64(0.1 + 0.9 * rng.unit())
     }
@@ -49,6 +54,7 @@ mod tests {
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         for n in 0..40u32 {
             let bound = Duration::from_millis(100 << n.min(10)).min(Duration::from_secs(5));
+            assert_eq!(backoff.delay(n), bound);
             let wait = backoff.next(&rng);
             assert!(
                 wait <= bound && wait >= bound / 11,

@@ -11,8 +11,8 @@
 //! - [`metrics_endpoint`]: the listener that Prometheus scrapes.
 //! - [`pki`], [`renewal`], [`revocation`]: certificates, their renewal, and revocation lists.
 //! - [`seal`]: encryption of secrets.
-//! - [`sandbox`]: restrictions for child processes that handle customers' input.
-//! - [`http_client`]: the HTTPS client for the CLI and for external services.
+//! - [`process`], [`sandbox`]: child processes, and restrictions for those that handle customers' input.
+//! - [`http_client`], [`proxy`]: the HTTPS client for the CLI and for external services, and `HTTPS_PROXY`.
 //! - [`address`]: classification of network addresses, and allow-lists.
 //! - [`fs`], [`procfs`]: atomic file writes, and information about processes from `/proc`.
 //! - [`fault_injection`]: switches for the chaos tests, which release builds do not have.
@@ -33,7 +33,9 @@ pub mod http_client;
 pub mod metrics;
 pub mod metrics_endpoint;
 pub mod pki;
+pub mod process;
 pub mod procfs;
+pub mod proxy;
 pub mod rate_limiter;
 pub mod renewal;
 pub mod revocation;

@@ -11,7 +11,7 @@
 //! - [`relay`]: TCP connections between nodes and agents, through a server.
 //! - `exchange`, [`wire`], [`frame`]: one HTTP exchange, its protobuf messages and their framing.
 //! - [`stream`], `quic`, [`settings`]: the byte stream abstraction, its QUIC implementation and transport settings.
-//! - `packet_stream`, [`proxy`], [`address`]: QUIC over TCP where UDP is blocked, HTTP proxies, and addresses.
+//! - `packet_stream`, [`address`]: QUIC over TCP where UDP is blocked, and addresses.
 //! - `backlog`: keeps streams that are not being read from blocking their connection.
 //! - [`error`], [`error_code`]: errors, and the codes that report them to the peer.
 //! - [`testing`]: test doubles for other crates.
@@ -32,7 +32,6 @@ pub mod interface;
 #[cfg(test)]
 mod memory_stream;
 mod packet_stream;
-pub mod proxy;
 mod quic;
 pub mod relay;
 pub mod settings;

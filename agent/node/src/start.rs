@@ -7,8 +7,7 @@ use crate::systemd::{self, KUBELET_UNIT, NODE_UNIT, UNIT_DIR};
 use hanse_api::nodes::join::API_SERVER_ADDRESS;
 use hanse_runtime::clock::{Clock, timeout};
 use hanse_runtime::fs::{FileMode, write_atomic};
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt as _;
+use hanse_runtime::process::append_output;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -58,13 +57,9 @@ async fn detach(dir: &DataDir, hanse: &Path, args: &[String], clock: &dyn Clock)
         Err(NodeError::Locked(_)) => return Ok(logs),
         Err(error) => return Err(error),
     }
-    let open = || {
-        let opened = File::options().create(true).append(true).mode(0o600).open(&path);
-        opened.map_err(NodeError::file("open", &path))
-    };
     let mut command = Command::new(hanse);
     command.args(args).current_dir("/").process_group(0);
-    command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
+    append_output(command.stdin(Stdio::null()).as_std_mut(), &path).map_err(NodeError::file("open", &path))?;
     let mut child = command.spawn().map_err(NodeError::file("run", hanse))?;
     let started = tokio::select! {
         started = is_listening(clock) => started,

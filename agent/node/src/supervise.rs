@@ -4,11 +4,10 @@ use crate::error::NodeError;
 use crate::state::{DataDir, LOG, State};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{Clock, timeout};
+use hanse_runtime::process;
 use hanse_tunnel::TunnelDeps;
 use std::convert::Infallible;
-use std::fs::{self, File};
 use std::io;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
@@ -27,10 +26,10 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Runs a command to its end.
 pub(crate) async fn run_command(program: &str, args: &[&str], clock: &dyn Clock) -> Result<(), NodeError> {
     let mut command = Command::new(program);
-    command.args(args).stdin(Stdio::null()).kill_on_drop(true);
-    let reason = match timeout(clock, COMMAND_TIMEOUT, command.output()).await {
+    let ended = process::output(command.args(args), Command::spawn);
+    let reason = match timeout(clock, COMMAND_TIMEOUT, ended).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
-        Ok(Ok(output)) => format!("{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status),
+        Ok(Ok(output)) => format!("{} ({})", output.stderr.trim(), output.status),
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             return Err(NodeError::MissingProgram(program.to_owned()));
         }
@@ -70,17 +69,8 @@ pub(crate) async fn rotate_log(dir: &DataDir, clock: &dyn Clock) -> Infallible {
     let path = dir.path(LOG);
     loop {
         clock.sleep(LOG_CHECK_INTERVAL).await;
-        if let Err(error) = rotate(&path) {
+        if let Err(error) = process::rotate(&path, MAX_LOG_BYTES, 1) {
             tracing::warn!(path = %path.display(), %error, "cannot rotate the log");
         }
     }
-}
-
-fn rotate(path: &Path) -> io::Result<()> {
-    if !path.try_exists()? || fs::metadata(path)?.len() <= MAX_LOG_BYTES {
-        return Ok(());
-    }
-    // The writers keep the file open, so it is truncated instead of renamed.
-    fs::copy(path, path.with_added_extension("1"))?;
-    File::options().write(true).open(path)?.set_len(0)
 }

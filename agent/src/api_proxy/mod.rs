@@ -8,14 +8,12 @@
 //! connection without the agent's certificate, and nothing is impersonated on its behalf.
 
 mod coalesce;
-mod forward_proxy;
 mod headers;
 mod policy;
 mod quota;
 mod target;
 mod token;
 
-pub use forward_proxy::ForwardProxy;
 pub use headers::{ForwardError, request_headers, response_headers, upgrade_protocol};
 pub use policy::check as check_policy;
 pub use target::{ApiEndpoint, ApiTarget, DeferredTarget, TargetError, Targets, client_tls};

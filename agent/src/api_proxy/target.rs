@@ -4,7 +4,6 @@
 //! so watches never block short requests. (An HTTP/2 connection would carry 100 streams, and request 101 would wait for
 //! a watch to end.) On loopback, a new connection costs a TLS handshake of about a millisecond.
 
-use super::forward_proxy::ForwardProxy;
 use super::token::Token;
 use super::unavailable;
 use crate::error::AgentError;
@@ -12,6 +11,7 @@ use hanse_api::ApiResult;
 use hanse_api::intent::{KeyPair, TenantPki};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::{load_certs, load_key};
+use hanse_runtime::proxy::Proxy;
 use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_tunnel::Body;
 use http::{HeaderValue, Request, Response};
@@ -95,7 +95,7 @@ pub struct ApiEndpoint {
     /// Host name or IP address, and port.
     pub address: (String, u16),
     /// HTTP proxy through which the server is reached, if any.
-    pub proxy: Option<ForwardProxy>,
+    pub proxy: Option<Proxy>,
     /// Name that the server certificate must have.
     pub server_name: ServerName<'static>,
     /// Trusted CAs and an optional client certificate.
@@ -119,7 +119,7 @@ pub struct ApiTarget {
     tenant: String,
     display_name: String,
     address: (String, u16),
-    proxy: Option<ForwardProxy>,
+    proxy: Option<Proxy>,
     host: HeaderValue,
     server_name: ServerName<'static>,
     tls: parking_lot::Mutex<TlsConnector>,
@@ -491,7 +491,11 @@ impl ApiTarget {
 
     async fn dial(&self) -> io::Result<TlsStream<TcpStream>> {
         let stream = match &self.proxy {
-            Some(proxy) => proxy.connect().await?,
+            Some(proxy) => {
+                let server = http::Uri::builder().scheme("https").authority(self.host.as_bytes());
+                let server = server.path_and_query("/").build().map_err(io::Error::other)?;
+                proxy.connect(server, None).await?
+            }
             None => TcpStream::connect((self.address.0.as_str(), self.address.1)).await?,
         };
         stream.set_nodelay(true)?;

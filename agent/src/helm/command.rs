@@ -4,21 +4,16 @@ use super::Helm;
 use super::endpoint::{Destination, Endpoint};
 use super::error::HelmError;
 use hanse_runtime::clock::timeout;
+use hanse_runtime::process::{self, Group, MAX_STDOUT_BYTES};
 use hanse_runtime::sandbox::JobAccess;
-use rustix::process::{Pid, getpid};
+use rustix::process::getpid;
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
-/// Maximum size of standard output. A run that prints more fails.
-const MAX_STDOUT_BYTES: u64 = 8 << 20;
-/// Bytes of standard error that are kept.
-const MAX_STDERR_BYTES: u64 = 256 << 10;
 /// Limit on helm's writable memory, because a chart's templates can allocate without bound.
 const MAX_MEMORY_BYTES: u64 = 512 << 20;
 /// Limit on the files of a run. helm caches an API server's responses there, on the disk that has the agent's state.
@@ -140,30 +135,20 @@ impl Invocation {
             .envs(ENVIRONMENT)
             .env("HOME", dir)
             .env("TMPDIR", dir);
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let watchdog = start_watchdog()?;
-        if let Some(group) = watchdog.as_ref().and_then(pid) {
-            command.process_group(group.as_raw_nonzero().get());
-        }
-        let mut child = helm.sandbox.spawn(command.kill_on_drop(true), &access)?;
-        let stdout = read_bounded(child.stdout.take(), MAX_STDOUT_BYTES);
-        let stderr = read_bounded(child.stderr.take(), MAX_STDERR_BYTES);
-        let finished = futures::future::try_join3(child.wait(), stdout, stderr);
+        let _group = start_group(&mut command)?;
+        let finished = process::output(&mut command, |command| helm.sandbox.spawn(command, &access));
         let finished = tokio::select! {
             finished = timeout(&*helm.clock, self.timeout, finished) => finished,
             error = watch_files(helm, dir) => return Err(error),
         };
-        let (status, (stdout, is_cut), (stderr, _)) = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
-        match status.code() {
-            Some(0) if is_cut => Err(HelmError::ChartInvalid(format!(
+        let output = finished.map_err(|elapsed| HelmError::Timeout(elapsed.0))??;
+        match output.status.code() {
+            Some(0) if output.is_cut => Err(HelmError::ChartInvalid(format!(
                 "its output exceeds {MAX_STDOUT_BYTES} bytes"
             ))),
-            Some(0) => Ok(stdout),
-            Some(_) => Err(HelmError::from_output(&stderr)),
-            None => Err(HelmError::Failed(format!("helm ended with {status}"))),
+            Some(0) => Ok(output.stdout),
+            Some(_) => Err(HelmError::from_output(&output.stderr)),
+            None => Err(HelmError::Failed(format!("helm ended with {}", output.status))),
         }
     }
 }
@@ -211,31 +196,14 @@ pub(super) fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
         .write_all(content)
 }
 
-/// Starts the leader of a process group, which kills the group when its input is closed. The kernel closes it however
-/// the agent ends. The first process of a container needs none, because all other processes die with it.
-fn start_watchdog() -> io::Result<Option<Child>> {
+/// Makes helm end with the agent. The first process of a container needs no group, because all others die with it.
+fn start_group(command: &mut Command) -> io::Result<Option<Group>> {
     if getpid().is_init() {
         return Ok(None);
     }
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", "read -r line; kill -s KILL 0"]).env_clear();
-    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-    match shell.process_group(0).spawn() {
+    match Group::start(command) {
         // Only container images have no shell, and the container runtime kills what the agent leaves behind.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         started => started.map(Some),
     }
-}
-
-fn pid(child: &Child) -> Option<Pid> {
-    Pid::from_raw(i32::try_from(child.id()?).ok()?)
-}
-
-/// Reads `pipe` to its end. Returns the first `limit` bytes, and whether there were more.
-async fn read_bounded(pipe: Option<impl AsyncRead + Unpin>, limit: u64) -> io::Result<(String, bool)> {
-    let mut pipe = pipe.ok_or_else(|| io::Error::other("its output is not a pipe"))?;
-    let mut bytes = Vec::new();
-    (&mut pipe).take(limit).read_to_end(&mut bytes).await?;
-    let rest = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
-    Ok((String::from_utf8_lossy(&bytes).into_owned(), rest > 0))
 }

@@ -24,11 +24,11 @@ use crate::tools::KubeTools;
 use cgroups::Cgroup;
 use hanse_api::intent::TenantIsolation;
 use hanse_runtime::clock::Clock;
+use hanse_runtime::process::signal_if;
 use hanse_runtime::sandbox::{JobAccess, JobSandbox, check_read_only};
 use hanse_runtime::supervisor::error_chain;
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::Signal;
 use std::fs::File;
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
@@ -278,19 +278,6 @@ async fn until_exited(clock: &dyn Clock, release: impl Fn() -> Result<(), AgentE
 
 /// Kills process `pid` if `matches` returns true. The process is opened first, so a reused PID is never signalled.
 fn kill_if(pid: i32, matches: impl FnOnce() -> bool) -> Result<(), AgentError> {
-    let Some(process) = Pid::from_raw(pid) else {
-        return Ok(());
-    };
-    let killed = pidfd_open(process, PidfdFlags::empty()).and_then(|pidfd| {
-        if matches() {
-            pidfd_send_signal(pidfd, Signal::KILL)?;
-        }
-        Ok(())
-    });
-    match killed {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(files::file_error("kill", Path::new(&format!("/proc/{pid}")))(
-            io::Error::from(error),
-        )),
-    }
+    let killed = signal_if(pid, Signal::KILL, || Ok(matches())).map(drop);
+    killed.map_err(files::file_error("kill", Path::new(&format!("/proc/{pid}"))))
 }

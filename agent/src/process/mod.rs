@@ -8,14 +8,12 @@
 //! The process does not get its own session, because calling `setsid` after the fork requires `unsafe`, which this
 //! workspace forbids. A background process group receives no signal when the agent's session ends.
 
-mod logs;
 mod owner;
 mod record;
 mod spawn;
 mod stop;
 
 pub use crate::error::ProcessError;
-pub use logs::{MAX_LOG_BYTES, MAX_ROTATED_LOGS, rotate};
 pub use owner::{real_uid, real_uids};
 pub use record::{ProcessRecord, load_alive, load_all};
 pub use spawn::{Process, ProcessExit, adopt, set_expendable, spawn, version_output};
@@ -23,6 +21,11 @@ pub use stop::{stop, stop_records};
 
 use hanse_runtime::pki::sha256_hex;
 use std::path::PathBuf;
+
+/// Size in bytes above which a log is rotated.
+pub const MAX_LOG_BYTES: u64 = 8 << 20;
+/// Number of rotated files kept per log.
+pub const MAX_ROTATED_LOGS: u32 = 2;
 
 /// Environment variable that marks a process as started by the agent. Its value is the record's `mark`.
 pub const MARKER_ENV_VAR: &str = "HANSE_PROCESS_MARK";

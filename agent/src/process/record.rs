@@ -3,6 +3,7 @@
 use super::{MARKER_ENV_VAR, ProcessError};
 use crate::error::AgentError;
 use crate::files;
+use hanse_runtime::process::ProcessIdentity;
 use hanse_runtime::procfs;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -74,14 +75,13 @@ impl ProcessRecord {
     ///
     /// Returns an error if `/proc` cannot be read.
     pub fn is_alive(&self) -> Result<bool, ProcessError> {
-        let (Some(pid), Some(start_ticks)) = (self.pid, self.start_ticks) else {
-            return Ok(false);
-        };
-        if procfs::boot_id().map_err(ProcessError::ProcessTable)? != self.boot_id {
-            return Ok(false);
-        }
-        let stat = procfs::stat(pid).map_err(ProcessError::ProcessTable)?;
-        Ok(stat.is_some_and(|stat| !stat.has_exited() && stat.start_ticks == start_ticks))
+        let is_alive = self.identity().map_or(Ok(false), |identity| identity.is_alive());
+        is_alive.map_err(ProcessError::ProcessTable)
+    }
+
+    pub(super) fn identity(&self) -> Option<ProcessIdentity> {
+        let (pid, start, boot) = (self.pid?, self.start_ticks?, self.boot_id.clone());
+        Some(ProcessIdentity { pid, start, boot })
     }
 
     /// Recovers the PID and start time of a process whose agent died before recording them.

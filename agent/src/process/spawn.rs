@@ -1,19 +1,19 @@
 //! Spawns processes, adopts running ones, and waits for them to exit.
 
 use super::{MARKER_ENV_VAR, ProcessError, ProcessRecord, ProcessSpec};
+use hanse_runtime::process::{append_output, output};
 use hanse_runtime::procfs;
 use hanse_runtime::sandbox::run_restricted;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fmt;
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::process::{Child, Command};
 
 /// Exit status of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl fmt::Display for ProcessExit {
 }
 
 enum ExitWaiter {
-    Child(Box<tokio::process::Child>),
+    Child(Box<Child>),
     Adopted(AsyncFd<OwnedFd>),
 }
 
@@ -112,12 +112,7 @@ pub fn spawn(
         stop_rank: spec.stop_rank,
     };
     record.save(run)?;
-    let output = open_log(&log.join(format!("{}.log", spec.name)))?;
-    let spawn_error = |source| ProcessError::Spawn {
-        program: spec.program.clone(),
-        source,
-    };
-    let mut command = tokio::process::Command::new(&spec.program);
+    let mut command = Command::new(&spec.program);
     command
         .args(&spec.args)
         .env_clear()
@@ -125,23 +120,19 @@ pub fn spawn(
         .env(MARKER_ENV_VAR, &record.mark)
         .current_dir(&spec.dir)
         .process_group(0)
-        .stdin(Stdio::null())
-        .stdout(output.try_clone().map_err(spawn_error)?)
-        .stderr(output);
-    if let Some(id) = user {
-        // The standard library also drops the supplementary groups.
-        command.uid(id).gid(id);
-    }
-    let runtime = tokio::runtime::Handle::current();
-    let spawned = run_restricted(spec.read_only, &spec.connect_ports, || {
-        let _runtime = runtime.enter();
-        command.spawn()
-    });
-    let child = match spawned {
+        .stdin(Stdio::null());
+    let path = log.join(format!("{}.log", spec.name));
+    append_output(command.as_std_mut(), &path).map_err(|error| ProcessError::File {
+        what: "open",
+        path,
+        source: error.into(),
+    })?;
+    let child = match spawn_restricted(&mut command, user, spec.read_only, &spec.connect_ports) {
         Ok(child) => child,
-        Err(error) => {
+        Err(source) => {
             record.remove(run)?;
-            return Err(spawn_error(error));
+            let program = spec.program.clone();
+            return Err(ProcessError::Spawn { program, source });
         }
     };
     record.pid = child.id().and_then(|pid| i32::try_from(pid).ok());
@@ -163,21 +154,22 @@ pub fn spawn(
 ///
 /// Returns an error if the program cannot be started.
 pub async fn version_output(program: &Path, user: Option<u32>, read_only: bool) -> io::Result<String> {
-    let mut command = tokio::process::Command::new(program);
-    command.arg("--version").env_clear().current_dir("/").kill_on_drop(true);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
+    let mut command = Command::new(program);
+    command.arg("--version").env_clear().current_dir("/");
+    let ended = output(&mut command, |command| spawn_restricted(command, user, read_only, &[]));
+    Ok(ended.await?.stdout)
+}
+
+fn spawn_restricted(command: &mut Command, user: Option<u32>, read_only: bool, ports: &[u16]) -> io::Result<Child> {
     if let Some(id) = user {
+        // The standard library also drops the supplementary groups.
         command.uid(id).gid(id);
     }
     let runtime = tokio::runtime::Handle::current();
-    let child = run_restricted(read_only, &[], || {
+    run_restricted(read_only, ports, || {
         let _runtime = runtime.enter();
         command.spawn()
-    })?;
-    Ok(String::from_utf8_lossy(&child.wait_with_output().await?.stdout).into_owned())
+    })
 }
 
 /// Makes the process of `record` the first that the kernel kills for lack of memory, or treats it like the agent's
@@ -221,18 +213,4 @@ pub fn adopt(record: ProcessRecord) -> Result<Option<Process>, ProcessError> {
         record,
         waiter: ExitWaiter::Adopted(pidfd),
     }))
-}
-
-fn open_log(path: &Path) -> Result<File, ProcessError> {
-    // Append mode makes writes continue at the start of the file after it is truncated.
-    OpenOptions::new()
-        .create(true)
-        .append(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|error: io::Error| ProcessError::File {
-            what: "open",
-            path: path.to_owned(),
-            source: error.into(),
-        })
 }

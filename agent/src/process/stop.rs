@@ -3,15 +3,12 @@
 use super::{ProcessError, ProcessRecord};
 use futures::future::try_join_all;
 use hanse_runtime::clock::Clock;
+use hanse_runtime::process::{Scope, signal_if};
 use hanse_runtime::procfs;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::Signal;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
-
-/// Interval between checks for process exit.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Maximum time for a process to exit after SIGKILL.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stops the process group of `record` and kills any remaining children.
 ///
@@ -21,18 +18,15 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// Returns an error if a signal cannot be sent, `/proc` cannot be read, or the process survives SIGKILL.
 pub async fn stop(record: &ProcessRecord, grace: Duration, clock: &dyn Clock) -> Result<(), ProcessError> {
-    if record.is_alive()? {
-        if grace.is_zero() || !signal_and_wait(record, Signal::TERM, grace, clock).await? {
-            signal_and_wait(record, Signal::KILL, KILL_TIMEOUT, clock).await?;
-        }
-        if record.is_alive()? {
-            return Err(ProcessError::Unkillable {
-                pid: record.pid.unwrap_or_default(),
-                name: record.name.clone(),
-            });
-        }
+    if let Some(identity) = record.identity() {
+        let stopped = identity.stop(Scope::Group, grace, clock).await;
+        stopped.map_err(|source| stop_error(identity.pid, record, source))?;
     }
-    kill_leftovers(record)
+    // Leftover children are found by their marker, because the process group ID may have been reused by now.
+    for pid in procfs::find_by_environ(&record.mark_entry()).map_err(ProcessError::ProcessTable)? {
+        signal_if(pid, Signal::KILL, || Ok(true)).map_err(|source| stop_error(pid, record, source))?;
+    }
+    Ok(())
 }
 
 /// Stops all of `records`, higher ranks first, and removes their files from `run`.
@@ -53,52 +47,11 @@ pub async fn stop_records(
     records.iter().try_for_each(|record| record.remove(run))
 }
 
-async fn signal_and_wait(
-    record: &ProcessRecord,
-    signal: Signal,
-    limit: Duration,
-    clock: &dyn Clock,
-) -> Result<bool, ProcessError> {
-    let Some(pid) = record.pid.and_then(Pid::from_raw) else {
-        return Ok(true);
-    };
-    match kill_process_group(pid, signal) {
-        Ok(()) => {}
-        // The process has exited, or is not yet the leader of its group.
-        Err(rustix::io::Errno::SRCH) => signal_one(pid, signal, record)?,
-        Err(error) => return Err(signal_error(pid, record, error)),
+fn stop_error(pid: i32, record: &ProcessRecord, source: io::Error) -> ProcessError {
+    let name = record.name.clone();
+    match source.kind() {
+        io::ErrorKind::TimedOut => ProcessError::Unkillable { pid, name },
+        io::ErrorKind::PermissionDenied => ProcessError::Signal { pid, name, source },
+        _ => ProcessError::ProcessTable(source),
     }
-    let deadline = clock.mono() + limit;
-    while record.is_alive()? {
-        if clock.mono() >= deadline {
-            return Ok(false);
-        }
-        clock.sleep(POLL_INTERVAL).await;
-    }
-    Ok(true)
-}
-
-fn signal_one(pid: Pid, signal: Signal, record: &ProcessRecord) -> Result<(), ProcessError> {
-    match kill_process(pid, signal) {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(signal_error(pid, record, error)),
-    }
-}
-
-fn signal_error(pid: Pid, record: &ProcessRecord, error: rustix::io::Errno) -> ProcessError {
-    ProcessError::Signal {
-        pid: pid.as_raw_nonzero().get(),
-        name: record.name.clone(),
-        source: error.into(),
-    }
-}
-
-/// Kills leftover children by their marker. The process group ID may have been reused by now.
-fn kill_leftovers(record: &ProcessRecord) -> Result<(), ProcessError> {
-    for pid in procfs::find_by_environ(&record.mark_entry()).map_err(ProcessError::ProcessTable)? {
-        if let Some(pid) = Pid::from_raw(pid) {
-            signal_one(pid, Signal::KILL, record)?;
-        }
-    }
-    Ok(())
 }

@@ -1,6 +1,7 @@
 //! A configuration that has failed, and the time at which a runtime tries it again.
 
 use hanse_api::Timestamp;
+use hanse_runtime::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ impl Failure {
             digest: digest.to_owned(),
             error,
             attempts: attempts.saturating_add(1),
-            retry_at: now.plus(RETRY_MIN.saturating_mul(1 << attempts.min(16)).min(RETRY_MAX)),
+            retry_at: now.plus(Backoff::new(RETRY_MIN, RETRY_MAX).delay(attempts)),
         }
     }
 }

@@ -277,7 +277,7 @@ pub(crate) fn register_process(pid_file: &Path) -> Result<PidFileGuard> {
 fn rotate_own_log() {
     loop {
         let log = std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.is_file());
-        if let Some(Err(error)) = log.map(|log| hanse_agent::process::rotate(&log, MAX_LOG_BYTES, 1)) {
+        if let Some(Err(error)) = log.map(|log| hanse_runtime::process::rotate(&log, MAX_LOG_BYTES, 1)) {
             tracing::warn!(%error, "cannot rotate the log");
         }
         std::thread::sleep(LOG_CHECK_INTERVAL);

@@ -12,6 +12,7 @@ use crate::aggregator::DenialAggregator;
 use crate::context::Denial;
 use hanse_api::status::{ApiResult, Reason, Status};
 use hanse_runtime::BoxError;
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::metrics::{IntCounter, Registry, counter, register};
 use hanse_state::mvcc::MAX_EVENTS;
@@ -29,7 +30,7 @@ pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of one write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial and maximum delay between write retries.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 struct QueuedEvent {
     event: String,
@@ -187,8 +188,7 @@ impl Shared {
     /// event may be stored twice with the same ID.
     async fn write(&self, events: &[String], stop: &CancellationToken) {
         for events in events.chunks(MAX_EVENTS) {
-            let mut delay = RETRY_DELAY.0;
-            loop {
+            for attempt in 0.. {
                 let result = timeout(
                     self.clock.as_ref(),
                     WRITE_TIMEOUT,
@@ -210,9 +210,8 @@ impl Shared {
                 tracing::warn!(%error, events = events.len(), "failed to write audit events; retrying");
                 tokio::select! {
                     () = stop.cancelled() => return self.log_unwritten(events, &error),
-                    () = self.clock.sleep(delay) => {}
+                    () = self.clock.sleep(RETRY.delay(attempt)) => {}
                 }
-                delay = (delay * 2).min(RETRY_DELAY.1);
             }
         }
     }

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use hanse_providers::{Machine, ProviderError};
+use hanse_runtime::backoff::Backoff;
 
 /// Maximum number of attempts to create a machine or an environment. A release is never given up.
 pub(crate) const MAX_ATTEMPTS: u32 = 5;
-/// Delay after the first failure. It doubles with each further one.
-const FIRST_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Maximum delay between attempts.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// Delays between attempts.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 
 /// What a call does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +31,5 @@ pub(crate) type Outcome = Result<Machine, ProviderError>;
 
 /// Returns the delay after `failures` consecutive failures.
 pub(crate) fn retry_delay(failures: u32) -> Duration {
-    let factor = 2u32.saturating_pow(failures.saturating_sub(1));
-    FIRST_RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY)
+    RETRY.delay(failures.saturating_sub(1))
 }

@@ -5,6 +5,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::PLATFORM_NAMESPACE;
 use hanse_api::meta::{Condition, set_condition};
 use hanse_api::resources::webhook::{ANNOTATION_TEST_REQUEST, DELIVERING, Webhook, WebhookAttempt, WebhookStatus};
+use hanse_runtime::backoff::Backoff;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -166,7 +167,7 @@ pub(crate) fn next_status(
             status.pending = status.pending.saturating_sub(1);
         } else {
             status.consecutive_failures = status.consecutive_failures.saturating_add(1);
-            let backoff = Duration::from_secs(2_u64.saturating_pow(status.consecutive_failures)).min(MAX_BACKOFF);
+            let backoff = Backoff::new(Duration::from_secs(1), MAX_BACKOFF).delay(status.consecutive_failures);
             status.next_retry_time = Some(now.plus(backoff.mul_f64(1.0 + jitter / 5.0)));
         }
     }

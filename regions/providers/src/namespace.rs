@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::resources::NodeProvider;
 use hanse_api::resources::node_provider::ProviderClusterRef;
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -25,8 +26,7 @@ const MAX_PAGES: usize = 200;
 /// Maximum number of characters of an API server's message in an error.
 const MAX_MESSAGE_CHARS: usize = 400;
 /// First and longest time between two reads of an object that is expected to change.
-const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(100);
-const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// A kind of object.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -186,7 +186,7 @@ impl Namespace {
             clock: self.clock.clone(),
             log,
             deadline: now + limit,
-            interval: FIRST_POLL_INTERVAL,
+            pauses: 0,
             state: String::new(),
             changed_at: now,
         }
@@ -198,7 +198,7 @@ pub(crate) struct Poll {
     clock: SharedClock,
     log: Arc<dyn OperationLog>,
     deadline: Duration,
-    interval: Duration,
+    pauses: u32,
     state: String,
     changed_at: Duration,
 }
@@ -220,8 +220,8 @@ impl Poll {
             let message = format!("{}, and the time is up; check the operator in the cluster", self.state);
             return Err(ProviderError::Failed(message));
         }
-        self.clock.sleep(self.interval).await;
-        self.interval = (self.interval * 2).min(MAX_POLL_INTERVAL);
+        self.clock.sleep(POLL_INTERVAL.delay(self.pauses)).await;
+        self.pauses += 1;
         Ok(())
     }
 }

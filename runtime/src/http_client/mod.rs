@@ -11,7 +11,6 @@
 
 mod error;
 mod guard;
-mod proxy;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -22,12 +21,12 @@ pub use reqwest::{Body, Url};
 pub use tls::{Trust, tls_config};
 
 use crate::clock::{SharedClock, timeout};
+use crate::proxy::Proxy;
 use bytes::Bytes;
 use guard::{GuardedResolver, Route};
 use http::{Request, Response, StatusCode};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
-use proxy::ProxySettings;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -58,8 +57,7 @@ impl Client {
     ///
     /// Fails if `trust` has no usable CA certificate, or if `HTTPS_PROXY` is not a URL.
     pub fn new(trust: &Trust, connect_timeout: Duration, clock: SharedClock) -> Result<Self, ConfigError> {
-        let proxy = ProxySettings::from_variables(|name| std::env::var(name).ok());
-        Self::with_proxy(trust, connect_timeout, &proxy, clock)
+        Self::with_proxy(trust, connect_timeout, &Proxy::from_env(), clock)
     }
 
     /// Creates a client for downloads from `host`, which also accepts `http` URLs. Unless `addresses` is empty, it
@@ -108,12 +106,12 @@ impl Client {
     fn with_proxy(
         trust: &Trust,
         connect_timeout: Duration,
-        proxy: &ProxySettings,
+        proxy: &Proxy,
         clock: SharedClock,
     ) -> Result<Self, ConfigError> {
         let settings = Settings {
             tls: tls_config(trust)?,
-            proxy: proxy.to_proxy()?,
+            proxy: reqwest_proxy(proxy)?,
             connect_timeout,
             allows_http: false,
             pinned: None,
@@ -275,4 +273,12 @@ fn convert_request(request: Request<impl Into<Body>>, allows_http: bool) -> Resu
         return Err(invalid("the URL path contains a relative segment or a backslash"));
     }
     Ok(request)
+}
+
+fn reqwest_proxy(settings: &Proxy) -> Result<Option<reqwest::Proxy>, ConfigError> {
+    if settings.is_disabled() {
+        return Ok(None);
+    }
+    let proxy = reqwest::Proxy::https(&settings.url).map_err(|_| ConfigError::InvalidProxy)?;
+    Ok(Some(proxy.no_proxy(reqwest::NoProxy::from_string(&settings.no_proxy))))
 }

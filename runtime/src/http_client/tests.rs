@@ -121,8 +121,8 @@ fn closed_address() -> SocketAddr {
     ([127, 0, 0, 1], hanse_testkit::lease_port()).into()
 }
 
-fn settings(variables: &[(&str, &str)]) -> ProxySettings {
-    ProxySettings::from_variables(|name| {
+fn settings(variables: &[(&str, &str)]) -> Proxy {
+    Proxy::from_variables(|name| {
         let found = variables.iter().find(|(key, _)| *key == name);
         found.map(|(_, value)| (*value).to_owned())
     })
@@ -249,7 +249,7 @@ async fn loopback_and_no_proxy_hosts_bypass_the_proxy() {
     }
     assert_eq!(*requests.lock(), Vec::<String>::new());
     let bypass_all = settings(&[("HTTPS_PROXY", &proxy), ("NO_PROXY", "*")]);
-    assert!(bypass_all.to_proxy().unwrap().is_none());
+    assert!(reqwest_proxy(&bypass_all).unwrap().is_none());
 }
 
 #[tokio::test]
@@ -262,7 +262,7 @@ async fn proxy_errors_name_the_proxy_but_not_its_password() {
         error.reason.starts_with("proxy error") && !error.reason.contains("secret"),
         "{error}"
     );
-    let invalid = settings(&[("HTTPS_PROXY", "http://ann:secret@[")]).to_proxy();
+    let invalid = reqwest_proxy(&settings(&[("HTTPS_PROXY", "http://ann:secret@[")]));
     assert!(matches!(invalid, Err(ConfigError::InvalidProxy)));
 }
 

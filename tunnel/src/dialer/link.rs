@@ -386,7 +386,10 @@ async fn serve_request(
                 .serve(|body| dialer.events.request(&link.server, head, body))
                 .await
         }
-        Head::Dial(head) => relay::serve(exchange.into_parts(), clock, dialer.events.dial(head)).await,
+        Head::Dial(head) => {
+            let (writer, reader) = exchange.into_parts();
+            relay::serve(writer, reader, clock, dialer.events.dial(head)).await
+        }
         Head::Store(_) => Err(TunnelError::malformed(
             "stream",
             "expected a request, but got a store call",

@@ -197,7 +197,7 @@ impl Connector {
             .connect(uri, self.local)
             .boxed()
             .await
-            .map_err(failed)?;
+            .map_err(|error| failed(error.to_string()))?;
         // The second protocol is never selected. It makes the server send its CA, which an enrolling client needs.
         let tls = with_protocols(&self.anonymous, &[TCP_ALPN, Protocol::Enrol.alpn()]);
         let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).boxed().await;

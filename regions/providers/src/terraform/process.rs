@@ -3,8 +3,8 @@
 use crate::provider::ProviderError;
 use futures::future::BoxFuture;
 use hanse_runtime::clock::{Clock, timeout};
+use hanse_runtime::process::Group;
 use hanse_runtime::sandbox::{JobAccess, JobSandbox};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::io;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -27,42 +27,6 @@ type Confinement<'a> = Option<(&'a JobSandbox, &'a JobAccess)>;
 /// Receives the lines that a program prints.
 pub(super) trait LineSink: Send {
     fn push(&mut self, line: &str);
-}
-
-/// A process group, which is killed on drop.
-///
-/// Its leader is a shell that reads from a pipe, and kills the group when the pipe is closed. The kernel closes it
-/// however the server ends. Unlike `PR_SET_PDEATHSIG`, this also reaches plugins and provisioners.
-struct Group {
-    leader: Child,
-}
-
-impl Group {
-    fn start() -> io::Result<Self> {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", "read -r line; kill -s KILL 0"]).env_clear();
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let leader = shell.process_group(0).spawn()?;
-        Ok(Self { leader })
-    }
-
-    /// Returns the ID of the group. The leader is not reaped before the drop, so no other group can get the same ID.
-    fn id(&self) -> io::Result<Pid> {
-        pid(&self.leader).ok_or_else(|| io::Error::other("the leader of the process group has ended"))
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        let kill = |id| kill_process_group(id, Signal::KILL).map_err(io::Error::from);
-        if let Err(error) = self.id().and_then(kill) {
-            tracing::warn!(%error, "cannot kill the processes of an OpenTofu run");
-        }
-    }
-}
-
-fn pid(child: &Child) -> Option<Pid> {
-    Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
 /// Runs `command`, and passes its standard output and standard error to `sink`.
@@ -93,10 +57,9 @@ pub(super) async fn run(
 
 /// Starts the program. It takes the command, whose copies of the pipe would otherwise keep the output open.
 fn spawn(mut command: Command, confinement: Confinement<'_>) -> io::Result<(Group, Child, pipe::Receiver)> {
-    let group = Group::start()?;
+    let group = Group::start(&mut command)?;
     let (reader, writer) = io::pipe()?;
     command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-    command.process_group(group.id()?.as_raw_nonzero().get());
     let child = match confinement {
         Some((sandbox, access)) => sandbox.spawn(&mut command, access)?,
         None => command.spawn()?,
@@ -115,14 +78,7 @@ async fn wait(
         reason = stop => reason,
     };
     // Only the program gets the signal. If its plugins got it too, they could end before they report a new resource.
-    if let Some(Err(error)) = pid(&child).map(|pid| kill_process(pid, Signal::INT)) {
-        tracing::warn!(%error, "cannot interrupt OpenTofu");
-    }
-    if timeout(clock, STOP_GRACE, child.wait()).await.is_err() {
-        tracing::warn!("OpenTofu did not stop after an interrupt, and is killed");
-    }
-    drop(group);
-    child.wait().await.map_err(process_error)?;
+    group.interrupt(child, STOP_GRACE, clock).await.map_err(process_error)?;
     Err(reason)
 }
 
@@ -180,15 +136,6 @@ mod tests {
         let mut lines: Vec<String> = Vec::new();
         read_lines(output.as_bytes(), &mut lines).await.unwrap();
         assert_eq!(lines, ["first", OMITTED_LINE, "last"]);
-    }
-
-    #[tokio::test]
-    async fn group_ends_when_its_pipe_is_closed() {
-        let (mut group, mut child, mut output) = spawn(shell("sleep 600 & sleep 600"), None).unwrap();
-        drop(group.leader.stdin.take());
-        assert!(!child.wait().await.unwrap().success());
-        // The output ends only when the background process has ended too.
-        assert_eq!(output.read_to_end(&mut Vec::new()).await.unwrap(), 0);
     }
 
     #[tokio::test]

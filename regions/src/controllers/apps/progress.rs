@@ -10,14 +10,15 @@ use hanse_api::resources::app_instance::{
     ANNOTATION_REDEPLOY, AppInstanceStatus, AppOperation, AppPhase, AppResult, release_name,
 };
 use hanse_api::resources::{App, AppInstance};
+use hanse_runtime::backoff::Backoff;
 use serde_json::json;
 
 use super::destination::{Availability, Destination};
 
 /// Number of failed attempts after which only a change of the inputs leads to another one.
 pub(super) const MAX_ATTEMPTS: u32 = 10;
-/// Delay after the first failure. It doubles, so the last attempt is made after about 45 minutes.
-const FIRST_RETRY: Duration = Duration::from_secs(5);
+/// Delays between attempts. The last one is made after about 45 minutes.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), Duration::MAX);
 /// Time after a deletion from which no further attempt is made to uninstall the release.
 pub(super) const UNINSTALL_DEADLINE: Duration = Duration::from_secs(600);
 /// Time after a deletion at which even a queued attempt is abandoned.
@@ -184,7 +185,7 @@ impl Progress {
     fn retry_time(&self) -> Option<Timestamp> {
         let (attempts, ended) = (self.status.deploy_attempts, self.status.last_deploy_time?);
         let may_retry = self.status.result.as_ref()?.retryable && attempts < MAX_ATTEMPTS;
-        may_retry.then(|| ended.plus(FIRST_RETRY * (1 << attempts.saturating_sub(1))))
+        may_retry.then(|| ended.plus(RETRY.delay(attempts.saturating_sub(1))))
     }
 
     /// Asks the destination's agent for an attempt, unless it was asked already. Returns the message for the user.

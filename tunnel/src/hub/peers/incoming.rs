@@ -88,7 +88,8 @@ async fn serve(hub: &Hub, peer: &str, (send, recv): (QuicSend, QuicRecv)) -> Res
                 let until = Box::pin(std::future::pending());
                 Ok(Upstream { io, until })
             };
-            relay::serve(exchange.into_parts(), clock, connect).await
+            let (writer, reader) = exchange.into_parts();
+            relay::serve(writer, reader, clock, connect).await
         }
         Head::Store(_) => Err(TunnelError::malformed("stream", "store calls are not relayed")),
     }

@@ -1,21 +1,28 @@
 //! Copy-and-truncate rotation of process logs.
 //!
-//! The processes outlive the agent, so their output cannot be piped through it. They append to log files directly, and
-//! the agent copies and truncates a file that has grown too large. Lines written between the copy and the truncation
-//! are lost. Logs are not rotated while no agent is running.
+//! A process that outlives its parent cannot pipe its output through it. It appends to a log file directly, which is
+//! copied and truncated when it has grown too large. Lines written between the copy and the truncation are lost.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-
-/// Size in bytes above which a log is rotated.
-pub const MAX_LOG_BYTES: u64 = 8 << 20;
-/// Number of rotated files kept per log.
-pub const MAX_ROTATED_LOGS: u32 = 2;
+use std::process::Command;
 
 /// Maximum size of a rotated file. A process can make its log arbitrarily large, so only the end is kept.
-const MAX_ROTATED_BYTES: u64 = 4 * MAX_LOG_BYTES;
+const MAX_ROTATED_BYTES: u64 = 32 << 20;
+
+/// Makes `command` append its standard output and standard error to the log at `path`, which only its owner can read.
+///
+/// # Errors
+///
+/// Returns an error if the log cannot be opened.
+pub fn append_output(command: &mut Command, path: &Path) -> io::Result<()> {
+    // Append mode makes writes continue at the start of the file after it is truncated.
+    let log = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
+    command.stdout(log.try_clone()?).stderr(log);
+    Ok(())
+}
 
 /// Rotates the log at `path` if it is larger than `max` bytes, keeping `keep` old files. Returns true if it rotated the
 /// log.
@@ -48,9 +55,7 @@ pub fn rotate(path: &Path, max: u64, keep: u32) -> io::Result<bool> {
 }
 
 fn numbered(path: &Path, n: u32) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{n}"));
-    name.into()
+    path.with_added_extension(n.to_string())
 }
 
 #[cfg(test)]

@@ -1,0 +1,13 @@
+//! Child processes. Their restrictions are in [`crate::sandbox`].
+//!
+//! - A job ends with its caller: [`output`] runs one, and a [`Group`] also ends the processes that it starts.
+//! - A service outlives its caller. It writes to a log ([`append_output`], [`rotate`]), and any process that knows its
+//!   [`ProcessIdentity`] can stop it.
+
+mod identity;
+mod job;
+mod logs;
+
+pub use identity::{KILL_TIMEOUT, ProcessIdentity, Scope, signal_if};
+pub use job::{Group, MAX_STDOUT_BYTES, Output, output};
+pub use logs::{append_output, rotate};
