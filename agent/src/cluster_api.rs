@@ -5,13 +5,13 @@ use crate::api_proxy::{ApiEndpoint, ApiTarget, DeferredTarget, Token, client_tls
 use crate::config::KubernetesConfig;
 use crate::error::AgentError;
 use crate::files;
-use crate::kube_client::{self, Limits};
 use crate::tenant::Host;
 use crate::tenant::health::Health;
 use crate::tenant::roles::{CLUSTER_MARKERS, RoleReconciler};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::access::CLUSTER_ADMIN;
+use hanse_k8s::Limits;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::pki::{load_certs, load_key};
 use hanse_runtime::proxy::Proxy;
@@ -100,7 +100,7 @@ async fn connect(config: &KubernetesConfig, owner: &str, host: &Host) -> Result<
     let (access, proxy) = read_access(config).await?;
     let endpoint = endpoint_from_config(owner, &access, proxy).map_err(|reason| unusable(config, reason))?;
     let client =
-        kube_client::connect(access, Limits::CONNECTED_CLUSTER).map_err(|error| unusable(config, error.to_string()))?;
+        hanse_k8s::connect(access, Limits::CONNECTED_CLUSTER).map_err(|error| unusable(config, error.to_string()))?;
     let target = ApiTarget::from_endpoint("", endpoint, host.clock.clone(), host.supervisor.clone())?;
     target.open();
     let target = Arc::new(target);

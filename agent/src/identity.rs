@@ -7,8 +7,8 @@
 use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::files;
-use crate::kube_client::{self, Limits};
 use crate::paths::Layout;
+use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki;
 use hanse_runtime::supervisor::error_chain;
@@ -118,7 +118,7 @@ async fn kubernetes_uid(in_cluster: bool, clock: &SharedClock) -> Result<Option<
     }
     let failed = |error: &(dyn std::error::Error + 'static)| AgentError::UnknownCluster(error_chain(error));
     let config = Config::incluster().map_err(|error| failed(&error))?;
-    let client = kube_client::connect(config, Limits::CONNECTED_CLUSTER).map_err(|error| failed(&error))?;
+    let client = hanse_k8s::connect(config, Limits::CONNECTED_CLUSTER).map_err(|error| failed(&error))?;
     let namespaces = Api::<Namespace>::all(client);
     let response = timeout(&**clock, UID_TIMEOUT, Box::pin(namespaces.get("kube-system"))).await;
     match response.map_err(|elapsed| failed(&elapsed))? {

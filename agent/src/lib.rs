@@ -16,7 +16,6 @@
 //! - [`vcluster_state`]: the Secrets, values and stored objects with which a vCluster can start on any cluster.
 //! - [`egress`]: the proxy that restricts where a tenant's kube-apiserver connects.
 //! - [`api_proxy`], [`cluster_api`]: the proxy for user requests, and access to the connected cluster's own API.
-//! - `kube_client`: creates every Kubernetes client, with limits on its responses.
 //! - [`host_namespace`]: the namespaces that the agent owns in the connected cluster.
 //! - `host_limits`: the quotas and the admission policy of those namespaces.
 //! - `spaces`: the roles, sleep and contents of the namespaces of spaces.
@@ -41,7 +40,6 @@ pub mod host_namespace;
 pub mod identity;
 pub mod intent_store;
 pub mod isolation;
-mod kube_client;
 pub mod metrics;
 pub mod node_relay;
 pub mod paths;

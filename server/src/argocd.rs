@@ -4,7 +4,7 @@ use crate::config::ServerConfig;
 use crate::secrets::Secrets;
 use hanse_argocd::ArgoCd;
 use hanse_gateway::Gateway;
-use hanse_nodes::TunnelClusterApi;
+use hanse_k8s::TunnelClusterApi;
 use std::sync::Arc;
 
 pub(crate) fn controller(

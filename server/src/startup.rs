@@ -37,8 +37,9 @@ use hanse_etcd::ListenerTls;
 use hanse_gateway::{
     AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate, WebFiles,
 };
+use hanse_k8s::TunnelClusterApi;
 use hanse_nodes::credentials::Issuer;
-use hanse_nodes::{Nodes, NodesDeps, TunnelClusterApi};
+use hanse_nodes::{Nodes, NodesDeps};
 use hanse_notifications::{Dispatcher, Unseal};
 use hanse_providers::Tofu;
 use hanse_regions::audit::server_author;

@@ -4,9 +4,9 @@ use super::snapshots;
 use crate::tenant::Host;
 use futures::StreamExt as _;
 use hanse_api::external::{ExternalRelease, Registration, TOKEN_SECRET, TokenProof};
+use hanse_k8s::Selection;
 use k8s_openapi::api::core::v1::{Secret, Service};
-use kube::{Api, ResourceExt as _};
-use kube_runtime::watcher::Config;
+use kube::ResourceExt as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -36,12 +36,10 @@ struct TokenSecret {
 /// Keeps `inventory` up to date, until the future is dropped.
 pub(super) async fn run(host: Arc<Host>, inventory: watch::Sender<Inventory>) {
     let client = host.cluster_client().await;
-    let mut token_watch = snapshots::watch(Api::all(client.clone()), snapshots::named(TOKEN_SECRET), read_token);
-    let mut service_watch = snapshots::watch(
-        Api::all(client),
-        Config::default().labels(SERVICE_SELECTOR),
-        read_service,
-    );
+    let secrets = host.watch(&client, Selection::of(None).named(TOKEN_SECRET));
+    let services = host.watch(&client, Selection::of(None).labels(SERVICE_SELECTOR));
+    let mut token_watch = snapshots::of(secrets, read_token);
+    let mut service_watch = snapshots::of(services, read_service);
     let (mut tokens, mut services) = (None, None);
     loop {
         tokio::select! {

@@ -9,9 +9,9 @@ use crate::tenant::health::{Health, Origin};
 use futures::{StreamExt as _, future, stream};
 use hanse_api::external::{ExternalRelease, TOKEN_SECRET};
 use hanse_api::intent::{KeyPair, TenantIntent, TenantPki, TenantReport, TenantState};
+use hanse_k8s::Selection;
 use hanse_runtime::supervisor::error_chain;
 use k8s_openapi::api::core::v1::{Namespace, Secret};
-use kube::Api;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -39,11 +39,12 @@ pub(super) async fn run(
     let client = || stream::once(host.cluster_client()).boxed();
     let mut namespaces = client().flat_map(|client| {
         let is_managed = |namespace: &Namespace| Some(host_namespace::owner_uid(namespace).is_some());
-        snapshots::watch(Api::all(client), snapshots::named(&release.namespace), is_managed)
+        let namespace = Selection::of(None).named(&release.namespace);
+        snapshots::of(host.watch(&client, namespace), is_managed)
     });
     let mut secrets = client().flat_map(|client| {
-        let api = Api::namespaced(client, &release.namespace);
-        snapshots::watch(api, snapshots::named(&credentials_secret(&release)), read_credentials)
+        let secret = Selection::of(Some(&release.namespace)).named(&credentials_secret(&release));
+        snapshots::of(host.watch(&client, secret), read_credentials)
     });
     let (mut observed, mut tasks) = (Observed::default(), None);
     loop {

@@ -2,7 +2,7 @@
 
 use super::{ACTIVE_PODS, CALL_TIMEOUT, Desired, NamespaceLimits, RESYNC_MIN, path};
 use crate::tenant::nodes::PodRequests;
-use crate::tenant::objects::api::{ApiError, optional};
+use hanse_k8s::{Selection, ApiError, optional};
 use hanse_api::nodes::gpus::in_gpus;
 use hanse_api::quota::host::{HostRequests, REQUESTS_PATH};
 use hanse_runtime::backoff::Backoff;
@@ -67,7 +67,7 @@ impl NamespaceLimits<'_> {
                 add(&mut total, &pod);
                 ControlFlow::Continue(())
             };
-            api.for_each(&pods, count).await?;
+            api.for_each(&Selection::at(pods), count).await?;
         }
         Ok(total)
     }

@@ -13,9 +13,8 @@ mod quota;
 use crate::config::LimitsConfig;
 use crate::host_namespace::{Owner, OwnerKind};
 use crate::tenant::Host;
-use crate::tenant::lines::Lines;
-use crate::tenant::objects::api::{ApiError, TenantApi, optional};
 use futures::future::OptionFuture;
+use hanse_k8s::{Lines, Selection, ApiClient, ApiError, optional};
 use hanse_api::quantity::Quantity;
 use hanse_api::quota::host::{GRANT_PATH, Grant, HostUsage, MAX_CALL_BYTES};
 use hanse_api::quota::{Amounts, add, amount, growth};
@@ -110,8 +109,8 @@ impl<'a> NamespaceLimits<'a> {
         &self.host.limits
     }
 
-    async fn api(&self) -> TenantApi {
-        TenantApi::new(self.host.cluster_client().await, self.host.clock.clone())
+    async fn api(&self) -> ApiClient {
+        ApiClient::new(self.host.cluster_client().await, self.host.clock.clone())
     }
 
     /// Succeeds once the cluster enforces the limits. Call it before anything can run in the namespace.
@@ -192,7 +191,7 @@ impl<'a> NamespaceLimits<'a> {
         Ok(response)
     }
 
-    async fn apply_policy(&self, api: &TenantApi) -> Result<Vec<String>, LimitsError> {
+    async fn apply_policy(&self, api: &ApiClient) -> Result<Vec<String>, LimitsError> {
         let mut applied = self.host.applied_policy.lock().await;
         let (expiry, reserved) = &mut *applied;
         if self.host.clock.mono() >= *expiry {
@@ -234,7 +233,7 @@ impl<'a> NamespaceLimits<'a> {
     /// Makes the cluster enforce `grant`, except for pods of the `reserved` PriorityClasses. Returns what it counts.
     async fn enforce(
         &self,
-        api: &TenantApi,
+        api: &ApiClient,
         namespace: &Namespace,
         grant: &Grant,
         reserved: &[String],
@@ -286,7 +285,7 @@ impl<'a> NamespaceLimits<'a> {
     }
 
     /// Returns what the terminating pods that the quotas no longer count have of each name in `used`.
-    async fn overdue(&self, api: &TenantApi, namespace: &str, used: &Amounts) -> Result<Amounts, ApiError> {
+    async fn overdue(&self, api: &ApiClient, namespace: &str, used: &Amounts) -> Result<Amounts, ApiError> {
         let mut overdue: Amounts = used.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
         let pods = self.workloads(namespace, ACTIVE_PODS);
         let now = self.host.clock.wall();
@@ -294,7 +293,7 @@ impl<'a> NamespaceLimits<'a> {
             quota::add_overdue(&mut overdue, &pod, now);
             ControlFlow::Continue(())
         };
-        api.for_each(&pods, count).await?;
+        api.for_each(&Selection::at(pods), count).await?;
         Ok(overdue)
     }
 }
@@ -312,7 +311,7 @@ pub(crate) struct ResourceQuota {
 }
 
 impl ResourceQuota {
-    pub(crate) async fn get(api: &TenantApi, namespace: &str, name: &str) -> Result<Self, ApiError> {
+    pub(crate) async fn get(api: &ApiClient, namespace: &str, name: &str) -> Result<Self, ApiError> {
         let (collection, name) = (
             format!("/api/v1/namespaces/{namespace}/resourcequotas"),
             name.to_owned(),
@@ -335,7 +334,7 @@ impl ResourceQuota {
     /// Sets the limits and the scope. Returns the usage once the status has the limits, where admission reads them.
     pub(crate) async fn enforce(
         mut self,
-        api: &TenantApi,
+        api: &ApiClient,
         hard: &Amounts,
         scope: Value,
     ) -> Result<Amounts, LimitsError> {

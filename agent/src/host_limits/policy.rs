@@ -3,10 +3,10 @@
 use super::{CONTROL_PLANE_CLASS, LimitsError};
 use crate::config::{AllowList, LimitsConfig};
 use crate::host_namespace::{LABEL_CLUSTER, cluster_label};
-use crate::tenant::objects::api::{ApiError, Confinement, TenantApi, optional};
 use crate::tenant::roles::CLUSTER_MARKERS;
 use hanse_api::access::Principal;
 use hanse_api::nodes::gpus::OTHER_DEVICES;
+use hanse_k8s::{ApiClient, ApiError, Confinement, optional};
 use serde_json::{Value, json};
 
 /// User as whom the agent writes these objects, and the name of its ClusterRole and binding. The agent grants that role
@@ -55,7 +55,7 @@ fn spec(cluster: &str, max_grace: u32, allow: &AllowList) -> Result<Value, ApiEr
 }
 
 /// Grants [`MANAGER`] its role, and returns a client that impersonates it.
-async fn manager(api: &TenantApi) -> Result<TenantApi, ApiError> {
+async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
     // `hanse cluster disconnect` removes everything with this label.
     let metadata = json!({"name": MANAGER, "labels": {CLUSTER_MARKERS.label: "policy"}});
     let policies = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
@@ -100,7 +100,7 @@ fn names(list: &Value, include: impl Fn(&Value) -> bool) -> Vec<String> {
 }
 
 /// Creates or repairs the objects. Returns the PriorityClasses that only control planes can have.
-pub(super) async fn apply(api: &TenantApi, cluster: &str, config: &LimitsConfig) -> Result<Vec<String>, LimitsError> {
+pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig) -> Result<Vec<String>, LimitsError> {
     let api = manager(api).await?;
     let priorities: Value = api.get(PRIORITY_CLASSES).await?;
     let mut reserved = names(&priorities, |_| true);
@@ -146,7 +146,7 @@ pub(super) async fn apply(api: &TenantApi, cluster: &str, config: &LimitsConfig)
 }
 
 /// Succeeds if the API server enforces the policy in the namespace at `path`. A new policy takes about a second.
-pub(super) async fn probe(api: &TenantApi, cluster: &str, path: &str) -> Result<(), LimitsError> {
+pub(super) async fn probe(api: &ApiClient, cluster: &str, path: &str) -> Result<(), LimitsError> {
     let labels = json!({"vcluster.loft.sh/managed-by": "probe", "vcluster.loft.sh/snapshot-request": ""});
     let forbidden = json!({"metadata": {"generateName": "hanse-probe-", "labels": labels}});
     match api.create(&format!("{path}/configmaps?dryRun=All"), &forbidden).await {

@@ -11,9 +11,9 @@ use crate::host_namespace::{self, Owner, OwnerKind};
 use crate::tenant::Host;
 use crate::tenant::health::Health;
 use crate::tenant::objects::ObjectSyncer;
-use crate::tenant::objects::api::{Confinement, TenantApi};
 use crate::tenant::secret_sync::{SecretScope, SecretSyncer};
-use futures::{Stream, StreamExt as _};
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use hanse_api::intent::{SpaceIntent, SpaceState, TenantIntent};
 use hanse_api::name::check_label;
 use hanse_runtime::backoff::Backoff;
@@ -24,7 +24,6 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kube::api::{PartialObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt as _};
-use kube_runtime::{WatchStreamExt as _, watcher};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,18 +81,22 @@ pub(crate) fn start(cluster: &str, host: &Arc<Host>) {
 }
 
 /// Watches the objects that match `selector`, and yields what identifies the space of each one that changes.
-fn changes<K>(client: Client, selector: String, space: fn(&K) -> Option<&str>) -> impl Stream<Item = String> + Send
+fn changes<K>(shared: &Shared, selector: &str, space: fn(&K) -> Option<&str>) -> BoxStream<'static, String>
 where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
+    K: Resource<DynamicType = ()> + serde::de::DeserializeOwned + Send + 'static,
 {
-    let events = watcher(
-        Api::all(client),
-        watcher::Config::default().labels(&selector).page_size(50),
-    );
-    events.default_backoff().touched_objects().filter_map(move |event| {
-        let object = event.inspect_err(|error| tracing::warn!(%error, "failed to watch the objects of spaces"));
-        std::future::ready(object.ok().and_then(|object| space(&object).map(str::to_owned)))
-    })
+    let space = move |event| match event {
+        Event::Listed(object) | Event::Changed(Change::Applied(object) | Change::Deleted(object)) => {
+            space(&object).map(str::to_owned)
+        }
+        Event::Reset(Some(error)) => {
+            tracing::warn!(%error, "failed to watch the objects of spaces");
+            None
+        }
+        Event::Reset(None) | Event::Synced | Event::Renewed | Event::Skipped => None,
+    };
+    let events = shared.host.watch(&shared.client, Selection::of(None).labels(selector));
+    events.filter_map(move |event| std::future::ready(space(event))).boxed()
 }
 
 fn space_of_binding(binding: &RoleBinding) -> Option<&str> {
@@ -134,10 +137,10 @@ impl Shared {
     /// Runs one worker for each space of the intent, and passes changes on to them.
     async fn dispatch(self: Arc<Self>) {
         let namespaces = host_namespace::selector(OwnerKind::Space, &self.cluster);
-        let namespaces = changes(self.client.clone(), namespaces, host_namespace::owner_uid).boxed();
-        let bindings = changes(self.client.clone(), SPACE_LABEL.to_owned(), space_of_binding).boxed();
+        let namespaces = changes(&self, &namespaces, host_namespace::owner_uid);
+        let bindings = changes(&self, SPACE_LABEL, space_of_binding);
         let mut changed = futures::stream::select(namespaces, bindings);
-        let mut policies = changes(self.client.clone(), String::new(), namespace_of_policy).boxed();
+        let mut policies = changes(&self, "", namespace_of_policy);
         let (mut intents, mut workers) = (self.host.spaces.subscribe(), BTreeMap::new());
         intents.mark_changed();
         loop {
@@ -284,7 +287,7 @@ impl Shared {
             ready: true,
             ..Health::default()
         });
-        let api = TenantApi::new(client.clone(), host.clock.clone()).confined(Confinement {
+        let api = ApiClient::new(client.clone(), host.clock.clone()).confined(Confinement {
             namespace: intent.namespace.clone(),
             identity: hanse_api::space::identity(&intent.space, OBJECTS_USER, ["admin"]),
         });

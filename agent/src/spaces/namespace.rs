@@ -5,7 +5,7 @@
 
 use crate::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
 use crate::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
-use crate::tenant::objects::api::{ApiError, TenantApi, optional};
+use hanse_k8s::{Selection, ApiClient, ApiError, optional};
 use hanse_api::access::TENANT_ROLES;
 use hanse_api::intent::SpaceIntent;
 use hanse_api::quantity::Quantity;
@@ -101,7 +101,7 @@ pub(super) async fn reconcile(
         uid: &intent.space,
         cluster,
     };
-    let (api, name) = (TenantApi::new(client.clone(), clock.clone()), &intent.namespace);
+    let (api, name) = (ApiClient::new(client.clone(), clock.clone()), &intent.namespace);
     let space = Space {
         api,
         clock,
@@ -139,7 +139,7 @@ pub(super) async fn reconcile(
 }
 
 struct Space<'a> {
-    api: TenantApi,
+    api: ApiClient,
     clock: &'a SharedClock,
     intent: &'a SpaceIntent,
     /// Path of the namespace.
@@ -175,7 +175,7 @@ impl Space<'_> {
                 policy["metadata"]["name"] != name && spec["podSelector"] == json!({}) && types.any(|t| t == "Ingress");
             ControlFlow::Continue(())
         };
-        self.api.for_each(&policies, find).await?;
+        self.api.for_each(&Selection::at(policies), find).await?;
         if has_own {
             return self.api.delete_with(&path, &json!({})).await;
         }

@@ -6,10 +6,10 @@ use super::readiness_gate::ReadinessGate;
 use super::simulated_nodes;
 use crate::api_proxy::ApiTarget;
 use crate::error::AgentError;
-use crate::kube_client::{self, Limits};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::intent::TenantPki;
+use hanse_k8s::Limits;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::pki::load_certs;
 use kube::Client;
@@ -341,7 +341,7 @@ fn build_client(
         what: "get a client",
         source: Box::new(source),
     };
-    kube_client::connect(config, Limits::TENANT).map_err(fault)
+    hanse_k8s::connect(config, Limits::TENANT).map_err(fault)
 }
 
 async fn readyz(client: &Client) -> Result<(), kube::Error> {

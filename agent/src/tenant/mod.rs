@@ -4,7 +4,6 @@ pub(crate) mod api_tasks;
 mod bootstrap;
 pub(crate) mod certificates;
 pub mod health;
-pub(crate) mod lines;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod objects;
@@ -23,12 +22,16 @@ use crate::isolation::Isolation;
 use crate::metrics::StoreServiceMetrics;
 use crate::ports::PortAllocator;
 use crate::self_upgrade::SelfUpgrade;
+use futures::stream::BoxStream;
 use hanse_api::intent::{AppTask, ApplyResult, SpaceIntent, SpaceReport, TenantReport};
+use hanse_k8s::{ApiClient, Event, Selection, Watcher};
+use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::Supervisor;
 use hanse_tunnel::Uplink;
 use render::HostInfo;
+use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -87,7 +90,21 @@ pub struct Host {
     pub startup_permits: Arc<Semaphore>,
 }
 
+/// Number of objects in a page, and the delays after failures, for watches of the connected cluster.
+const WATCH_PAGE_OBJECTS: usize = 50;
+const WATCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+
 impl Host {
+    /// Watches objects of the connected cluster.
+    pub(crate) fn watch<T>(&self, client: &kube::Client, selection: Selection<T>) -> BoxStream<'static, Event<T>>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
+        let mut api = ApiClient::new(client.clone(), self.clock.clone());
+        api.bounds.page_objects = WATCH_PAGE_OBJECTS;
+        Watcher::new(api, selection, WATCH_BACKOFF, self.rng.clone()).into_stream()
+    }
+
     /// Waits for a client of the connected cluster's own API. Never returns if the agent has no access to it.
     pub async fn cluster_client(&self) -> kube::Client {
         self.cluster_access.wait().await.0.clone()

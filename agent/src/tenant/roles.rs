@@ -8,10 +8,10 @@
 
 use super::bootstrap::{binding, create_if_absent};
 use super::health::Health;
-use super::objects::api::TenantApi;
 use crate::error::AgentError;
 use hanse_api::access::{GROUP_CLUSTER_ROLE_PREFIX, GROUP_TENANT_ROLE_PREFIX, PolicyRule};
 use hanse_api::intent::TenantRole;
+use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
@@ -249,7 +249,7 @@ async fn reconcile_kind<K: ManagedResource>(
         outcome = outcome.and(ensure(&api, markers, object).await);
     }
     let labelled = format!("{}?labelSelector={}%3Dtrue", api.resource_url(), markers.label);
-    let lister = TenantApi::new(client.clone(), clock.clone());
+    let lister = ApiClient::new(client.clone(), clock.clone());
     for object in lister.list(&labelled, names.len() + MAX_SURPLUS).await? {
         if !names.contains(&object.name) {
             outcome = outcome.and(remove(&api, &object.name).await);

@@ -8,26 +8,24 @@
 //! problem.
 
 use super::health::Health;
-use super::objects::api::MAX_IDENTIFIER_CHARS;
 use crate::error::AgentError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::BytesMut;
 use futures::StreamExt;
 use hanse_api::intent::TenantIntent;
 use hanse_api::secret_sync::{
     FOLLOW_SECRETS_PATH, LABEL_PROJECT_SECRET, LABEL_SHARED_SECRET, MAX_LINE_BYTES, MAX_REQUESTED_SECRETS,
     SecretSyncRequest, SecretUpdate,
 };
+use hanse_k8s::{ApiClient, Change, LineError, Lines, MAX_IDENTIFIER_CHARS, Selection};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Body, StoreHead, TunnelError, Uplink, full_body};
-use http_body_util::BodyExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{PostParams, WatchEvent, WatchParams};
+use kube::api::PostParams;
 use kube::core::PartialObjectMeta;
 use kube::{Api, Client, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +43,8 @@ const REJECTED_MESSAGE: &str = "the values do not fit the type of this Secret, o
 const MAX_SYNCED_SECRETS: usize = 1000;
 /// Minimum and maximum backoff after a failure.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+/// Duration of a session. The next one also retries the Secrets whose update was rejected.
+const SESSION_SECONDS: u32 = 290;
 /// Timeout for updating one Secret.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -153,7 +153,7 @@ impl SecretSyncer {
                 continue;
             };
             let started_at = self.clock.mono();
-            let cause = self.run_session(&client, epoch).await;
+            let Err(cause) = self.run_session(&client, epoch).await;
             if self.clock.mono().saturating_sub(started_at) > RETRY_BACKOFF.1 {
                 backoff.reset();
             }
@@ -177,21 +177,13 @@ impl SecretSyncer {
     }
 
     /// Syncs until the Secret watch or the server's stream ends.
-    async fn run_session(&mut self, client: &Client, epoch: u64) -> SyncError {
-        match self.sync_loop(client, epoch).await {
-            Ok(never) => match never {},
-            Err(cause) => cause,
-        }
-    }
-
-    async fn sync_loop(&mut self, client: &Client, epoch: u64) -> Result<std::convert::Infallible, SyncError> {
-        let params = WatchParams::default().labels(&self.scope.selector());
-        // Resource version 0 is served from the watch cache and starts with all existing objects.
-        let all: Api<Secret> = match &self.scope.namespace {
-            Some(namespace) => Api::namespaced(client.clone(), namespace),
-            None => Api::all(client.clone()),
-        };
-        let mut events = std::pin::pin!(all.watch_metadata(&params, "0").await?);
+    async fn run_session(&mut self, client: &Client, epoch: u64) -> Result<std::convert::Infallible, SyncError> {
+        let secrets = Selection::of(self.scope.namespace.as_deref()).labels(&self.scope.selector());
+        let secrets = secrets
+            .with("timeoutSeconds", SESSION_SECONDS)
+            .with("allowWatchBookmarks", true);
+        let api = ApiClient::new(client.clone(), self.clock.clone());
+        let mut events = api.changes(&secrets).await.map_err(kube::Error::from)?;
         let mut state = SyncState {
             scope: self.scope.clone(),
             ..SyncState::default()
@@ -199,7 +191,7 @@ impl SecretSyncer {
         let mut subscription: Option<Subscription> = None;
         loop {
             tokio::select! {
-                event = events.next() => state.apply_event(event.ok_or(SyncError::WatchClosed)??)?,
+                event = events.next() => state.apply_event(event.ok_or(SyncError::WatchClosed)?),
                 update = next_update(&mut subscription) => state.apply_update(update?)?,
                 Ok(()) = self.desired.changed() => {
                     if self.epoch() != Some(epoch) {
@@ -217,7 +209,7 @@ impl SecretSyncer {
                 }
             }
             for (key, secret, values) in state.pending() {
-                let sync_secret = sync_secret(client, &self.scope, &key, (&secret, &values));
+                let sync_secret = sync_secret(client, &self.scope, &key, &secret, &values);
                 let version = timeout(&*self.clock, UPDATE_TIMEOUT, sync_secret)
                     .await
                     .map_err(|_elapsed| SyncError::UpdateTimeout)??;
@@ -242,8 +234,7 @@ impl SecretSyncer {
         let response = self.uplink.store_call(head, full_body(body)).await?;
         Ok(Subscription {
             requested: request.secrets,
-            body: response.into_body(),
-            buffer: BytesMut::new(),
+            lines: Lines::new(response.into_body(), MAX_LINE_BYTES),
         })
     }
 }
@@ -251,8 +242,7 @@ impl SecretSyncer {
 /// Stream of secret updates from a server.
 struct Subscription {
     requested: BTreeSet<String>,
-    body: Body,
-    buffer: BytesMut,
+    lines: Lines<Body>,
 }
 
 /// Returns the next update, or waits forever if there is no subscription. This function is cancel safe.
@@ -260,18 +250,10 @@ async fn next_update(subscription: &mut Option<Subscription>) -> Result<SecretUp
     let Some(subscription) = subscription else {
         return std::future::pending().await;
     };
-    loop {
-        if let Some(end) = subscription.buffer.iter().position(|byte| *byte == b'\n') {
-            let line = subscription.buffer.split_to(end + 1);
-            return serde_json::from_slice(&line).map_err(|_may_quote_secret| SyncError::Malformed);
-        }
-        if subscription.buffer.len() > MAX_LINE_BYTES {
-            return Err(SyncError::Malformed);
-        }
-        let frame = subscription.body.frame().await.ok_or(SyncError::StreamClosed)??;
-        if let Ok(data) = frame.into_data() {
-            subscription.buffer.extend_from_slice(&data);
-        }
+    match subscription.lines.next().await {
+        Ok(Some(line)) => serde_json::from_slice(&line).map_err(|_may_quote_secret| SyncError::Malformed),
+        Ok(None) | Err(LineError::Connection) => Err(SyncError::StreamClosed),
+        Err(LineError::TooLong) => Err(SyncError::Malformed),
     }
 }
 
@@ -298,10 +280,10 @@ struct SyncState {
 }
 
 impl SyncState {
-    fn apply_event(&mut self, event: WatchEvent<PartialObjectMeta<Secret>>) -> Result<(), SyncError> {
+    fn apply_event(&mut self, event: Change<PartialObjectMeta<Secret>>) {
         let key = |object: &PartialObjectMeta<Secret>| (object.namespace().unwrap_or_default(), object.name_any());
         match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+            Change::Applied(object) => {
                 let key = key(&object);
                 if self.targets.len() >= MAX_SYNCED_SECRETS && !self.targets.contains_key(&key) {
                     tracing::warn!(
@@ -309,7 +291,7 @@ impl SyncState {
                         name = key.1,
                         "too many Secrets request project secrets; ignoring this one"
                     );
-                    return Ok(());
+                    return;
                 }
                 let target = SyncTarget {
                     secret: object.labels().get(self.scope.label()).cloned().unwrap_or_default(),
@@ -324,15 +306,12 @@ impl SyncState {
                 }
             }
             // Also sent when only the label was removed.
-            WatchEvent::Deleted(object) => {
+            Change::Deleted(object) => {
                 let key = key(&object);
                 self.targets.remove(&key);
                 self.synced.remove(&key);
             }
-            WatchEvent::Bookmark(_) => {}
-            WatchEvent::Error(_) => return Err(SyncError::WatchClosed),
         }
-        Ok(())
     }
 
     /// Returns the names of the requested project secrets, and drops cached values that are no longer requested.
@@ -414,7 +393,8 @@ async fn sync_secret(
     client: &Client,
     scope: &SecretScope,
     (namespace, name): &NamespacedName,
-    (secret, values): (&str, &Option<BTreeMap<String, ByteString>>),
+    secret: &str,
+    values: &Option<BTreeMap<String, ByteString>>,
 ) -> Result<String, kube::Error> {
     let api: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let Some(old) = api.get_opt(name).await? else {
@@ -472,8 +452,8 @@ mod tests {
         }
     }
 
-    fn modified_event(name: &str, source: &str, version: &str) -> WatchEvent<PartialObjectMeta<Secret>> {
-        WatchEvent::Modified(secret(name, source, version).metadata.into_response_partial())
+    fn modified_event(name: &str, source: &str, version: &str) -> Change<PartialObjectMeta<Secret>> {
+        Change::Applied(secret(name, source, version).metadata.into_response_partial())
     }
 
     fn secret_update(secret: &str, value: Option<&str>) -> SecretUpdate {
@@ -490,8 +470,8 @@ mod tests {
     #[test]
     fn each_change_of_a_secret_or_its_source_is_synced_once() {
         let mut state = SyncState::default();
-        state.apply_event(modified_event("a", "mail", "1")).unwrap();
-        state.apply_event(modified_event("b", "db", "2")).unwrap();
+        state.apply_event(modified_event("a", "mail", "1"));
+        state.apply_event(modified_event("b", "db", "2"));
         assert!(state.requested().iter().eq(["db", "mail"]));
         assert!(pending(&state).is_empty(), "no values have been received yet");
         state.apply_update(secret_update("mail", Some("YQ=="))).unwrap();
@@ -502,9 +482,9 @@ mod tests {
             pending(&state).is_empty(),
             "nothing may be pending, even before the watch event arrives"
         );
-        state.apply_event(modified_event("a", "mail", "5")).unwrap();
+        state.apply_event(modified_event("a", "mail", "5"));
         assert!(pending(&state).is_empty());
-        state.apply_event(modified_event("a", "mail", "6")).unwrap();
+        state.apply_event(modified_event("a", "mail", "6"));
         assert_eq!(
             pending(&state),
             ["a"],
@@ -514,11 +494,9 @@ mod tests {
         state.apply_update(secret_update("mail", None)).unwrap();
         assert_eq!(pending(&state), ["a"]);
         // Once the label is removed, the Secret is no longer tracked and the values are dropped.
-        state
-            .apply_event(WatchEvent::Deleted(
-                secret("a", "mail", "7").metadata.into_response_partial(),
-            ))
-            .unwrap();
+        state.apply_event(Change::Deleted(
+            secret("a", "mail", "7").metadata.into_response_partial(),
+        ));
         assert!(state.requested().iter().eq(["db"]));
         assert!(pending(&state).is_empty() && state.values.is_empty());
         assert!(matches!(

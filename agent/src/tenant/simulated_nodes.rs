@@ -1,10 +1,10 @@
 //! The fixed simulated nodes of a tenant. Those of node claims belong to the module `nodes`.
 
 use super::bootstrap::create_if_absent;
-use super::objects::api::{Metadata, TenantApi};
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
 use hanse_api::nodes::labels::CLAIM_UID;
+use hanse_k8s::{Selection, ApiClient, Metadata};
 use hanse_runtime::clock::SharedClock;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -57,8 +57,8 @@ pub async fn reconcile(client: &Client, clock: &SharedClock, desired: &DesiredNo
             false => ControlFlow::Break(()),
         }
     };
-    TenantApi::new(client.clone(), clock.clone())
-        .for_each(&path, keep)
+    ApiClient::new(client.clone(), clock.clone())
+        .for_each(&Selection::at(path), keep)
         .await?;
     stream::iter(changes(desired, &present).into_iter().map(Ok))
         .try_for_each_concurrent(CONCURRENCY, |change| apply(&api, change, desired.gpus))

@@ -13,7 +13,7 @@ use hanse_runtime::http_client::Guard;
 use hanse_state::objects::AuditAuthor;
 use std::sync::Arc;
 
-pub use hanse_nodes::{Inspector, TunnelClusterApi};
+pub use hanse_nodes::Inspector;
 
 /// Everything that the management API needs. Cheap to clone.
 #[derive(Clone)]

@@ -8,16 +8,16 @@ use std::time::Duration;
 use hanse_api::kinds::TENANT_STORES;
 use hanse_api::name::{check_subdomain, project_namespace};
 use hanse_api::resources::TenantStore;
-use hanse_nodes::Recipient;
+use hanse_k8s::{ApiClient, ApiError, Page, Recipient};
 use hanse_runtime::clock::timeout;
 use hanse_state::objects::ObjectKey;
 use hanse_tunnel::Target;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::access::Access;
 use crate::error::{Problem, SyncError, problem};
 use crate::registration::{Destination, RegistrationSpec, read};
-use crate::secret::LABEL_PROJECT_UID;
+use crate::secret::{LABEL_PROJECT_UID, Secret};
 
 /// Time limit for all requests of one pass. The next pass continues the work.
 const PASS_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,7 +32,8 @@ pub(crate) fn unavailable() -> Problem {
 /// A client for one pass.
 pub(crate) struct Client<'a> {
     access: Access<'a>,
-    recipient: Recipient,
+    api: ApiClient,
+    user: String,
     destination: Destination,
     deadline: Duration,
 }
@@ -58,58 +59,67 @@ impl<'a> Client<'a> {
         };
         Ok(Self {
             deadline: access.ctx.clock.mono() + PASS_TIMEOUT,
+            user: recipient.principal.user.clone(),
+            api: recipient.client(access.deps.clusters.clone(), access.ctx.clock.clone()),
             access,
-            recipient,
             destination,
         })
     }
 
     /// Returns the project's Secrets by name.
-    pub(crate) async fn list(&self) -> Result<BTreeMap<String, Value>, Problem> {
+    pub(crate) async fn list(&self) -> Result<BTreeMap<String, Secret>, Problem> {
         let query = format!("?labelSelector={LABEL_PROJECT_UID}%3D{}", self.destination.project_uid);
-        let list = self.send("GET", &query, None).await?;
-        let named = |secret: &Value| {
-            let name = secret["metadata"]["name"].as_str()?;
-            check_subdomain(name).is_ok().then(|| (name.to_owned(), secret.clone()))
-        };
-        Ok(list["items"]
-            .as_array()
+        let list: Page<Secret> = self.send("GET", self.api.get(&self.path(&query))).await?;
+        let named = list
+            .items
             .into_iter()
             .flatten()
-            .filter_map(named)
-            .collect())
+            .map(|it| (it.metadata.name.clone(), it));
+        Ok(named.filter(|(name, _)| check_subdomain(name).is_ok()).collect())
     }
 
     /// Creates a Secret, or patches the listed version of it. Neither can overwrite a Secret of someone else.
-    pub(crate) async fn write(&self, mut secret: Value, listed: Option<&Value>, dry_run: bool) -> Result<(), Problem> {
+    pub(crate) async fn write(
+        &self,
+        mut secret: Secret,
+        listed: Option<&Secret>,
+        dry_run: bool,
+    ) -> Result<(), Problem> {
         let query = format!("?fieldManager=hanse{}", if dry_run { "&dryRun=All" } else { "" });
         let Some(listed) = listed else {
-            return self.send("POST", &query, Some(secret)).await.map(drop);
+            let path = self.path(&query);
+            return self.send("POST", self.api.create(&path, &json!(secret))).await;
         };
-        secret["metadata"]["resourceVersion"] = listed["metadata"]["resourceVersion"].clone();
-        let path = format!("/{}{query}", secret["metadata"]["name"].as_str().unwrap_or_default());
-        self.send("PATCH", &path, Some(secret)).await.map(drop)
+        secret.metadata.resource_version = listed.metadata.resource_version.clone();
+        let path = self.path(&format!("/{}{query}", secret.metadata.name));
+        self.send("PATCH", self.api.merge(&path, &json!(secret))).await
     }
 
     /// Deletes a listed Secret.
-    pub(crate) async fn delete(&self, name: &str, listed: &Value) -> Result<(), Problem> {
-        let options = json!({ "preconditions": { "uid": listed["metadata"]["uid"] } });
-        self.send("DELETE", &format!("/{name}"), Some(options)).await.map(drop)
+    pub(crate) async fn delete(&self, name: &str, listed: &Secret) -> Result<(), Problem> {
+        let options = json!({ "preconditions": { "uid": listed.metadata.uid } });
+        let path = self.path(&format!("/{name}"));
+        self.send("DELETE", self.api.delete_with(&path, &options)).await
     }
 
-    async fn send(&self, method: &str, suffix: &str, body: Option<Value>) -> Result<Value, Problem> {
+    fn path(&self, suffix: &str) -> String {
+        let namespace = self.destination.spec.namespace();
+        format!("/api/v1/namespaces/{namespace}/secrets{suffix}")
+    }
+
+    async fn send<T>(&self, method: &str, request: impl Future<Output = Result<T, ApiError>>) -> Result<T, Problem> {
         let (clock, namespace) = (self.access.ctx.clock.as_ref(), self.destination.spec.namespace());
         let left = self.deadline.checked_sub(clock.mono()).ok_or_else(unavailable)?;
-        let path = format!("/api/v1/namespaces/{namespace}/secrets{suffix}");
-        let sending = self.access.deps.clusters.send(&self.recipient, method, &path, body);
-        let response = timeout(clock, left, sending).await.map_err(|_| unavailable())?;
-        let (code, body) = response.map_err(|error| {
-            tracing::info!(project = self.access.project, %error, "cannot reach the cluster of Argo CD");
-            unavailable()
-        })?;
-        let user = &self.recipient.principal.user;
+        let code = match timeout(clock, left, request).await.map_err(|_| unavailable())? {
+            Ok(response) => return Ok(response),
+            Err(ApiError::Rejected { code, .. }) => code,
+            Err(error) => {
+                tracing::info!(project = self.access.project, %error, "cannot reach the cluster of Argo CD");
+                return Err(unavailable());
+            }
+        };
+        let user = &self.user;
         Err(match (method, code) {
-            (_, 200..=299) | ("DELETE", 404) => return Ok(body),
             (_, 403) => problem(
                 "Forbidden",
                 format!("{user} may not list, create, patch or delete Secrets in namespace {namespace}; allow that"),

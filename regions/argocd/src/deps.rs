@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hanse_auth::authz::Authorizer;
-use hanse_nodes::TunnelClusterApi;
+use hanse_k8s::TunnelClusterApi;
 
 /// The reconciler that registers tenant clusters with Argo CD. It runs under the fleet lease.
 #[derive(Clone)]

@@ -1,7 +1,10 @@
 //! Argo CD's cluster Secret: <https://argo-cd.readthedocs.io/en/stable/operator-manual/declarative-setup/#clusters>.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::registration::RegistrationSpec;
@@ -9,54 +12,75 @@ use crate::registration::RegistrationSpec;
 /// Label with the UID of the project that a Secret belongs to. Secrets without it are never changed.
 pub(crate) const LABEL_PROJECT_UID: &str = "hanse.dev/project-uid";
 
+/// The fields of a Secret that are read and written. The values of `data` are in base64.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Secret {
+    pub(crate) metadata: Metadata,
+    #[serde(default)]
+    data: BTreeMap<String, String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Metadata {
+    pub(crate) name: String,
+    #[serde(skip_serializing)]
+    pub(crate) uid: String,
+    pub(crate) resource_version: String,
+    labels: BTreeMap<String, String>,
+}
+
 /// Returns the name of a tenant cluster's Secret. The name of a project has no dots, so two names cannot collide.
 pub(crate) fn name(project: &str, tenant: &str) -> String {
     format!("hanse.{project}.{tenant}")
 }
 
 /// Returns the Secret of `tenant`.
-pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str, ca_pem: Option<&str>) -> Value {
+pub(crate) fn render(registration: &RegistrationSpec, tenant: &str, token: &str, ca_pem: Option<&str>) -> Secret {
     let (project, url) = (&registration.destination.project, &registration.url);
-    let mut config = json!({ "bearerToken": token, "tlsClientConfig": { "insecure": false } });
-    if let Some(ca_pem) = ca_pem {
-        config["tlsClientConfig"]["caData"] = STANDARD.encode(ca_pem).into();
+    let tls = match ca_pem {
+        Some(ca_pem) => json!({ "insecure": false, "caData": STANDARD.encode(ca_pem) }),
+        None => json!({ "insecure": false }),
+    };
+    let labels = [
+        ("argocd.argoproj.io/secret-type", "cluster"),
+        ("hanse.dev/project", project),
+        ("hanse.dev/tenant-cluster", tenant),
+        (LABEL_PROJECT_UID, &registration.destination.project_uid),
+    ];
+    let server = format!("{url}/kubernetes/project/{project}/virtualcluster/{tenant}");
+    let config = json!({ "bearerToken": token, "tlsClientConfig": tls }).to_string();
+    let data = [
+        ("name", format!("{project}.{tenant}")),
+        ("server", server),
+        ("config", config),
+    ];
+    Secret {
+        metadata: Metadata {
+            name: name(project, tenant),
+            labels: labels.map(|(key, value)| (key.into(), value.into())).into(),
+            ..Metadata::default()
+        },
+        data: data.map(|(key, value)| (key.into(), STANDARD.encode(value))).into(),
     }
-    json!({
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": {
-            "name": name(project, tenant),
-            "labels": {
-                "argocd.argoproj.io/secret-type": "cluster",
-                "hanse.dev/project": project,
-                "hanse.dev/tenant-cluster": tenant,
-                LABEL_PROJECT_UID: registration.destination.project_uid,
-            },
-        },
-        "data": {
-            "name": STANDARD.encode(format!("{project}.{tenant}")),
-            "server": STANDARD.encode(format!("{url}/kubernetes/project/{project}/virtualcluster/{tenant}")),
-            "config": STANDARD.encode(config.to_string()),
-        },
-    })
 }
 
-fn config(secret: &Value) -> Option<Value> {
-    serde_json::from_slice(&STANDARD.decode(secret["data"]["config"].as_str()?).ok()?).ok()
+fn config(secret: &Secret) -> Option<Value> {
+    serde_json::from_slice(&STANDARD.decode(secret.data.get("config")?).ok()?).ok()
 }
 
 /// Returns the bearer token in a Secret.
-pub(crate) fn token(secret: &Value) -> Option<String> {
+pub(crate) fn token(secret: &Secret) -> Option<String> {
     config(secret)?["bearerToken"].as_str().map(str::to_owned)
 }
 
 /// Returns true if `actual` has everything that [`render`] sets. Argo CD adds keys, and encodes `config` again.
-pub(crate) fn is_current(actual: &Value, wanted: &Value) -> bool {
-    let mut labels = wanted["metadata"]["labels"].as_object().into_iter().flatten();
-    labels.all(|(key, value)| actual["metadata"]["labels"][key] == *value)
+pub(crate) fn is_current(actual: &Secret, wanted: &Secret) -> bool {
+    let mut labels = wanted.metadata.labels.iter();
+    labels.all(|(key, value)| actual.metadata.labels.get(key) == Some(value))
         && ["name", "server"]
             .into_iter()
-            .all(|key| actual["data"][key] == wanted["data"][key])
+            .all(|key| actual.data.get(key) == wanted.data.get(key))
         && config(actual) == config(wanted)
 }
 
@@ -68,11 +92,11 @@ mod tests {
     fn additions_are_not_drift_but_a_new_ca_is() {
         let secret = |ca| render(&RegistrationSpec::default(), "dev", "key", ca);
         let mut actual = secret(Some("ca"));
-        actual["data"]["shard"] = "MQ==".into();
-        actual["metadata"]["labels"]["stage"] = "test".into();
+        actual.data.insert("shard".into(), "MQ==".into());
+        actual.metadata.labels.insert("stage".into(), "test".into());
         assert_eq!(token(&actual).unwrap(), "key");
         assert!(is_current(&actual, &secret(Some("ca"))));
         assert!(!is_current(&actual, &secret(Some("new"))) && !is_current(&actual, &secret(None)));
-        assert!(!is_current(&json!([]), &actual));
+        assert!(!is_current(&Secret::default(), &actual));
     }
 }

@@ -11,7 +11,6 @@ use hanse_auth::authn::access_key;
 use hanse_controller::{StepError, StepOutcome};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op};
-use serde_json::Value;
 
 use crate::access::Access;
 use crate::cache::Tenants;
@@ -19,7 +18,7 @@ use crate::client::{Client, unavailable};
 use crate::error::{Problem, SyncError, problem, split};
 use crate::keys::{self, Rotation};
 use crate::registration::{Destination, Registration, RegistrationSpec, new_object, put, read};
-use crate::secret;
+use crate::secret::{self, Secret};
 
 /// Maximum number of registered tenant clusters of one project.
 const MAX_TENANTS: usize = 500;
@@ -186,7 +185,7 @@ impl<'a> DestinationSync<'a> {
         &mut self,
         client: &Client<'_>,
         (tenant, wanted): (&str, &AccessKeySpec),
-        listed: Option<&Value>,
+        listed: Option<&Secret>,
     ) -> Result<(), SyncError> {
         let (ctx, now) = (self.access.ctx, self.access.ctx.clock.wall());
         let (key, revision) = self.stored_key(tenant).await?.unzip();
@@ -226,7 +225,7 @@ impl<'a> DestinationSync<'a> {
         Ok(())
     }
 
-    fn render(&self, tenant: &str, token: &str) -> Value {
+    fn render(&self, tenant: &str, token: &str) -> Secret {
         let spec = &self.record.spec;
         secret::render(spec, tenant, token, self.access.deps.ca_for(&spec.url))
     }

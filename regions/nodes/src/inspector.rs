@@ -4,6 +4,7 @@
 //! a vCluster that keeps its state in its host, come from their API server. Neither counts as activity.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use hanse_api::resources::node_claim::{DRAINED, REGISTERED};
 use hanse_api::resources::virtual_cluster_instance::host;
 use hanse_api::resources::{InstanceKind, NodeClaim, VirtualClusterInstance};
 use hanse_api::space;
+use hanse_k8s::{Object, Recipient, Selection, TunnelClusterApi};
 use hanse_runtime::BoxError;
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects};
@@ -25,7 +27,6 @@ use hanse_tunnel::Target;
 use prost::Message;
 use serde::Deserialize;
 
-use crate::cluster_api::{Recipient, TunnelClusterApi};
 use crate::conditions;
 use crate::release::is_releasing;
 
@@ -192,29 +193,29 @@ impl Inspector {
     ) -> Result<(), BoxError> {
         let clusters = self.clusters.as_ref().ok_or("there is no tunnel")?;
         let ((recipient, scope), (group, plural)) = (recipient(instance), resource.names());
-        let mut next = String::new();
-        for _ in 0..MAX_PAGES {
-            // The tokens of kube-apiserver are URL-safe.
-            let path = format!("{group}{scope}/{plural}?limit={PAGE_SIZE}&continue={next}");
-            let (code, list) = clusters.send(&recipient, "GET", &path, None).await?;
-            let items = list["items"]
-                .as_array()
-                .filter(|items| code == 200 && items.len() <= PAGE_SIZE as usize);
-            for object in items.ok_or_else(|| format!("the response with code {code} is not a page of {plural}"))? {
-                let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-                let name = printable(&format!("{}/{}", text("namespace"), text("name")));
-                match resource {
-                    Resource::Volumes => into.volumes.push(name),
-                    Resource::Jobs => Job::deserialize(object)?.add(name, into),
-                    Resource::Pods => Pod::deserialize(object)?.add(name, into),
-                }
+        let mut api = recipient.client(clusters.clone(), self.clock.clone());
+        (api.bounds.page_objects, api.bounds.pages) = (PAGE_SIZE as usize, MAX_PAGES);
+        let (mut left, mut result) = (PAGE_SIZE as usize * MAX_PAGES, Ok(()));
+        let mut add = |object: serde_json::Value| {
+            left = left.checked_sub(1).ok_or("there are too many objects")?;
+            let Object { metadata } = Object::deserialize(&object)?;
+            let name = printable(&format!("{}/{}", metadata.namespace, metadata.name));
+            match resource {
+                Resource::Volumes => into.volumes.push(name),
+                Resource::Jobs => Job::deserialize(object)?.add(name, into),
+                Resource::Pods => Pod::deserialize(object)?.add(name, into),
             }
-            next = list["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
-            if next.is_empty() {
-                return Ok(());
-            }
-        }
-        Err("there are too many objects".into())
+            Ok::<_, BoxError>(())
+        };
+        let visit = |object| {
+            result = add(object);
+            result
+                .as_ref()
+                .map_or(ControlFlow::Break(()), |()| ControlFlow::Continue(()))
+        };
+        api.for_each(&Selection::at(format!("{group}{scope}/{plural}")), visit)
+            .await?;
+        result
     }
 }
 

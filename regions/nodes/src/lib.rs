@@ -6,7 +6,7 @@
 //! - `pools`, `claims`, `environments`: the controllers of each region. `release` is how they ask for a release.
 //! - `catalog`, `reservations`, `sweep`: the controllers of the fleet.
 //! - `operations`: runs the calls to providers, which `calls` describes.
-//! - `records`, `log`, `cluster_api`: the storage, the provisioning log and the connected clusters of a provider.
+//! - `records`, `log`: the storage and the provisioning log of a provider.
 //! - `agent_calls`: receives reports, and streams what `intent` derives.
 //! - `inspector`: reads the machines and workloads that an operation would lose.
 //! - `pacing`: limits on the reports and the planning time of one project.
@@ -18,7 +18,6 @@ mod cache;
 mod calls;
 mod catalog;
 mod claims;
-mod cluster_api;
 mod conditions;
 pub mod credentials;
 mod environments;
@@ -41,7 +40,6 @@ pub use agent_calls::{AgentCalls, CallError, Caller};
 pub use cache::{Change, NodesCache};
 pub use catalog::Catalog;
 pub use claims::Claims;
-pub use cluster_api::{PROVIDER_USER, Recipient, TunnelClusterApi};
 pub use environments::Environments;
 pub use inspector::Inspector;
 pub use pools::Pools;

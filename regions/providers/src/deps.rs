@@ -1,7 +1,8 @@
 //! What a server gives to its providers.
 
-use crate::provider::{ClusterApi, Records};
+use crate::provider::Records;
 use crate::tofu::Tofu;
+use hanse_k8s::ClusterApi;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
 use std::collections::BTreeMap;

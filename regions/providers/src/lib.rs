@@ -24,8 +24,7 @@ pub use build::build;
 pub use deps::ProviderDeps;
 pub use isolation::{IsolationConfig, ProviderAccess};
 pub use provider::{
-    ClusterApi, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, OperationLog, ProviderError,
-    Record, Records,
+    EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, OperationLog, ProviderError, Record, Records,
 };
 pub use records::MemoryRecords;
 pub use tofu::Tofu;

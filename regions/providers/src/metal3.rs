@@ -7,15 +7,14 @@
 //! Metal3's API can only have partition tables erased, so by default a host stays with the project that has used it.
 
 use crate::deps::ProviderDeps;
-use crate::namespace::{
-    self, CLAIM_LABEL, Namespace, PROVIDER_LABEL, Resource, SECRETS, field_of_items, object_name, text,
-};
+use crate::namespace::{CLAIM_LABEL, Metadata, Namespace, PROVIDER_LABEL, Resource, SECRETS, object_name};
 use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError, Records};
 use crate::records;
 use async_trait::async_trait;
 use hanse_api::nodes::Labels;
 use hanse_api::resources;
 use hanse_api::resources::node_provider::{Metal3Provider, ProviderNodeType};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -51,6 +50,57 @@ const MAX_CHOICES: usize = 20;
 /// Maximum time for a host to be provisioned or cleaned.
 const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
+/// The fields that are read of a BareMetalHost.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Host {
+    metadata: Metadata,
+    spec: HostSpec,
+    status: HostStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct HostSpec {
+    consumer_ref: Option<Consumer>,
+    image: Option<IgnoredAny>,
+    custom_deploy: Option<IgnoredAny>,
+    externally_provisioned: bool,
+    disable_power_off: bool,
+}
+
+#[derive(Deserialize)]
+struct Consumer {
+    uid: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct HostStatus {
+    operational_status: String,
+    error_type: String,
+    provisioning: Provisioning,
+    hardware: Hardware,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Provisioning {
+    state: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Hardware {
+    nics: Vec<Nic>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Nic {
+    ip: String,
+}
+
 /// A version of a free host.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -76,7 +126,7 @@ impl Metal3 {
         }
     }
 
-    async fn find(&self, claim_uid: &str) -> Result<Option<Value>, ProviderError> {
+    async fn find(&self, claim_uid: &str) -> Result<Option<Host>, ProviderError> {
         let hosts = self.namespace.owned(HOSTS, Some(claim_uid)).await?;
         Ok(hosts.into_iter().find(is_consumed_by_its_claim))
     }
@@ -120,15 +170,15 @@ impl Metal3 {
                 .iter()
                 .map(|(key, value)| format!("{key}={value}")),
         );
-        let hosts = self.namespace.list(HOSTS, &terms.join(",")).await?;
+        let hosts: Vec<Host> = self.namespace.list(HOSTS, &terms.join(",")).await?;
         // Each claim has its own order, so the claims of a gang rarely compete, and a faulty host is not always first.
-        let rank = |host: &&Value| Sha256::digest(format!("{claim_uid}/{}", namespace::name(host))).to_vec();
+        let rank = |host: &&Host| Sha256::digest(format!("{claim_uid}/{}", host.metadata.name)).to_vec();
         let erased = declared
             .properties
             .get(DISKS_ARE_ERASED)
             .or(self.properties.get(DISKS_ARE_ERASED));
         let is_erased = erased.is_some_and(|value| value == "true");
-        let is_safe = |host: &Value| is_erased || used_by(host).is_none_or(|uid| uid == request.project_uid);
+        let is_safe = |host: &Host| is_erased || used_by(host).is_none_or(|uid| uid == request.project_uid);
         let usable = hosts.iter().filter(|host| is_free(host) && is_safe(host));
         // A project reuses its hosts first, so that it leaves the unused ones to others.
         let Some(host) = usable.min_by_key(|host| (!is_erased && used_by(host).is_none(), rank(host))) else {
@@ -138,8 +188,8 @@ impl Metal3 {
             )));
         };
         Ok(Choice {
-            name: namespace::name(host).to_owned(),
-            resource_version: text(&host["metadata"]["resourceVersion"]).to_owned(),
+            name: host.metadata.name.clone(),
+            resource_version: host.metadata.resource_version.clone(),
         })
     }
 
@@ -190,12 +240,11 @@ impl Metal3 {
             if state(&host) == "provisioned" {
                 return Ok(self.describe(&host));
             }
-            if host["status"]["operationalStatus"] == "error" {
+            if host.status.operational_status == "error" {
                 // The operator's message can contain the addresses of the management network.
                 return Err(ProviderError::Failed(format!(
                     "the BareMetalHost {} reports {:?}; read its status.errorMessage in the cluster",
-                    namespace::name(&host),
-                    text(&host["status"]["errorType"])
+                    host.metadata.name, host.status.error_type
                 )));
             }
             // After a failure, the operator clears the error, cleans the host and tries again. The error can come and
@@ -203,7 +252,7 @@ impl Metal3 {
             if state(&host) == "deprovisioning" {
                 return Err(ProviderError::Failed(format!(
                     "the BareMetalHost {} is being cleaned after a provisioning error; read its events in the cluster",
-                    namespace::name(&host)
+                    host.metadata.name
                 )));
             }
             poll.pause().await?;
@@ -216,7 +265,7 @@ impl Metal3 {
             poll.observe(progress(&host));
             if let Some(patch) = release_patch(&host) {
                 // After a conflict, the next round reads the host again.
-                self.namespace.patch(HOSTS, namespace::name(&host), patch).await?;
+                self.namespace.patch(HOSTS, &host.metadata.name, patch).await?;
             }
             poll.pause().await?;
         }
@@ -224,69 +273,71 @@ impl Metal3 {
         self.records.delete(&format!("{PREFIX}{claim_uid}")).await
     }
 
-    fn describe(&self, host: &Value) -> Machine {
-        let provider_id = (state(host) == "provisioned").then(|| self.namespace.provider_id("metal3", host));
+    fn describe(&self, host: &Host) -> Machine {
+        let provider_id = (state(host) == "provisioned").then(|| self.namespace.provider_id("metal3", &host.metadata));
+        let addresses = host.status.hardware.nics.iter().map(|nic| nic.ip.clone());
         Machine {
-            claim_uid: namespace::claim_uid(host).to_owned(),
+            claim_uid: host.metadata.claim_uid().to_owned(),
             provider_id: provider_id.unwrap_or_default(),
-            addresses: field_of_items(&host["status"]["hardware"]["nics"], "ip"),
+            addresses: addresses.filter(|address| !address.is_empty()).collect(),
         }
     }
 }
 
-fn state(host: &Value) -> &str {
-    text(&host["status"]["provisioning"]["state"])
+fn state(host: &Host) -> &str {
+    &host.status.provisioning.state
 }
 
-fn used_by(host: &Value) -> Option<&str> {
-    host["metadata"]["annotations"][USED_BY].as_str()
+fn used_by(host: &Host) -> Option<&str> {
+    host.metadata.annotations.get(USED_BY).map(String::as_str)
 }
 
-fn progress(host: &Value) -> String {
-    format!("The BareMetalHost {} is {}", namespace::name(host), state(host))
+fn progress(host: &Host) -> String {
+    format!("The BareMetalHost {} is {}", host.metadata.name, state(host))
 }
 
 /// Returns true if a host has no image on it. Older operators call this state `ready`.
-fn is_clean(host: &Value) -> bool {
+fn is_clean(host: &Host) -> bool {
     matches!(state(host), "available" | "ready")
 }
 
-fn is_consumed_by_its_claim(host: &Value) -> bool {
-    host["spec"]["consumerRef"]["uid"] == namespace::claim_uid(host)
+fn is_consumed_by_its_claim(host: &Host) -> bool {
+    let consumer = host.spec.consumer_ref.as_ref();
+    consumer.and_then(|consumer| consumer.uid.as_deref()) == Some(host.metadata.claim_uid())
 }
 
-fn is_free(host: &Value) -> bool {
-    let (metadata, spec) = (&host["metadata"], &host["spec"]);
+fn is_free(host: &Host) -> bool {
+    let (metadata, spec) = (&host.metadata, &host.spec);
     is_clean(host)
-        && host["status"]["operationalStatus"] == "OK"
-        && metadata["deletionTimestamp"].is_null()
-        && metadata["labels"][CLAIM_LABEL].is_null()
-        && UNUSABLE_ANNOTATIONS
+        && host.status.operational_status == "OK"
+        && metadata.deletion_timestamp.is_none()
+        && !metadata.labels.contains_key(CLAIM_LABEL)
+        && !UNUSABLE_ANNOTATIONS
             .iter()
-            .all(|key| metadata["annotations"][*key].is_null())
-        && ["consumerRef", "image", "customDeploy"]
-            .iter()
-            .all(|field| spec[*field].is_null())
-        && spec["externallyProvisioned"] != true
+            .any(|key| metadata.annotations.contains_key(*key))
+        && spec.consumer_ref.is_none()
+        && spec.image.is_none()
+        && spec.custom_deploy.is_none()
+        && !spec.externally_provisioned
 }
 
 /// Returns the next step in the release of a host, or `None` while the operator cleans it.
-fn release_patch(host: &Value) -> Option<Value> {
-    let version = &host["metadata"]["resourceVersion"];
+fn release_patch(host: &Host) -> Option<Value> {
+    let version = &host.metadata.resource_version;
     let unlabelled = json!({
         "resourceVersion": version,
         "labels": { PROVIDER_LABEL: null, CLAIM_LABEL: null },
-        // An earlier version did not record the project.
+        // A host that lost the annotation while it was in use must not count as unused.
         "annotations": { USED_BY: used_by(host).unwrap_or("unknown") },
     });
     if !is_consumed_by_its_claim(host) {
         // An administrator has given the host to another consumer, whose image must stay.
         Some(json!({ "metadata": unlabelled }))
-    } else if !host["spec"]["image"].is_null() {
+    } else if host.spec.image.is_some() {
         Some(json!({ "metadata": { "resourceVersion": version }, "spec": { "image": null, "userData": null } }))
     } else {
         // The operator's webhook refuses to take a host with `disablePowerOff` offline.
-        let online = host["spec"]["disablePowerOff"] == true;
+        let online = host.spec.disable_power_off;
         let spec = json!({ "consumerRef": null, "userData": null, "online": online });
         is_clean(host).then(|| json!({ "metadata": unlabelled, "spec": spec }))
     }
@@ -312,8 +363,8 @@ impl NodeProvider for Metal3 {
             };
             machines.insert(machine.claim_uid.clone(), machine);
         }
-        for host in self.namespace.owned(HOSTS, None).await? {
-            machines.insert(namespace::claim_uid(&host).to_owned(), self.describe(&host));
+        for host in self.namespace.owned::<Host>(HOSTS, None).await? {
+            machines.insert(host.metadata.claim_uid().to_owned(), self.describe(&host));
         }
         Ok(machines.into_values().collect())
     }
@@ -323,9 +374,9 @@ impl NodeProvider for Metal3 {
 mod tests {
     use super::*;
 
-    fn host(state: &str, spec: Value) -> Value {
+    fn host(state: &str, spec: Value) -> Host {
         let status = json!({ "operationalStatus": "OK", "provisioning": { "state": state } });
-        json!({ "metadata": { "resourceVersion": "7" }, "spec": spec, "status": status })
+        Host::deserialize(json!({ "metadata": { "resourceVersion": "7" }, "spec": spec, "status": status })).unwrap()
     }
 
     #[test]
@@ -338,10 +389,10 @@ mod tests {
         )));
         assert!(!is_free(&host("available", json!({ "image": { "url": "x" } }))));
         let mut changed = host("available", json!({}));
-        changed["status"]["operationalStatus"] = json!("error");
+        changed.status.operational_status = "error".into();
         assert!(!is_free(&changed));
         let mut changed = host("available", json!({}));
-        changed["metadata"]["annotations"] = json!({ "baremetalhost.metal3.io/paused": "" });
+        changed.metadata.annotations = [("baremetalhost.metal3.io/paused".into(), "".into())].into();
         assert!(!is_free(&changed));
     }
 
@@ -349,7 +400,7 @@ mod tests {
     fn host_is_given_up_only_after_it_is_clean() {
         let step = |state: &str, consumer: &str, image: Value| {
             let mut host = host(state, json!({ "consumerRef": { "uid": consumer }, "image": image }));
-            host["metadata"]["labels"] = json!({ CLAIM_LABEL: "u" });
+            host.metadata.labels = [(CLAIM_LABEL.into(), "u".into())].into();
             release_patch(&host).map(|patch| patch["spec"].clone())
         };
         let image = json!({ "url": "x" });
@@ -367,7 +418,7 @@ mod tests {
             "available",
             json!({ "consumerRef": { "uid": "u" }, "disablePowerOff": true }),
         );
-        host["metadata"]["labels"] = json!({ CLAIM_LABEL: "u" });
+        host.metadata.labels = [(CLAIM_LABEL.into(), "u".into())].into();
         let expected = json!({ "consumerRef": null, "userData": null, "online": true });
         assert_eq!(release_patch(&host).unwrap()["spec"], expected);
     }

@@ -1,15 +1,21 @@
 //! A client for the objects of a provider in one namespace of a connected cluster.
 
 use crate::deps::ProviderDeps;
-use crate::provider::{ClusterApi, OperationLog, ProviderError};
+use crate::provider::{OperationLog, ProviderError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hanse_api::access::{GROUP_AUTHENTICATED, Principal};
+use hanse_api::nodes::Labels;
 use hanse_api::resources::NodeProvider;
 use hanse_api::resources::node_provider::ProviderClusterRef;
+use hanse_k8s::{ApiClient, ApiError, Bounds, ClusterApi, Recipient, Selection};
 use hanse_runtime::backoff::Backoff;
-use hanse_runtime::clock::{SharedClock, timeout};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use hanse_runtime::clock::SharedClock;
+use hanse_tunnel::Target;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,13 +24,16 @@ pub(crate) const PROVIDER_LABEL: &str = "hanse.dev/node-provider-uid";
 /// Label: UID of the NodeClaim.
 pub(crate) const CLAIM_LABEL: &str = "hanse.dev/node-claim-uid";
 
-/// Time limit of one request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Number of objects per page of a list, and maximum number of pages. A longer list is an error.
-const PAGE_SIZE: usize = 100;
-const MAX_PAGES: usize = 200;
-/// Maximum number of characters of an API server's message in an error.
-const MAX_MESSAGE_CHARS: usize = 400;
+/// The user that providers act as in a connected cluster. Its administrator grants this user what they need.
+const PROVIDER_USER: &str = "hanse:node-provider";
+/// Maximum size of a response in bytes.
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
+const BOUNDS: Bounds = Bounds {
+    timeout: Duration::from_secs(30),
+    page_objects: 100,
+    pages: 200,
+    message_chars: 400,
+};
 /// First and longest time between two reads of an object that is expected to change.
 const POLL_INTERVAL: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -41,8 +50,27 @@ pub(crate) const SECRETS: Resource = Resource {
     plural: "secrets",
 };
 
+/// The metadata that providers read.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Metadata {
+    pub(crate) name: String,
+    pub(crate) uid: String,
+    pub(crate) resource_version: String,
+    pub(crate) deletion_timestamp: Option<IgnoredAny>,
+    pub(crate) labels: Labels,
+    pub(crate) annotations: Labels,
+}
+
+impl Metadata {
+    /// Returns the UID of the claim that the object is labelled with.
+    pub(crate) fn claim_uid(&self) -> &str {
+        self.labels.get(CLAIM_LABEL).map_or("", String::as_str)
+    }
+}
+
 pub(crate) struct Namespace {
-    api: Arc<dyn ClusterApi>,
+    clusters: Arc<dyn ClusterApi>,
     clock: SharedClock,
     reference: ProviderClusterRef,
     provider_uid: String,
@@ -51,7 +79,7 @@ pub(crate) struct Namespace {
 impl Namespace {
     pub(crate) fn new(provider: &NodeProvider, reference: &ProviderClusterRef, deps: &ProviderDeps) -> Self {
         Self {
-            api: deps.clusters.clone(),
+            clusters: deps.clusters.clone(),
             clock: deps.clock.clone(),
             reference: reference.clone(),
             provider_uid: provider.metadata.uid.clone(),
@@ -63,8 +91,8 @@ impl Namespace {
     }
 
     /// Returns the ID of the machine that an object in this namespace stands for.
-    pub(crate) fn provider_id(&self, scheme: &str, object: &Value) -> String {
-        format!("{scheme}://{}/{}/{}", self.reference.cluster, self.name(), name(object))
+    pub(crate) fn provider_id(&self, scheme: &str, object: &Metadata) -> String {
+        format!("{scheme}://{}/{}/{}", self.reference.cluster, self.name(), object.name)
     }
 
     /// Returns the labels of a claim's objects.
@@ -84,82 +112,91 @@ impl Namespace {
     }
 
     /// Returns the objects of one claim, or of all claims of this provider.
-    pub(crate) async fn owned(&self, resource: Resource, claim_uid: Option<&str>) -> Result<Vec<Value>, ProviderError> {
+    pub(crate) async fn owned<T: DeserializeOwned>(
+        &self,
+        resource: Resource,
+        claim_uid: Option<&str>,
+    ) -> Result<Vec<T>, ProviderError> {
         let claim = claim_uid.map(|uid| format!("={uid}")).unwrap_or_default();
         let selector = format!("{PROVIDER_LABEL}={},{CLAIM_LABEL}{claim}", self.provider_uid);
         self.list(resource, &selector).await
     }
 
     /// Returns the objects that match a label selector. A missing API is an error, and not an empty list.
-    pub(crate) async fn list(&self, resource: Resource, selector: &str) -> Result<Vec<Value>, ProviderError> {
-        let (mut objects, mut token) = (Vec::new(), String::new());
-        for _ in 0..MAX_PAGES {
-            let query = format!(
-                "?limit={PAGE_SIZE}&labelSelector={}&continue={}",
-                encode(selector),
-                encode(&token)
-            );
-            let page = self.send("GET", resource, &query, None, &[]).await?.unwrap_or_default();
-            let Some(items) = page["items"].as_array() else {
-                return Err(self.failed(resource, "the response is not a list"));
-            };
-            objects.extend_from_slice(items);
-            token = text(&page["metadata"]["continue"]).to_owned();
-            if token.is_empty() {
-                return Ok(objects);
-            }
-        }
-        Err(self.failed(resource, "there are too many; spread them over several namespaces"))
+    pub(crate) async fn list<T: DeserializeOwned>(
+        &self,
+        resource: Resource,
+        selector: &str,
+    ) -> Result<Vec<T>, ProviderError> {
+        let (selection, mut objects) = (Selection::at(self.path(resource, "")).labels(selector), Vec::new());
+        let keep = |object| {
+            objects.push(object);
+            ControlFlow::Continue(())
+        };
+        let listed = self.api().for_each(&selection, keep).await;
+        listed.map(|()| objects).map_err(|error| self.explain(resource, error))
     }
 
     /// Creates an object, unless one of its name exists.
     pub(crate) async fn create(&self, resource: Resource, object: Value) -> Result<(), ProviderError> {
-        let query = "?fieldValidation=Strict";
-        self.send("POST", resource, query, Some(object), &[409]).await.map(drop)
+        let path = self.path(resource, "?fieldValidation=Strict");
+        match self.api().create(&path, &object).await {
+            Ok(()) | Err(ApiError::Rejected { code: 409, .. }) => Ok(()),
+            Err(error) => Err(self.explain(resource, error)),
+        }
     }
 
     /// Applies a merge patch. Returns false if the object is gone, or no longer has the patch's `resourceVersion`.
     pub(crate) async fn patch(&self, resource: Resource, name: &str, patch: Value) -> Result<bool, ProviderError> {
-        let path = format!("/{name}?fieldValidation=Strict");
-        let response = self.send("PATCH", resource, &path, Some(patch), &[404, 409]).await?;
-        Ok(response.is_some())
+        let path = self.path(resource, &format!("/{name}?fieldValidation=Strict"));
+        match self.api().merge(&path, &patch).await {
+            Ok(()) => Ok(true),
+            Err(ApiError::Rejected { code: 404 | 409, .. }) => Ok(false),
+            Err(error) => Err(self.explain(resource, error)),
+        }
     }
 
     /// Starts the deletion of an object, if it exists.
     pub(crate) async fn delete(&self, resource: Resource, name: &str) -> Result<(), ProviderError> {
-        let path = format!("/{name}");
-        self.send("DELETE", resource, &path, None, &[404]).await.map(drop)
+        let path = self.path(resource, &format!("/{name}"));
+        let deleted = self.api().delete_with(&path, &json!({})).await;
+        deleted.map_err(|error| self.explain(resource, error))
     }
 
-    /// Sends a request, and returns the body of the response, or `None` if its status is one of `tolerated`.
-    async fn send(
-        &self,
-        method: &str,
-        resource: Resource,
-        suffix: &str,
-        body: Option<Value>,
-        tolerated: &[u16],
-    ) -> Result<Option<Value>, ProviderError> {
-        let path = format!(
-            "{}/namespaces/{}/{}{suffix}",
-            resource.api,
-            self.name(),
-            resource.plural
-        );
-        let request = self.api.request(&self.reference.cluster, method, &path, body);
-        let response = timeout(&*self.clock, REQUEST_TIMEOUT, request).await;
-        let (status, body) = response.map_err(|elapsed| self.failed(resource, &elapsed.to_string()))??;
-        if (200..300).contains(&status) {
-            return Ok(Some(body));
-        }
-        if tolerated.contains(&status) {
-            return Ok(None);
-        }
-        // A message about a Secret can quote its data.
-        let field = if resource == SECRETS { "reason" } else { "message" };
-        let message: String = text(&body[field]).chars().take(MAX_MESSAGE_CHARS).collect();
+    fn path(&self, resource: Resource, suffix: &str) -> String {
+        let Resource { api, plural } = resource;
+        format!("{api}/namespaces/{}/{plural}{suffix}", self.name())
+    }
+
+    fn api(&self) -> ApiClient {
+        let recipient = Recipient {
+            cluster: self.reference.cluster.clone(),
+            target: Target::Cluster,
+            principal: Principal {
+                user: PROVIDER_USER.to_owned(),
+                groups: vec![GROUP_AUTHENTICATED.to_owned()],
+                ..Principal::default()
+            },
+            max_response_bytes: MAX_RESPONSE_BYTES,
+        };
+        let mut api = recipient.client(self.clusters.clone(), self.clock.clone());
+        api.bounds = BOUNDS;
+        api
+    }
+
+    fn explain(&self, resource: Resource, error: ApiError) -> ProviderError {
+        let (status, message) = match error {
+            // A message about a Secret can quote its data.
+            ApiError::Rejected { code, reason, .. } if resource == SECRETS => (code, reason),
+            ApiError::Rejected { code, message, .. } => (code, message),
+            ApiError::Unreachable { .. } => return ProviderError::Failed(error.to_string()),
+            ApiError::TooManyPages => {
+                return self.failed(resource, "there are too many; spread them over several namespaces");
+            }
+            error => return self.failed(resource, &error.to_string()),
+        };
         let is_invalid = matches!(status, 400 | 422) || message.contains("denied the request");
-        Err(match status {
+        match status {
             _ if is_invalid => ProviderError::Invalid(format!(
                 "the cluster rejected a request for {}: {message}; correct the NodeProvider",
                 resource.plural
@@ -168,7 +205,7 @@ impl Namespace {
             401 | 403 => self.failed(resource, &format!("{message}; grant access to the cluster's agent")),
             404 => self.failed(resource, "not found; create the namespace, and install the operator"),
             _ => self.failed(resource, &format!("status {status}: {message}")),
-        })
+        }
     }
 
     fn failed(&self, resource: Resource, problem: &str) -> ProviderError {
@@ -229,33 +266,4 @@ impl Poll {
 /// Returns the name of the objects that are created for a claim.
 pub(crate) fn object_name(claim_uid: &str) -> String {
     format!("hanse-{claim_uid}")
-}
-
-pub(crate) fn name(object: &Value) -> &str {
-    text(&object["metadata"]["name"])
-}
-
-/// Returns the UID of the claim that an object is labelled with.
-pub(crate) fn claim_uid(object: &Value) -> &str {
-    text(&object["metadata"]["labels"][CLAIM_LABEL])
-}
-
-/// Returns a string, or an empty one for any other value.
-pub(crate) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-/// Returns the items of a list, or none for any other value.
-pub(crate) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Returns the strings that the items of a list have under `field`.
-pub(crate) fn field_of_items(list: &Value, field: &str) -> Vec<String> {
-    let values = items(list).iter().map(|item| text(&item[field]));
-    values.filter(|value| !value.is_empty()).map(str::to_owned).collect()
-}
-
-fn encode(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

@@ -3,7 +3,6 @@
 use async_trait::async_trait;
 use hanse_api::resources::node_provider::ProviderNodeType;
 use hanse_api::resources::{NodeClaim, NodeEnvironment};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -196,22 +195,4 @@ pub trait Records: Send + Sync {
     ///
     /// Returns an error if the store is unavailable.
     async fn list(&self, prefix: &str) -> Result<BTreeMap<String, Record>, ProviderError>;
-}
-
-/// The Kubernetes API of connected clusters, through their agents.
-#[async_trait]
-pub trait ClusterApi: Send + Sync {
-    /// Sends a request with an optional JSON body, and returns the status code and the JSON body of the response. The
-    /// body of a `PATCH` is a JSON merge patch.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if there is no response.
-    async fn request(
-        &self,
-        cluster: &str,
-        method: &str,
-        path_and_query: &str,
-        body: Option<Value>,
-    ) -> Result<(u16, Value), ProviderError>;
 }

@@ -9,7 +9,7 @@ use hanse_api::resources;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{NodesDeps, SharedSecrets};
 use hanse_providers::{
-    ClusterApi, EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError, Tofu,
+    EnvironmentRequest, Machine, MachineRequest, NodeProvider, Operation, ProviderDeps, ProviderError, Tofu,
 };
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::Registry;
@@ -17,7 +17,6 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 use hanse_runtime::supervisor::Supervisor;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 /// Time that each change takes after it has had its effect.
 const LATENCY: Duration = Duration::from_millis(500);
@@ -56,7 +55,7 @@ impl Cloud {
                 ca_sha256: "0".repeat(64),
             },
             secrets: Arc::new(Nothing),
-            clusters: Arc::new(Nothing),
+            clusters: Arc::new(hanse_k8s::NoClusters),
             tofu: Arc::new(Tofu::new(
                 "unused".into(),
                 "unused".into(),
@@ -160,12 +159,5 @@ struct Nothing;
 impl SharedSecrets for Nothing {
     async fn read(&self, _name: &str) -> Result<Option<BTreeMap<String, String>>, String> {
         Ok(None)
-    }
-}
-
-#[async_trait]
-impl ClusterApi for Nothing {
-    async fn request(&self, _: &str, _: &str, _: &str, _: Option<Value>) -> Result<(u16, Value), ProviderError> {
-        Err(ProviderError::Failed("no response".into()))
     }
 }

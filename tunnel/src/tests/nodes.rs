@@ -131,7 +131,7 @@ impl Setup {
 
 impl RawPeer {
     async fn dial(&self, head: &DialHead) -> Result<TunnelIo, DialError> {
-        dial(&self.conn, head, (TIMEOUT, &SystemClock::new())).await
+        dial(&self.conn, head, TIMEOUT, &SystemClock::new()).await
     }
 }
 

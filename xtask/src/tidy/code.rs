@@ -44,9 +44,9 @@ const SINGLE_USE: &[(&str, &str)] = &[
     ("quinn", "tunnel/src/quic.rs"),
 ];
 
-/// The constructors of Kubernetes clients, which do not limit responses, and the only file of the agent that uses them.
+/// The constructors of Kubernetes clients, which do not limit responses, and the file that agents use instead.
 const KUBE_CONSTRUCTORS: [&str; 3] = ["Client::try_from", "Client::try_default", "ClientBuilder::try_from"];
-const KUBE_CLIENT: &str = "agent/src/kube_client.rs";
+const KUBE_CLIENT: &str = "tunnel/k8s/src/limits.rs";
 
 /// Checks the length of a source file in any language.
 pub(super) fn check_length(file: &Path, text: &str) -> Option<Finding> {
@@ -96,7 +96,7 @@ pub(super) fn check(file: &Path, code: &str) -> Vec<Finding> {
         for (name, remedy) in RUNTIME_ONLY.iter().filter(|(name, _)| contains_name(text, name)) {
             add(line, "runtime-only", format!("`{name}`: {remedy}"));
         }
-        let is_agent = file.starts_with("agent/src") && file != Path::new(KUBE_CLIENT);
+        let is_agent = file.starts_with("agent/src");
         if is_agent && KUBE_CONSTRUCTORS.iter().any(|name| contains_name(text, name)) {
             add(line, "single-use", format!("use {KUBE_CLIENT}, which limits responses"));
         }

@@ -22,6 +22,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("etcd", "meta runtime state"),
     ("storage", "meta api runtime"),
     ("tunnel", "meta api runtime"),
+    ("k8s", "meta api runtime tunnel"),
     ("consensus", "meta runtime state etcd"),
     ("controller", "meta api runtime state"),
     ("quota", "meta api runtime state controller"),
@@ -29,12 +30,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("notifications", "meta api runtime state controller quota"),
     ("snapshots", "meta api runtime state storage controller quota"),
     ("autoscaler", "meta api"),
-    ("providers", "meta api runtime"),
-    ("nodes", "meta api runtime state tunnel controller autoscaler providers"),
+    ("providers", "meta api runtime tunnel k8s"),
+    (
+        "nodes",
+        "meta api runtime state tunnel k8s controller autoscaler providers",
+    ),
     ("apiserver", "meta api runtime state"),
     ("audit", "meta api runtime state apiserver"),
     ("auth", "meta api runtime state apiserver"),
-    ("argocd", "meta api runtime state tunnel controller nodes auth"),
+    ("argocd", "meta api runtime state tunnel k8s controller auth"),
     ("oidc", "meta api runtime state apiserver auth"),
     (
         "resources",
@@ -42,17 +46,17 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "gateway",
-        "meta api runtime state tunnel quota apiserver audit auth oidc resources",
+        "meta api runtime state tunnel k8s quota apiserver audit auth oidc resources",
     ),
     (
         "regions",
         "meta api template runtime state tunnel controller quota notifications usage snapshots providers nodes argocd",
     ),
     ("node", "meta api runtime tunnel"),
-    ("agent", "meta api runtime tunnel"),
+    ("agent", "meta api runtime tunnel k8s"),
     (
         "server",
-        "meta api runtime storage state etcd tunnel consensus controller quota snapshots \
+        "meta api runtime storage state etcd tunnel k8s consensus controller quota snapshots \
          notifications providers nodes argocd gateway regions",
     ),
     ("web", ""),
@@ -75,6 +79,7 @@ const LAYERS: &[(&str, &str)] = &[
 const DEV_EDGES: &[(&str, &str)] = &[
     ("gateway", "controller"),
     ("gateway", "regions"),
+    ("regions", "k8s"),
     ("e2e", "chaos-tests"),
 ];
 

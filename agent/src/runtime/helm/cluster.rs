@@ -6,9 +6,9 @@ use super::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, NamespaceState, Obser
 use super::record::Record;
 use crate::helm::{Destination, Release};
 use crate::host_namespace::{self, Owner, OwnerKind};
-use crate::kube_client::Relayed;
 use futures::stream::{self, BoxStream, StreamExt};
 use hanse_api::access::CLUSTER_ADMIN;
+use hanse_k8s::{Event, Relayed, Selection};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Secret, Service};
@@ -16,11 +16,9 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::rbac::v1::RoleBinding;
 use kube::api::{DeleteParams, ListParams, LogParams, PartialObjectMeta, Patch, PatchParams, Preconditions};
 use kube::{Api, Client, Resource};
-use kube_runtime::{WatchStreamExt, watcher};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Debug;
-use std::time::Duration;
 
 /// Timeout of the requests of one step. It is longer than the default timeout of an admission webhook.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -55,20 +53,6 @@ fn installer(tenant: &str) -> String {
     format!("hanse:vcluster-installer:{tenant}")
 }
 
-fn changes<K>(api: Api<PartialObjectMeta<K>>, config: watcher::Config) -> BoxStream<'static, ()>
-where
-    K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
-{
-    // An error also counts as a change. The observation that follows reports it if it lasts.
-    let events = watcher(api, config).default_backoff();
-    let events = events.map(|event| {
-        if let Err(error) = event {
-            tracing::debug!(%error, "a watch of the connected cluster failed and will be restarted");
-        }
-    });
-    events.boxed()
-}
-
 impl<'a> Cluster<'a> {
     pub(super) async fn connect(runtime: &'a HelmRuntime, tenant: &'a str, record: &Record) -> Result<Self, Error> {
         let access = async { Ok::<_, Error>(runtime.host.cluster_access.wait().await) };
@@ -101,22 +85,34 @@ impl<'a> Cluster<'a> {
         format!("app=vcluster,{}", self.workload_selector())
     }
 
+    fn changes<K>(&self, selection: Selection<PartialObjectMeta<K>>) -> BoxStream<'static, ()>
+    where
+        K: DeserializeOwned + Send + 'static,
+    {
+        // An error also counts as a change. The observation that follows reports it if it lasts.
+        let events = self.runtime.host.watch(&self.client, selection).filter(|event| {
+            if let Event::Reset(Some(error)) = event {
+                tracing::debug!(%error, "a watch of the connected cluster failed and will be restarted");
+            }
+            std::future::ready(!matches!(event, Event::Renewed))
+        });
+        events.map(drop).boxed()
+    }
+
     /// Returns a stream that yields whenever the result of [`Self::observe`] may have changed.
     pub(super) fn watch(&self, with_synced_pods: bool) -> BoxStream<'static, ()> {
-        let all = watcher::Config::default;
-        let namespace = all().fields(&format!("metadata.name={}", self.release.namespace));
-        let workloads = all().labels(&self.workload_selector());
+        let (namespace, workloads) = (self.release.namespace.as_str(), self.workload_selector());
         let pods = if with_synced_pods {
-            all()
+            String::new()
         } else {
-            all().labels(&self.pod_selector())
+            self.pod_selector()
         };
         let merged = stream::select_all([
-            changes::<Namespace>(Api::all(self.client.clone()), namespace),
-            changes::<Deployment>(self.api(), workloads.clone()),
-            changes::<ReplicaSet>(self.api(), workloads.clone()),
-            changes::<StatefulSet>(self.api(), workloads),
-            changes::<Pod>(self.api(), pods),
+            self.changes::<Namespace>(Selection::of(None).named(namespace)),
+            self.changes::<Deployment>(Selection::of(Some(namespace)).labels(&workloads)),
+            self.changes::<ReplicaSet>(Selection::of(Some(namespace)).labels(&workloads)),
+            self.changes::<StatefulSet>(Selection::of(Some(namespace)).labels(&workloads)),
+            self.changes::<Pod>(Selection::of(Some(namespace)).labels(&pods)),
         ]);
         merged.ready_chunks(MAX_COALESCED_EVENTS).map(drop).boxed()
     }

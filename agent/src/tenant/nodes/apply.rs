@@ -6,7 +6,6 @@ use super::shape::{HOSTNAME, is_extended, parse_amounts};
 use super::summary::{MANAGED_ANNOTATION, Managed, Node};
 use super::table::Table;
 use super::wire::NodeTaint;
-use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
 use crate::tenant::render::SIMULATED_LABEL;
 use futures::StreamExt;
 use hanse_api::Timestamp;
@@ -14,6 +13,7 @@ use hanse_api::nodes::intent::{NodeIntent, NodesIntent, SimulatedNode};
 use hanse_api::nodes::scheduling::Taint;
 use hanse_api::nodes::{Labels, ResourceList, labels};
 use hanse_api::quantity::Quantity;
+use hanse_k8s::{ApiClient, ApiError, Resource};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,17 +74,17 @@ pub(super) async fn run(session: &Session) {
 }
 
 /// Sends all changes. Returns one of the failures with the name of its node.
-async fn send_all(api: &TenantApi, changes: Vec<(String, Change)>) -> Option<(String, ApiError)> {
+async fn send_all(api: &ApiClient, changes: Vec<(String, Change)>) -> Option<(String, ApiError)> {
     let requests = futures::stream::iter(changes).map(|(name, change)| send(api.clone(), name, change));
     let failures: Vec<_> = requests.buffer_unordered(CONCURRENCY).collect().await;
     failures.into_iter().flatten().next()
 }
 
-async fn send(api: TenantApi, name: String, change: Change) -> Option<(String, ApiError)> {
+async fn send(api: ApiClient, name: String, change: Change) -> Option<(String, ApiError)> {
     let resource = Resource::core("nodes", false);
     let path = resource.path("", &name);
     let result = match change {
-        Change::Create(node) => api.create(&resource.collection(), &node).await,
+        Change::Create(node) => api.create(&resource.collection(None), &node).await,
         Change::Patch(patch) => api.merge(&path, &patch).await,
         Change::PatchStatus(patch) => api.merge(&format!("{path}/status"), &patch).await,
         Change::Delete { uid } => api.delete(&path, &uid).await,

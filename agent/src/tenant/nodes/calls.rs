@@ -2,9 +2,9 @@
 
 use super::report::{Observed, Reporter};
 use super::session::{self, RETRY_MAX, Session};
-use crate::tenant::lines::{LineError, Lines};
 use hanse_api::nodes::intent::{NodeIntent, NodesIntent, WATCH_PATH};
 use hanse_api::nodes::report::{NodesReport, REPORT_PATH};
+use hanse_k8s::{LineError, Lines};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::error_chain;
 use hanse_tunnel::{Body, StoreHead, TunnelError, full_body};

@@ -3,10 +3,10 @@
 use super::session::{self, CONCURRENCY, Session, ignore_race, publish};
 use super::summary::{Node, Owner, Pod};
 use super::table::Table;
-use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
 use futures::StreamExt;
 use hanse_api::Timestamp;
 use hanse_api::nodes::intent::NodesIntent;
+use hanse_k8s::{ApiClient, ApiError, Resource};
 use hanse_runtime::backoff::Backoff;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +154,7 @@ fn select_due(all: Vec<Removal>, attempts: &mut BTreeMap<(String, bool), Attempt
     due.into_iter().take(MAX_REQUESTS).map(|(_, removal)| removal).collect()
 }
 
-async fn remove(api: TenantApi, removal: Removal) -> (Removal, Result<(), ApiError>) {
+async fn remove(api: ApiClient, removal: Removal) -> (Removal, Result<(), ApiError>) {
     let (namespace, name) = removal.key.split_once('/').unwrap_or_default();
     let path = Resource::core("pods", true).path(namespace, name);
     let mut options = json!({ "preconditions": { "uid": removal.uid } });

@@ -4,10 +4,10 @@
 use super::session::{CONCURRENCY, Session};
 use super::summary::{Pod, hash};
 use super::table::Table;
-use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
 use futures::StreamExt;
 use hanse_api::Timestamp;
 use hanse_api::nodes::intent::PodNotice;
+use hanse_k8s::{ApiClient, ApiError, Resource};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,7 +111,7 @@ fn event(key: &str, uid: &str, notice: &PodNotice, now: Timestamp) -> Event {
 }
 
 /// Creates an event. Returns the error with the UID of the pod.
-async fn create(api: TenantApi, event: Event) -> Option<(String, ApiError)> {
+async fn create(api: ApiClient, event: Event) -> Option<(String, ApiError)> {
     let namespace = Resource::core("namespaces", false).path("", &event.namespace);
     let created = api.create(&format!("{namespace}/events"), &event.object).await;
     created.err().map(|error| (event.pod_uid, error))

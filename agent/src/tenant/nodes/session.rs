@@ -4,8 +4,8 @@ use super::mobility::Volume;
 use super::summary::{BlockingBudget, DaemonSet, Node, Pod};
 use super::table::Table;
 use crate::tenant::Host;
-use crate::tenant::objects::api::{ApiError, TenantApi};
 use hanse_api::nodes::intent::NodesIntent;
+use hanse_k8s::{ApiClient, ApiError};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::rng::SharedRng;
@@ -28,7 +28,7 @@ const PAUSE_FACTOR: u32 = 20;
 pub(super) struct Session {
     pub(super) tenant: String,
     pub(super) epoch: u64,
-    pub(super) api: TenantApi,
+    pub(super) api: ApiClient,
     pub(super) uplink: Arc<dyn Uplink>,
     pub(super) clock: SharedClock,
     pub(super) rng: SharedRng,
@@ -52,7 +52,7 @@ impl Session {
         Self {
             tenant: tenant.to_owned(),
             epoch,
-            api: TenantApi::new(client, host.clock.clone()),
+            api: ApiClient::new(client, host.clock.clone()),
             uplink: host.uplink.clone(),
             clock: host.clock.clone(),
             rng: host.rng.clone(),

@@ -154,7 +154,7 @@ impl Summary for Pod {
     type Spec = wire::PodSpec;
     type Status = wire::PodStatus;
     const PATH: &'static str = "/api/v1/pods";
-    const FIELDS: &'static str = "status.phase%21%3DSucceeded%2Cstatus.phase%21%3DFailed";
+    const FIELDS: &'static str = "status.phase!=Succeeded,status.phase!=Failed";
     /// Enough for about 50,000 pods.
     const MAX_BYTES: usize = 24 << 20;
 

@@ -15,7 +15,7 @@ pub(super) trait Summary: PartialEq + Sized + Send + Sync {
     type Status: DeserializeOwned + Default + Send;
     /// Path of the resource in all namespaces.
     const PATH: &'static str;
-    /// Field selector, encoded for a query.
+    /// Field selector.
     const FIELDS: &'static str = "";
     /// Memory budget of the table in bytes.
     const MAX_BYTES: usize;

@@ -3,18 +3,20 @@
 //! The watch of a kind starts before its objects are applied, so no later change is missed. An object is applied again
 //! only if an event shows another resource version than the one that the last apply returned.
 
-use super::api::{APPLIED_LABEL, ApiError, Change, Resource, TenantApi, optional};
 use super::inventory::{self, Inventory, Removal, limit_range_id};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll};
 use hanse_api::tenant_config::objects::{
     INVENTORY_NAME, MAX_CLAIMS, Manifest, ObjectBundle, ObjectId, parse_manifests,
 };
+use hanse_k8s::{ApiClient, ApiError, Change, Object, Resource, Selection, optional};
 use hanse_runtime::clock::timeout;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// Label of every object that the agent applies.
+const APPLIED_LABEL: &str = "hanse.dev/applied";
 /// Maximum number of namespaces that get the LimitRange. With more, the sync reports a failure.
 const MAX_NAMESPACES: usize = 1000;
 /// Maximum number of retained objects that a report names.
@@ -69,7 +71,7 @@ type KindKey = (String, String);
 
 /// Applies the objects of one definition.
 pub(super) struct Applier {
-    api: TenantApi,
+    api: ApiClient,
     /// Result of discovery by kind, or the reason why the kind cannot be used. Failures last for one pass.
     resources: BTreeMap<KindKey, Result<Option<Resource>, ApiError>>,
     /// Whether a watch has started, by collection and by whether it has the label selector. Failures last for one pass.
@@ -86,7 +88,7 @@ pub(super) struct Applier {
 }
 
 impl Applier {
-    pub(super) fn new(api: TenantApi) -> Self {
+    pub(super) fn new(api: ApiClient) -> Self {
         Self {
             api,
             resources: BTreeMap::new(),
@@ -235,7 +237,7 @@ impl Applier {
     async fn apply_everywhere(&mut self, limit_range: &Manifest) -> Result<(), String> {
         let resource = Resource::core("namespaces", false);
         self.watch(&resource, false).await;
-        let namespaces = self.api.list(&resource.collection(), MAX_NAMESPACES + 1).await;
+        let namespaces = self.api.list(&resource.collection(None), MAX_NAMESPACES + 1).await;
         let namespaces = namespaces.map_err(|error| format!("cannot list the namespaces: {error}"))?;
         let too_many = namespaces.len() > MAX_NAMESPACES;
         let mut first_error = too_many.then(|| format!("only {MAX_NAMESPACES} namespaces can get the LimitRange"));
@@ -308,7 +310,7 @@ impl Applier {
             Removal::Delete if *id == limit_range_id("default") => {
                 let namespaces = self
                     .api
-                    .list(&Resource::core("namespaces", false).collection(), MAX_NAMESPACES)
+                    .list(&Resource::core("namespaces", false).collection(None), MAX_NAMESPACES)
                     .await?;
                 for namespace in namespaces {
                     self.delete(&resource.path(&namespace.name, &id.name)).await?;
@@ -375,18 +377,22 @@ impl Applier {
 
     /// Starts a watch unless it runs already. Returns false if it cannot be started.
     async fn watch(&mut self, resource: &Resource, only_applied: bool) -> bool {
-        let key = (resource.collection(), only_applied);
+        let key = (resource.collection(None), only_applied);
         if let Some(has_started) = self.watches.get(&key) {
             return *has_started;
         }
-        let changes = self.api.watch(resource, only_applied).await.ok();
+        let selector = if only_applied { APPLIED_LABEL } else { "" };
+        let selection = Selection::metadata(resource.collection(self.api.namespace())).labels(selector);
+        let changes = self.api.changes(&selection).await.ok();
         let has_started = changes.is_some();
         if let Some(changes) = changes {
             let resource = resource.clone();
-            let events = changes.map(move |Change { metadata, is_deleted }| {
+            let events = changes.map(move |change| {
                 if !only_applied {
                     return Event::Namespace;
                 }
+                let is_deleted = matches!(change, Change::Deleted(_));
+                let (Change::Applied(Object { metadata }) | Change::Deleted(Object { metadata })) = change;
                 let path = resource.path(&metadata.namespace, &metadata.name);
                 Event::Object(path, (!is_deleted).then_some(metadata.resource_version))
             });

@@ -3,15 +3,12 @@
 //! The intent has only a digest. The objects come with a store call and stay in memory, because they may be Secrets.
 //! Once they are applied, this task sends no request until one of its watches reports a change.
 //!
-//! - `api`: requests to the tenant's API server, bounded in time and size.
 //! - `inventory`: the list of applied objects, which is kept in the tenant cluster.
 //! - `applier`: one pass over the objects, and the watches that make the next one necessary.
 
-pub(crate) mod api;
 mod applier;
 mod inventory;
 
-use self::api::TenantApi;
 use self::applier::{Applier, DesiredObjects};
 use self::inventory::Inventory;
 use super::Host;
@@ -19,6 +16,7 @@ use super::health::Health;
 use crate::error::AgentError;
 use hanse_api::intent::{ApplyResult, TenantIntent};
 use hanse_api::tenant_config::objects::{GET_OBJECTS_PATH, MAX_BUNDLE_BYTES, ObjectBundle};
+use hanse_k8s::ApiClient;
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
 use hanse_tunnel::{StoreHead, full_body};
@@ -74,12 +72,12 @@ impl ObjectSyncer {
 
     /// Runs until the future is dropped or the tenant is no longer managed. Failures are reported and retried.
     pub(crate) async fn run(self, client: Client) -> Result<(), AgentError> {
-        let api = TenantApi::new(client, self.host.clock.clone());
+        let api = ApiClient::new(client, self.host.clock.clone());
         self.run_with(api).await
     }
 
     /// Like [`Self::run`], with a client that may be confined to the namespace of a space.
-    pub(crate) async fn run_with(mut self, api: TenantApi) -> Result<(), AgentError> {
+    pub(crate) async fn run_with(mut self, api: ApiClient) -> Result<(), AgentError> {
         let (mut desired, mut inventory) = (self.desired.clone(), Inventory::new(api.namespace()));
         loop {
             let target = target_of(desired.borrow_and_update().as_ref());
@@ -104,7 +102,7 @@ impl ObjectSyncer {
     }
 
     /// Keeps the objects of `target` in sync. Returns when the API server's health is no longer published.
-    async fn sync(&mut self, api: &TenantApi, target: &Target, inventory: &mut Inventory) {
+    async fn sync(&mut self, api: &ApiClient, target: &Target, inventory: &mut Inventory) {
         let mut objects = self.fetch(target).await;
         if let Some(namespace) = api.namespace() {
             objects.confine(namespace);

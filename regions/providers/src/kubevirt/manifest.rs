@@ -1,6 +1,6 @@
 //! Builds the VirtualMachine of a claim from the provider's template. No value of the claim's spec is used.
 
-use crate::namespace::{items, object_name, text};
+use crate::namespace::object_name;
 use crate::provider::{MachineRequest, ProviderError};
 use hanse_api::nodes::amount;
 use hanse_api::resources::node_provider::{KubeVirtProvider, ProviderNodeType};
@@ -88,7 +88,8 @@ fn set_size(spec: &mut Value, declared: &ProviderNodeType) {
 fn rename_data_volumes(spec: &mut Value, machine: &str) {
     let mut renamed = Vec::new();
     for template in items_mut(spec, "/dataVolumeTemplates") {
-        let name = text(template.pointer("/metadata/name").unwrap_or(&Value::Null)).to_owned();
+        let name = template.pointer("/metadata/name").and_then(Value::as_str);
+        let name = name.unwrap_or_default().to_owned();
         merge(
             template,
             &json!({ "metadata": { "name": format!("{machine}-{name}") } }),
@@ -122,8 +123,8 @@ fn attach_user_data(instance: &mut Value, secret: &str) -> Result<(), ProviderEr
         return Ok(());
     }
     let appended = |pointer: &str, item: Value| {
-        let list = instance.pointer(pointer).map(items).unwrap_or_default();
-        [list, &[item]].concat()
+        let list = instance.pointer(pointer).and_then(Value::as_array);
+        Vec::from_iter(list.into_iter().flatten().cloned().chain([item]))
     };
     let volumes = appended(
         "/volumes",

@@ -6,12 +6,13 @@
 mod manifest;
 
 use crate::deps::ProviderDeps;
-use crate::namespace::{self, Namespace, Resource, SECRETS, field_of_items, items, object_name, text};
+use crate::namespace::{Metadata, Namespace, Resource, SECRETS, object_name};
 use crate::provider::{Machine, MachineRequest, NodeProvider, Operation, ProviderError};
 use async_trait::async_trait;
 use hanse_api::resources;
 use hanse_api::resources::node_provider::KubeVirtProvider;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -36,6 +37,33 @@ const ERROR_STATES: [&str; 5] = [
     "ImagePullBackOff",
 ];
 
+/// The fields that are read of a VirtualMachine or its instance.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Object {
+    metadata: Metadata,
+    status: Status,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Status {
+    printable_status: Option<String>,
+    conditions: Vec<Condition>,
+    interfaces: Vec<Interface>,
+}
+
+#[derive(Deserialize)]
+struct Condition {
+    message: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Interface {
+    ip_address: String,
+}
+
 pub(crate) struct KubeVirt {
     spec: KubeVirtProvider,
     namespace: Namespace,
@@ -49,14 +77,14 @@ impl KubeVirt {
         }
     }
 
-    async fn find(&self, claim_uid: &str) -> Result<Option<Value>, ProviderError> {
+    async fn find(&self, claim_uid: &str) -> Result<Option<Object>, ProviderError> {
         Ok(self.namespace.owned(VIRTUAL_MACHINES, Some(claim_uid)).await?.pop())
     }
 
     /// Returns the claim's VirtualMachine, which must exist.
-    async fn get(&self, claim_uid: &str) -> Result<Value, ProviderError> {
+    async fn get(&self, claim_uid: &str) -> Result<Object, ProviderError> {
         match self.find(claim_uid).await? {
-            Some(machine) if machine["metadata"]["deletionTimestamp"].is_null() => Ok(machine),
+            Some(machine) if machine.metadata.deletion_timestamp.is_none() => Ok(machine),
             _ => Err(ProviderError::Failed(
                 "the VirtualMachine was deleted while it was starting".to_owned(),
             )),
@@ -75,8 +103,8 @@ impl KubeVirt {
             secret["metadata"]["ownerReferences"] = json!([{
                 "apiVersion": "kubevirt.io/v1",
                 "kind": "VirtualMachine",
-                "name": machine["metadata"]["name"],
-                "uid": machine["metadata"]["uid"],
+                "name": machine.metadata.name,
+                "uid": machine.metadata.uid,
             }]);
             self.namespace.create(SECRETS, secret).await?;
         }
@@ -102,10 +130,10 @@ impl KubeVirt {
             // The instance holds the GPUs, and can outlast its VirtualMachine.
             let mut remains = false;
             for resource in [VIRTUAL_MACHINES, INSTANCES] {
-                for object in self.namespace.owned(resource, Some(claim_uid)).await? {
+                for object in self.namespace.owned::<Object>(resource, Some(claim_uid)).await? {
                     remains = true;
-                    if object["metadata"]["deletionTimestamp"].is_null() {
-                        self.namespace.delete(resource, namespace::name(&object)).await?;
+                    if object.metadata.deletion_timestamp.is_none() {
+                        self.namespace.delete(resource, &object.metadata.name).await?;
                     }
                 }
             }
@@ -117,27 +145,28 @@ impl KubeVirt {
         }
     }
 
-    fn describe(&self, machine: &Value, instance: Option<&Value>) -> Machine {
+    fn describe(&self, machine: &Object, instance: Option<&Object>) -> Machine {
         let is_started = state(machine) == "Running" || instance.is_some();
-        let provider_id = is_started.then(|| self.namespace.provider_id("kubevirt", machine));
-        let addresses = instance.map(|instance| field_of_items(&instance["status"]["interfaces"], "ipAddress"));
+        let provider_id = is_started.then(|| self.namespace.provider_id("kubevirt", &machine.metadata));
+        let interfaces = instance.into_iter().flat_map(|instance| &instance.status.interfaces);
+        let addresses = interfaces.map(|interface| interface.ip_address.clone());
         Machine {
-            claim_uid: namespace::claim_uid(machine).to_owned(),
+            claim_uid: machine.metadata.claim_uid().to_owned(),
             provider_id: provider_id.unwrap_or_default(),
-            addresses: addresses.unwrap_or_default(),
+            addresses: addresses.filter(|address| !address.is_empty()).collect(),
         }
     }
 }
 
-fn state(machine: &Value) -> &str {
-    machine["status"]["printableStatus"].as_str().unwrap_or("Pending")
+fn state(machine: &Object) -> &str {
+    machine.status.printable_status.as_deref().unwrap_or("Pending")
 }
 
 /// Returns why a VirtualMachine does not start, if it reports a reason.
-fn failure(machine: &Value) -> Option<ProviderError> {
-    let mut conditions = items(&machine["status"]["conditions"]).iter();
+fn failure(machine: &Object) -> Option<ProviderError> {
+    let mut messages = machine.status.conditions.iter().flat_map(|it| &it.message);
     // A ResourceQuota rejects the pod of the instance, which only a condition reports.
-    if conditions.any(|condition| text(&condition["message"]).contains("exceeded quota")) {
+    if messages.any(|message| message.contains("exceeded quota")) {
         let message = "the ResourceQuota of the provider's namespace is used up";
         return Some(ProviderError::NoCapacity(message.to_owned()));
     }
@@ -164,9 +193,9 @@ impl NodeProvider for KubeVirt {
 
     async fn list(&self) -> Result<Vec<Machine>, ProviderError> {
         let machines = self.namespace.owned(VIRTUAL_MACHINES, None).await?;
-        let instances = self.namespace.owned(INSTANCES, None).await?;
-        let instances = BTreeMap::from_iter(instances.iter().map(|object| (namespace::name(object), object)));
-        let describe = |machine: &Value| self.describe(machine, instances.get(namespace::name(machine)).copied());
+        let instances = self.namespace.owned::<Object>(INSTANCES, None).await?;
+        let instances = BTreeMap::from_iter(instances.iter().map(|object| (&object.metadata.name, object)));
+        let describe = |machine: &Object| self.describe(machine, instances.get(&machine.metadata.name).copied());
         Ok(machines.iter().map(describe).collect())
     }
 }

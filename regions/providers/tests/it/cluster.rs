@@ -1,11 +1,15 @@
 //! A real kube-apiserver that stands for a connected cluster.
 
 use async_trait::async_trait;
-use hanse_providers::{ClusterApi, ProviderError};
+use bytes::Bytes;
+use hanse_k8s::{ClusterApi, Recipient};
+use hanse_runtime::BoxError;
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::http_client::{Client, Limits, Trust};
 use hanse_runtime::pki::{Ca, LeafSpec};
 use hanse_testkit::{eventually, lease_port, tool};
+use hanse_tunnel::{Body, full_body};
+use http::{Request, Response};
 use serde_json::{Value, json};
 use std::fs::{self, File};
 use std::path::Path;
@@ -85,7 +89,7 @@ impl Cluster {
 
     async fn wait_for(&self, path: &str) {
         eventually(path, async || {
-            matches!(self.request("metal", "GET", path, None).await, Ok((200, _)))
+            matches!(self.request("GET", path, None).await, Ok((200, _)))
         })
         .await
         .unwrap();
@@ -107,7 +111,7 @@ impl Cluster {
     }
 
     pub async fn send(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
-        self.request("metal", method, path, body).await.unwrap()
+        self.request(method, path, body).await.unwrap()
     }
 
     pub async fn create(&self, path: &str, object: Value) {
@@ -140,33 +144,34 @@ impl Cluster {
         let (status, body) = self.send("PATCH", &path, Some(patch)).await;
         assert!(matches!(status, 200 | 404 | 409), "{body}");
     }
-}
 
-#[async_trait]
-impl ClusterApi for Cluster {
-    async fn request(
-        &self,
-        cluster: &str,
-        method: &str,
-        path: &str,
-        body: Option<Value>,
-    ) -> Result<(u16, Value), ProviderError> {
-        assert_eq!(cluster, "metal");
+    async fn request(&self, method: &str, path: &str, body: Option<Value>) -> Result<(u16, Value), BoxError> {
         let content_type = match method {
             "PATCH" => "application/merge-patch+json",
             _ => "application/json",
         };
-        let request = http::Request::builder()
+        let request = Request::builder()
             .method(method)
-            .uri(format!("https://127.0.0.1:{}{path}", self.port))
-            .header("authorization", "Bearer admin")
-            .header("content-type", content_type)
-            .body(body.map(|body| body.to_string()).unwrap_or_default())
-            .unwrap();
-        let response = self.client.fetch(request, LIMITS).await;
-        let response = response.map_err(|error| ProviderError::Failed(error.to_string()))?;
+            .uri(path)
+            .header("content-type", content_type);
+        let body = body.map(|body| body.to_string()).unwrap_or_default();
+        let response = self.fetch(request.body(body.into())?).await?;
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         Ok((response.status().as_u16(), body))
+    }
+
+    async fn fetch(&self, mut request: Request<Bytes>) -> Result<Response<Vec<u8>>, BoxError> {
+        *request.uri_mut() = format!("https://127.0.0.1:{}{}", self.port, request.uri()).parse()?;
+        request.headers_mut().insert("authorization", "Bearer admin".parse()?);
+        Ok(self.client.fetch(request, LIMITS).await?)
+    }
+}
+
+#[async_trait]
+impl ClusterApi for Cluster {
+    async fn send(&self, to: &Recipient, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
+        assert_eq!(to.cluster, "metal");
+        Ok(self.fetch(request).await?.map(full_body))
     }
 }
 

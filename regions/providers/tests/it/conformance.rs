@@ -5,9 +5,13 @@
 
 use crate::fixture::{Fixture, JOIN_TOKEN, request, uid};
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::future::join;
-use hanse_providers::{ClusterApi, MemoryRecords, NodeProvider, ProviderDeps, ProviderError, Record, Records, build};
-use serde_json::Value;
+use hanse_k8s::{ClusterApi, Recipient};
+use hanse_providers::{MemoryRecords, NodeProvider, ProviderDeps, ProviderError, Record, Records, build};
+use hanse_runtime::BoxError;
+use hanse_tunnel::Body;
+use http::{Request, Response};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -250,17 +254,12 @@ impl Records for Crashing {
 
 #[async_trait]
 impl ClusterApi for Crashing {
-    async fn request(
-        &self,
-        cluster: &str,
-        method: &str,
-        path: &str,
-        body: Option<Value>,
-    ) -> Result<(u16, Value), ProviderError> {
+    async fn send(&self, to: &Recipient, request: Request<Bytes>) -> Result<Response<Body>, BoxError> {
+        let method = request.method().clone();
         if method != "GET" {
             self.step().await;
         }
-        let result = self.inner.clusters.request(cluster, method, path, body).await;
+        let result = self.inner.clusters.send(to, request).await;
         if method != "GET" {
             self.step().await;
         }

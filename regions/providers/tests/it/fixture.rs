@@ -1,11 +1,11 @@
 //! A provider with its dependencies, and requests for it.
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use hanse_api::{Timestamp, resources};
+use hanse_k8s::NoClusters;
 use hanse_providers::{
-    ClusterApi, IsolationConfig, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog,
-    ProviderAccess, ProviderDeps, ProviderError, Tofu, build,
+    IsolationConfig, Machine, MachineRequest, MemoryRecords, NodeProvider, Operation, OperationLog, ProviderAccess,
+    ProviderDeps, ProviderError, Tofu, build,
 };
 use hanse_runtime::clock::{Clock, SystemClock};
 use hanse_runtime::metrics::Registry;
@@ -68,15 +68,6 @@ impl OperationLog for Log {
         if let Some(clock) = self.clock.as_ref().filter(|_| announces_delay) {
             *clock.skipped.lock() += Duration::from_secs(30);
         }
-    }
-}
-
-struct NoClusters;
-
-#[async_trait]
-impl ClusterApi for NoClusters {
-    async fn request(&self, _: &str, _: &str, _: &str, _: Option<Value>) -> Result<(u16, Value), ProviderError> {
-        Err(ProviderError::Failed("no cluster is connected".to_owned()))
     }
 }
 

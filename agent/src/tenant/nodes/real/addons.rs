@@ -4,9 +4,9 @@ use super::manifests::{self, ADDON_LABEL, Addon};
 use super::{Desired, RESYNC_INTERVAL, ranges, real_claims, wait_for_change};
 use crate::egress::ClusterRanges;
 use crate::tenant::nodes::session::{self, Session};
-use crate::tenant::objects::api::{ApiError, TenantApi};
 use hanse_api::kubernetes_version::Version;
 use hanse_api::nodes::pool::Addons;
+use hanse_k8s::{ApiClient, ApiError};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -42,7 +42,7 @@ struct ServerVersion {
 }
 
 /// Applies every object, even after a failure, and returns the first error.
-async fn sync(api: &TenantApi, addons: &Addons, ranges: ClusterRanges) -> Result<(), ApiError> {
+async fn sync(api: &ApiClient, addons: &Addons, ranges: ClusterRanges) -> Result<(), ApiError> {
     let server: ServerVersion = api.get("/version").await?;
     let version = Version::parse(&server.git_version).ok_or(ApiError::Malformed)?;
     // The add-ons are privileged, and `policies.podSecurityStandard` is the default of every namespace.
@@ -54,7 +54,7 @@ async fn sync(api: &TenantApi, addons: &Addons, ranges: ClusterRanges) -> Result
     result
 }
 
-async fn sync_addon(api: &TenantApi, addon: &Addon) -> Result<(), ApiError> {
+async fn sync_addon(api: &ApiClient, addon: &Addon) -> Result<(), ApiError> {
     let mut result = Ok(());
     for object in &addon.objects {
         let outcome = if addon.is_enabled {

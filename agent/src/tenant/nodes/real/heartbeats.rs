@@ -5,7 +5,7 @@
 
 use super::current_nodes;
 use crate::tenant::nodes::session::{Session, ignore_race};
-use crate::tenant::objects::api::{ApiError, Resource};
+use hanse_k8s::{ApiError, Resource};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;

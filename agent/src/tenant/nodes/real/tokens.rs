@@ -2,8 +2,8 @@
 
 use super::{RESYNC_INTERVAL, manifests, real_claims, wait_for_change};
 use crate::tenant::nodes::session::{self, Session, ignore_race};
-use crate::tenant::objects::api::{ApiError, Resource, TenantApi};
 use hanse_api::nodes::labels::CLAIM_UID;
+use hanse_k8s::{ApiClient, ApiError, Resource};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ pub(super) async fn run(session: &Session) {
     }
 }
 
-async fn sync(api: &TenantApi, tokens: &BTreeMap<String, Token>) -> Result<(), ApiError> {
+async fn sync(api: &ApiClient, tokens: &BTreeMap<String, Token>) -> Result<(), ApiError> {
     let path = format!("{SECRETS}?labelSelector={CLAIM_UID}");
     let secrets = api.list(&path, MAX_SECRETS).await?.into_iter();
     let present: BTreeMap<String, String> = secrets.map(|s| (s.name, s.uid)).collect();

@@ -1,6 +1,6 @@
-//! The only constructor of the agent's Kubernetes clients. It bounds every response before any caller decodes it.
+//! The only constructor of Kubernetes clients. It bounds every response before any caller decodes it.
 //!
-//! A tenant's administrator controls the size and number of the objects that the agent reads, also in a host namespace.
+//! A tenant's administrator controls the size and number of the objects that are read, also in a host namespace.
 //! The operator of an external vCluster controls every byte.
 //!
 //! - A response, or one event of a watch, that exceeds the [`Limits`] fails with [`TooLarge`].
@@ -19,7 +19,7 @@ use kube::{Client, Config};
 
 /// The limits on one response, or on one event of a watch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Limits {
+pub struct Limits {
     pub(crate) bytes: usize,
     /// Number of JSON objects and arrays. Two bytes can be decoded into a structure of a kilobyte.
     containers: usize,
@@ -30,23 +30,23 @@ pub(crate) struct Limits {
 
 impl Limits {
     /// For a tenant's API server. An object that exceeds them affects only its own tenant.
-    pub(crate) const TENANT: Self = Self {
+    pub const TENANT: Self = Self {
         bytes: 4 << 20,
         containers: 50_000,
         empties_managed_fields: false,
     };
     /// For the connected cluster. Customers share watches there, so every object that it can store must fit. That is
     /// 1.5 MiB, which escapes can make six times as long.
-    pub(crate) const CONNECTED_CLUSTER: Self = Self {
-        bytes: 12 << 20,
-        containers: usize::MAX,
-        empties_managed_fields: true,
-    };
-    const DELETION: Self = Self {
-        bytes: 64 << 10,
-        containers: usize::MAX,
-        empties_managed_fields: true,
-    };
+    pub const CONNECTED_CLUSTER: Self = Self::of_size(12 << 20);
+    const DELETION: Self = Self::of_size(64 << 10);
+
+    pub(crate) const fn of_size(bytes: usize) -> Self {
+        Self {
+            bytes,
+            containers: usize::MAX,
+            empties_managed_fields: true,
+        }
+    }
 }
 
 /// Replaces a large response to a deletion.
@@ -62,10 +62,14 @@ pub(crate) struct TooLarge;
 
 /// Extension of a request whose successful response the caller passes on piece by piece, so that it needs no limit.
 #[derive(Clone, Copy)]
-pub(crate) struct Relayed;
+pub struct Relayed;
 
 /// Returns a client for `config`.
-pub(crate) fn connect(config: Config, limits: Limits) -> Result<Client, kube::Error> {
+///
+/// # Errors
+///
+/// Returns an error if the credentials or TLS settings are unusable.
+pub fn connect(config: Config, limits: Limits) -> Result<Client, kube::Error> {
     // kube uses the process-wide default provider. Installing it again has no effect.
     let _first = rustls::crypto::aws_lc_rs::default_provider().install_default().is_ok();
     Ok(bounded(Client::try_from(config)?, limits))
@@ -220,7 +224,7 @@ pub(crate) mod tests {
         ..Limits::CONNECTED_CLUSTER
     };
 
-    fn client(code: u16, respond: impl Fn(&Uri) -> String + Send + 'static) -> Client {
+    pub(crate) fn client(code: u16, respond: impl Fn(&Uri) -> String + Send + 'static) -> Client {
         let service = tower::service_fn(move |request: Request<Body>| {
             let body = Body::from(respond(request.uri()).into_bytes());
             std::future::ready(Response::builder().status(code).body(body))

@@ -5,20 +5,23 @@ use http_body_util::BodyExt;
 
 /// Reason why the next line cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LineError {
+pub enum LineError {
+    /// The line exceeds the limit.
     TooLong,
+    /// The response has failed.
     Connection,
 }
 
 /// The lines of a response.
-pub(crate) struct Lines<B> {
+pub struct Lines<B> {
     body: B,
     buffer: BytesMut,
     max_bytes: usize,
 }
 
 impl<B: http_body::Body<Data = Bytes> + Unpin> Lines<B> {
-    pub(crate) fn new(body: B, max_bytes: usize) -> Self {
+    /// Reads `body`, whose lines may have `max_bytes`.
+    pub fn new(body: B, max_bytes: usize) -> Self {
         Self {
             body,
             buffer: BytesMut::new(),
@@ -27,7 +30,11 @@ impl<B: http_body::Body<Data = Bytes> + Unpin> Lines<B> {
     }
 
     /// Returns the next complete line, or `None` at the end of the response. This function is cancel safe.
-    pub(crate) async fn next(&mut self) -> Result<Option<BytesMut>, LineError> {
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the line is too long, or the response fails.
+    pub async fn next(&mut self) -> Result<Option<BytesMut>, LineError> {
         let mut searched = 0;
         loop {
             if let Some(offset) = self.buffer[searched..].iter().position(|byte| *byte == b'\n') {
