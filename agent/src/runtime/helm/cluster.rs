@@ -1,7 +1,7 @@
 //! Requests to the connected cluster for the release of one tenant, and the watches that announce changes.
 
-use super::HelmRuntime;
-use super::error::Error;
+use super::shared::HelmRuntime;
+use super::error::{Error, INSTALLER_GROUP};
 use super::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, NamespaceState, Observed, Workload, exit_cause, rejection};
 use super::record::Record;
 use crate::helm::{Destination, Release};
@@ -20,12 +20,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Debug;
 
-/// Timeout of the requests of one step. It is longer than the default timeout of an admission webhook.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Label that a vCluster puts on every object that it syncs to the host.
 const LABEL_SYNCED: &str = "vcluster.loft.sh/managed-by";
-/// Group of the users as which helm runs. It has no rights unless the cluster's administrator grants some.
-pub(super) const INSTALLER_GROUP: &str = "hanse:vcluster-installers";
 /// Name of the RoleBinding that lets helm work in the host namespace.
 const INSTALLER_BINDING: &str = "hanse-installer";
 /// `minReadySeconds` of a held rollout. It must be below the default `progressDeadlineSeconds` of 600.

@@ -1,11 +1,16 @@
 //! Failures of the `helm` runtime, and the messages that users see for them.
 
-use super::cluster::{INSTALLER_GROUP, REQUEST_TIMEOUT};
 use crate::error::AgentError;
 use crate::helm::HelmError;
 use crate::host_limits::LimitsError;
 use crate::host_namespace::NamespaceError;
+use std::time::Duration;
 use hanse_runtime::supervisor::error_chain;
+
+/// Timeout of the requests of one step. It is longer than the default timeout of an admission webhook.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Group of the users as which helm runs. It has no rights unless the cluster's administrator grants some.
+pub(super) const INSTALLER_GROUP: &str = "hanse:vcluster-installers";
 
 /// Length of the longest message that the servers keep whole.
 const MAX_MESSAGE_BYTES: usize = 256;

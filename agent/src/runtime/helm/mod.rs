@@ -11,6 +11,7 @@
 //! These modules act:
 //!
 //! - `worker`: the task that executes the steps of one tenant, and reports its state.
+//! - `shared`: the state of all workers.
 //! - `cluster`: requests to the connected cluster, and watches.
 //! - `traffic`: connections to control plane pods.
 //! - `error`: failures and their remedies.
@@ -20,118 +21,31 @@ mod error;
 mod observed;
 mod plan;
 mod record;
+mod shared;
 mod traffic;
 mod values;
 mod worker;
 
+pub use shared::HelmRuntime;
+
 use super::{KubernetesVersions, TenantRuntime, log_request};
 use crate::api_proxy::{tenant_display_name, unavailable};
-use crate::config::{AgentConfig, HelmConfig};
 use crate::error::AgentError;
-use crate::host_limits::{Desired, NamespaceLimits};
+use crate::host_limits::NamespaceLimits;
 use crate::host_namespace::{Owner, OwnerKind};
 use crate::plan::Component;
-use crate::store_service::StoreService;
-use crate::tenant::Host;
 use async_trait::async_trait;
 use cluster::Cluster;
 use error::Error;
+use shared::{desired_limits, desired_namespace};
 use hanse_api::intent::TenantIntent;
 use hanse_api::{ApiResult, Reason, Status};
-use hanse_runtime::clock::timeout;
 use hanse_tunnel::{Body, RequestHead, TunnelError};
 use http::Response;
 use http_body_util::BodyExt;
 use record::Record;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::{OnceCell, Semaphore, watch};
-use values::Defaults;
+use tokio::sync::watch;
 use worker::Worker;
-
-/// Maximum number of concurrent upgrades. Each one runs a second control plane pod.
-const MAX_UPGRADES: usize = 4;
-
-/// Runtime that runs control planes as vClusters.
-pub struct HelmRuntime {
-    host: Arc<Host>,
-    /// Name of the connected cluster.
-    cluster: String,
-    defaults: Defaults,
-    ready_timeout: Duration,
-    /// Name of the Service through which vClusters reach the tenant store.
-    store_service: Option<String>,
-    store: OnceCell<StoreService>,
-    upgrade_permits: Semaphore,
-}
-
-impl std::fmt::Debug for HelmRuntime {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("HelmRuntime")
-            .field("cluster", &self.cluster)
-            .finish_non_exhaustive()
-    }
-}
-
-impl HelmRuntime {
-    /// Creates the runtime of `host`. It does not contact the cluster until it has a tenant.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the default values cannot be read, or the data directory is unusable.
-    pub fn new(host: Arc<Host>, config: &AgentConfig, settings: &HelmConfig) -> Result<Self, AgentError> {
-        crate::files::private_dir(&host.info.layout.releases())?;
-        Ok(Self {
-            host,
-            cluster: config.cluster.clone(),
-            defaults: Defaults::load(settings)?,
-            ready_timeout: Duration::from_secs(settings.ready_timeout_seconds),
-            store_service: config
-                .kubernetes
-                .as_ref()
-                .and_then(|access| access.store_service.clone()),
-            store: OnceCell::new(),
-            upgrade_permits: Semaphore::new(MAX_UPGRADES),
-        })
-    }
-
-    /// Returns the store service, which starts when the first tenant needs it.
-    async fn store(&self) -> Result<&StoreService, Error> {
-        let name = self.store_service.as_deref().ok_or(Error::NoStoreService)?;
-        let start = self.store.get_or_try_init(|| async {
-            let client = self.host.cluster_client().await;
-            StoreService::in_cluster(&client, name, &self.host).await
-        });
-        self.bounded("start the store service", start).await
-    }
-
-    /// Limits the time of requests to the connected cluster. `what` describes them with a verb phrase.
-    fn bounded<T, E: Into<Error>>(
-        &self,
-        what: &'static str,
-        requests: impl Future<Output = Result<T, E>>,
-    ) -> impl Future<Output = Result<T, Error>> {
-        let requests = Box::pin(requests);
-        async move {
-            let result = timeout(&*self.host.clock, cluster::REQUEST_TIMEOUT, requests).await;
-            result.map_err(|_elapsed| Error::Timeout(what))?.map_err(Into::into)
-        }
-    }
-}
-
-fn desired_limits(intent: &TenantIntent) -> Option<Desired> {
-    // A deleted tenant sleeps without a quota, and must not gain from that while it stops.
-    desired_namespace(intent).filter(|desired| desired.has_quota || !desired.sleeping)
-}
-
-fn desired_namespace(intent: &TenantIntent) -> Option<Desired> {
-    intent.helm.as_ref().map(|helm| Desired {
-        namespace: helm.namespace.clone(),
-        epoch: intent.epoch,
-        has_quota: helm.has_quota,
-        sleeping: helm.sleeping,
-    })
-}
 
 #[async_trait]
 impl TenantRuntime for HelmRuntime {

@@ -3,7 +3,7 @@
 use super::{MAX_ATTEMPTS, Next, Worker};
 use crate::helm::{Reach, UpgradeOptions};
 use crate::runtime::helm::cluster::Cluster;
-use crate::runtime::helm::desired_limits;
+use crate::runtime::helm::shared::desired_limits;
 use crate::runtime::helm::error::Error;
 use crate::runtime::helm::observed::Workload;
 use crate::runtime::helm::plan::Change;

@@ -3,7 +3,7 @@
 mod changes;
 mod report;
 
-use super::HelmRuntime;
+use super::shared::HelmRuntime;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::observed::{Instance, NamespaceState, Observed};
