@@ -4,6 +4,8 @@
 //! administrator chose.
 
 use crate::error::AgentError;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+use serde::Deserialize as _;
 use hanse_api::version_skew::Skew;
 use hanse_runtime::clock::{Clock, timeout};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
@@ -157,12 +159,11 @@ fn plan(workload: &DynamicObject, version: &str) -> Result<Option<Value>, Upgrad
     {
         return Err(UpgradeError::InvalidTag);
     }
-    let pod = &workload.data["spec"]["template"]["spec"];
-    let containers = |list: &str| pod[list].as_array().map(Vec::as_slice).unwrap_or_default().iter();
-    let named = |name: &str| containers("containers").find(|container| container["name"] == name);
+let pod = PodSpec::deserialize(&workload.data["spec"]["template"]["spec"]).unwrap_or_default();
+let named = |name: &str| pod.containers.iter().find(|container| container.name == name);
     let own = named(CONTAINER).or_else(|| named(VCLUSTER_CLI_CONTAINER));
     let image = own
-        .and_then(|own| own["image"].as_str())
+        .and_then(|own| own.image.as_deref())
         .ok_or(UpgradeError::NoContainer)?;
     if image.contains('@') {
         return Err(UpgradeError::Pinned);
@@ -182,13 +183,14 @@ fn plan(workload: &DynamicObject, version: &str) -> Result<Option<Value>, Upgrad
     {
         return Err(UpgradeError::Reverted);
     }
-    let upgraded = |list: &str| -> Vec<Value> {
-        let same_image = containers(list).filter(|container| container["image"] == image);
+    let upgraded = |list: &[Container]| -> Vec<Value> {
+        let same_image = list.iter().filter(|it| it.image.as_deref() == Some(image));
         same_image
-            .map(|container| json!({ "name": container["name"], "image": format!("{repository}:{version}") }))
+            .map(|container| json!({ "name": container.name, "image": format!("{repository}:{version}") }))
             .collect()
     };
-    let pod = json!({ "containers": upgraded("containers"), "initContainers": upgraded("initContainers") });
+    let init_containers = upgraded(pod.init_containers.as_deref().unwrap_or_default());
+let pod = json!({ "containers": upgraded(&pod.containers), "initContainers": init_containers });
     Ok(Some(json!({
         "metadata": { "resourceVersion": workload.resource_version(), "labels": { LABEL_UPGRADED_TO: version } },
         "spec": { "template": { "spec": pod } },

@@ -38,10 +38,9 @@ pub enum Target {
     },
 }
 
-/// Prefix of the tenant ID in a logs target. IDs contain no slash, so older agents treat such a target as an unknown
-/// tenant.
+/// Prefix of the tenant ID in a logs target. IDs contain no slash.
 const LOGS_PREFIX: &str = "logs/";
-/// Prefix of the tenant ID in a [`Target::TenantWithToken`]. Older agents treat it as an unknown tenant too.
+/// Prefix of the tenant ID in a [`Target::TenantWithToken`].
 const TOKEN_PREFIX: &str = "token/";
 
 impl Target {

@@ -4,9 +4,13 @@ use super::{CONTROL_PLANE_CLASS, LimitsError};
 use crate::config::{AllowList, LimitsConfig};
 use crate::host_namespace::{LABEL_CLUSTER, cluster_label};
 use crate::tenant::roles::CLUSTER_MARKERS;
+use serde::de::DeserializeOwned;
+use kube::ResourceExt;
+use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::api::storage::v1::StorageClass;
 use hanse_api::access::Principal;
 use hanse_api::nodes::gpus::OTHER_DEVICES;
-use hanse_k8s::{ApiClient, ApiError, Confinement, optional};
+use hanse_k8s::{Page, ApiClient, ApiError, Confinement, optional};
 use serde_json::{Value, json};
 
 /// User as whom the agent writes these objects, and the name of its ClusterRole and binding. The agent grants that role
@@ -88,36 +92,31 @@ async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
     }))
 }
 
-fn names(list: &Value, include: impl Fn(&Value) -> bool) -> Vec<String> {
-    let items = list["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter(|item| include(item));
-    items
-        .filter_map(|item| Some(item["metadata"]["name"].as_str()?.to_owned()))
-        .collect()
+/// Returns all classes at `path`.
+async fn classes<K: DeserializeOwned>(api: &ApiClient, path: &str) -> Result<Vec<K>, ApiError> {
+Ok(api.get::<Page<K>>(path).await?.items.unwrap_or_default())
 }
 
 /// Creates or repairs the objects. Returns the PriorityClasses that only control planes can have.
 pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig) -> Result<Vec<String>, LimitsError> {
     let api = manager(api).await?;
-    let priorities: Value = api.get(PRIORITY_CLASSES).await?;
-    let mut reserved = names(&priorities, |_| true);
+    let mut priorities: Vec<PriorityClass> = classes(&api, PRIORITY_CLASSES).await?;
+    let mut reserved = Vec::from_iter(priorities.iter().map(ResourceExt::name_any));
     if !reserved.iter().any(|name| name == CONTROL_PLANE_CLASS) {
         let metadata = json!({"name": CONTROL_PLANE_CLASS});
         let class = json!({"metadata": metadata, "value": CONTROL_PLANE_PRIORITY, "preemptionPolicy": "Never"});
         api.create(PRIORITY_CLASSES, &class).await?;
         reserved.push(CONTROL_PLANE_CLASS.to_owned());
     }
-    let storage: Value = api.get("/apis/storage.k8s.io/v1/storageclasses").await?;
-    let is_default =
-        |class: &Value| class["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true";
+    let mut storage: Vec<StorageClass> = classes(&api, "/apis/storage.k8s.io/v1/storageclasses").await?;
+let default = "storageclass.kubernetes.io/is-default-class";
+storage.retain(|class| class.annotations().get(default).is_some_and(|value| value == "true"));
+priorities.retain(|class| class.global_default == Some(true));
     let mut allow = config.allow.clone();
-    allow.storage_classes.extend(names(&storage, is_default));
+    allow.storage_classes.extend(storage.iter().map(ResourceExt::name_any));
     allow
         .priority_classes
-        .extend(names(&priorities, |class| class["globalDefault"] == true));
+        .extend(priorities.iter().map(ResourceExt::name_any));
     allow
         .tolerations
         .extend(NODE_TAINTS.map(|taint| format!("node.kubernetes.io/{taint}")));
@@ -150,7 +149,6 @@ pub(super) async fn probe(api: &ApiClient, cluster: &str, path: &str) -> Result<
     let labels = json!({"vcluster.loft.sh/managed-by": "probe", "vcluster.loft.sh/snapshot-request": ""});
     let forbidden = json!({"metadata": {"generateName": "hanse-probe-", "labels": labels}});
     match api.create(&format!("{path}/configmaps?dryRun=All"), &forbidden).await {
-        // Until the release is upgraded, the policy of an earlier chart may answer first.
         Err(ApiError::Rejected { message, .. }) if message.contains("Policy 'hanse-") => Ok(()),
         Err(error) => Err(error.into()),
         Ok(()) => Err(LimitsError::Pending(format!(

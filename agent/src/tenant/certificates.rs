@@ -30,16 +30,9 @@ const RECORD_FILE: &str = "issued.json";
 struct IssuanceRecord {
     authority: String,
     address: IpAddr,
-    #[serde(default = "default_service_ip")]
     service_ip: IpAddr,
-    /// The node-local address of the API server. Older agents did not certify one.
-    #[serde(default)]
-    node_local_ip: Option<IpAddr>,
 }
 
-const fn default_service_ip() -> IpAddr {
-    KUBERNETES_SERVICE_IP
-}
 
 /// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
 /// changes.
@@ -62,7 +55,6 @@ pub(crate) fn ensure(
         && let Ok(issued) = serde_json::from_slice::<IssuanceRecord>(&bytes)
         && issued.authority == authority
         && (issued.address, issued.service_ip) == (address, service_ip)
-        && issued.node_local_ip == Some(NODE_LOCAL_IP)
         && dir.pki().join("front-proxy-client.crt").exists()
         && from_intent.iter().all(|(name, _)| dir.pki().join(name).exists())
     {
@@ -92,7 +84,6 @@ pub(crate) fn ensure(
         authority,
         address,
         service_ip,
-        node_local_ip: Some(NODE_LOCAL_IP),
     };
     let text = serde_json::to_vec(&issued).map_err(|error| AgentError::Malformed {
         what: "certificate issuance record",
@@ -179,7 +170,7 @@ mod tests {
             dir.all().iter().for_each(|dir| files::private_dir(dir).unwrap());
             let address = IpAddr::from([127, 0, 0, 1]);
             ensure("t", &dir, pki, address, KUBERNETES_SERVICE_IP, now).unwrap();
-            // An older agent left current certificates, but none for the front proxy.
+            // Lost files are issued again.
             for name in ["front-proxy-ca.crt", "front-proxy-client.crt", "front-proxy-client.key"] {
                 std::fs::remove_file(dir.pki().join(name)).unwrap();
             }
