@@ -254,7 +254,7 @@ impl Agent {
             &deps.clock,
         )
         .await?;
-        let agent = Self::start(&config, &deps, tools, &credentials.ca.signer, (lock, servers)).await?;
+        let agent = Self::start(&config, &deps, tools, &credentials.ca.signer, lock, servers).await?;
         agent.serve_metrics(&config).await?;
         agent.connect(&config, &deps, credentials, settings)?;
         deps.supervisor.shutdown_token().cancelled().await;
@@ -346,7 +346,7 @@ impl Agent {
         files::private_dir(&config.data_dir)?;
         let lock = lock(&config.data_dir)?;
         let servers = Arc::new(KnownServers::open(Layout::new(&config.data_dir).servers(), config)?);
-        Self::start(config, deps, tools, ca, (lock, servers)).await
+        Self::start(config, deps, tools, ca, lock, servers).await
     }
 
     async fn start(
@@ -354,7 +354,8 @@ impl Agent {
         deps: &Deps,
         tools: Vec<KubeTools>,
         ca: &CertificateDer<'_>,
-        (lock, servers): (File, Arc<KnownServers>),
+        lock: File,
+        servers: Arc<KnownServers>,
     ) -> Result<Arc<Self>, AgentError> {
         let intent_store = IntentStore::open(Layout::new(&config.data_dir).intent_store(), &config.cluster)?;
         let registry = Registry::new();

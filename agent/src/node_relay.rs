@@ -17,7 +17,8 @@ use hanse_tunnel::{DialError, DialHead, TunnelIo, Uplink, Upstream};
 /// the tenant.
 pub async fn dial_from_node(
     uplink: &dyn Uplink,
-    (tenant, epoch): (&str, u64),
+    tenant: &str,
+    epoch: u64,
     node: &str,
     address: &str,
 ) -> Result<TunnelIo, DialError> {

@@ -4,13 +4,13 @@
 //! administrator chose.
 
 use crate::error::AgentError;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
-use serde::Deserialize as _;
 use hanse_api::version_skew::Skew;
 use hanse_runtime::clock::{Clock, timeout};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -159,8 +159,8 @@ fn plan(workload: &DynamicObject, version: &str) -> Result<Option<Value>, Upgrad
     {
         return Err(UpgradeError::InvalidTag);
     }
-let pod = PodSpec::deserialize(&workload.data["spec"]["template"]["spec"]).unwrap_or_default();
-let named = |name: &str| pod.containers.iter().find(|container| container.name == name);
+    let pod = PodSpec::deserialize(&workload.data["spec"]["template"]["spec"]).unwrap_or_default();
+    let named = |name: &str| pod.containers.iter().find(|container| container.name == name);
     let own = named(CONTAINER).or_else(|| named(VCLUSTER_CLI_CONTAINER));
     let image = own
         .and_then(|own| own.image.as_deref())
@@ -190,7 +190,7 @@ let named = |name: &str| pod.containers.iter().find(|container| container.name =
             .collect()
     };
     let init_containers = upgraded(pod.init_containers.as_deref().unwrap_or_default());
-let pod = json!({ "containers": upgraded(&pod.containers), "initContainers": init_containers });
+    let pod = json!({ "containers": upgraded(&pod.containers), "initContainers": init_containers });
     Ok(Some(json!({
         "metadata": { "resourceVersion": workload.resource_version(), "labels": { LABEL_UPGRADED_TO: version } },
         "spec": { "template": { "spec": pod } },

@@ -117,8 +117,7 @@ pub async fn request_join(
         description: Bytes::from(bytes),
     };
     let settings = Settings::default();
-    let limit = (REQUEST_TIMEOUT, clock);
-    let admitted = hanse_tunnel::join(url, &token, key_pem, &newcomer, &settings, limit).await;
+    let admitted = hanse_tunnel::join(url, &token, key_pem, &newcomer, &settings, REQUEST_TIMEOUT, clock).await;
     let admitted = admitted.map_err(map_error)?;
     // The decoder's message is left out, because it may quote a key.
     let JoinResponse { assignment, keyring } = serde_json::from_slice(&admitted.join_info).map_err(|_| {

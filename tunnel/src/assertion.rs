@@ -182,7 +182,8 @@ impl Signer {
     pub fn sign_shared(
         &self,
         principal: Principal,
-        (cluster, target): (&str, &Target),
+        cluster: &str,
+        target: &Target,
         now: Timestamp,
     ) -> Result<Vec<u8>, TunnelError> {
         let mut claims = Claims {
@@ -524,7 +525,7 @@ mod tests {
         let good = claims();
         let vouch = |principal: &Principal, target: &Target, after: u64| {
             let now = NOW.plus(Duration::from_secs(after));
-            signer.sign_shared(principal.clone(), ("eu", target), now).unwrap()
+            signer.sign_shared(principal.clone(), "eu", target, now).unwrap()
         };
         let first = vouch(&good.principal, &good.target, 0);
         assert_eq!(vouch(&good.principal, &good.target, 30), first);

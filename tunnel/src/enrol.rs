@@ -141,7 +141,7 @@ pub async fn enrol_in_cluster(
 ) -> Result<EnrolledAgent, TunnelError> {
     let name = kubernetes_uid.map(|uid| format!("{KUBERNETES_UID_PREFIX}{uid}"));
     let request = build_request(token, name.as_deref().unwrap_or("agent"), key_pem, Bytes::new())?;
-    let response = exchange(address, token, request, settings, (settings.handshake_timeout, clock)).await?;
+    let response = exchange(address, token, request, settings, settings.handshake_timeout, clock).await?;
     verify_response(&response, token, key_pem, &Identity::Agent(response.cluster.clone()))?;
     Ok(EnrolledAgent {
         cert_pem: response.cert_pem,
@@ -167,7 +167,7 @@ pub async fn enrol_node(
         is_node: true,
         ..build_request(token, "node", key_pem, Bytes::new())?
     };
-    let response = exchange(address, token, request, settings, (settings.handshake_timeout, clock)).await?;
+    let response = exchange(address, token, request, settings, settings.handshake_timeout, clock).await?;
     verify_response(&response, token, key_pem, &Identity::Node(token.id().to_owned()))?;
     Ok(EnrolledNode {
         cert_pem: response.cert_pem,
@@ -199,10 +199,11 @@ pub async fn join(
     key_pem: &str,
     newcomer: &JoiningServer,
     settings: &Settings,
-    (limit, clock): (Duration, &SharedClock),
+    limit: Duration,
+    clock: &SharedClock,
 ) -> Result<EnrolledServer, TunnelError> {
     let request = build_request(token, "server", key_pem, newcomer.description.clone())?;
-    let response = exchange(address, token, request, settings, (limit, clock)).await?;
+    let response = exchange(address, token, request, settings, limit, clock).await?;
     verify_response(&response, token, key_pem, &Identity::Server(newcomer.name.clone()))?;
     Ok(EnrolledServer {
         cert_pem: response.cert_pem,
@@ -233,7 +234,8 @@ async fn exchange(
     token: &EnrolmentToken,
     request: EnrolRequest,
     settings: &Settings,
-    (limit, clock): (Duration, &SharedClock),
+    limit: Duration,
+    clock: &SharedClock,
 ) -> Result<EnrolResponse, TunnelError> {
     let connect_limit = settings.handshake_timeout;
     // The idle timeout must not expire while waiting for the response.
@@ -309,8 +311,10 @@ fn verify_response(
 /// Serves one enrolment. `limit` bounds each wait for the unauthenticated peer, but not the server's own decision.
 pub(crate) async fn serve(
     conn: &Conn,
-    (events, nodes): (&dyn ServerEvents, Option<&dyn NodeEnrolments>),
-    (limit, clock): (Duration, &SharedClock),
+    events: &dyn ServerEvents,
+    nodes: Option<&dyn NodeEnrolments>,
+    limit: Duration,
+    clock: &SharedClock,
 ) -> Result<(), TunnelError> {
     let peer = conn.peer();
     let receive = async {

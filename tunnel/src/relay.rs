@@ -38,8 +38,13 @@ struct Dialed {
 }
 
 /// Requests a connection from the peer of `conn`, and waits for up to `limit`.
-pub(crate) async fn dial(conn: &Conn, head: &DialHead, limit: (Duration, &dyn Clock)) -> Result<TunnelIo, DialError> {
-    dial_after(BytesMut::new(), conn, head, limit).await
+pub(crate) async fn dial(
+    conn: &Conn,
+    head: &DialHead,
+    limit: Duration,
+    clock: &dyn Clock,
+) -> Result<TunnelIo, DialError> {
+    dial_after(BytesMut::new(), conn, head, limit, clock).await
 }
 
 /// Like [`dial`], but sends the encoded `frames` before the request.
@@ -47,7 +52,8 @@ pub(crate) async fn dial_after(
     frames: BytesMut,
     conn: &Conn,
     head: &DialHead,
-    (limit, clock): (Duration, &dyn Clock),
+    limit: Duration,
+    clock: &dyn Clock,
 ) -> Result<TunnelIo, DialError> {
     let exchange = async {
         let (send, recv) = conn.open(0).await?;
@@ -74,7 +80,8 @@ pub(crate) async fn dial_after(
 /// Reads the request at the start of a stream.
 pub(crate) async fn read_head<R: RecvHalf>(
     reader: &mut FrameReader<R>,
-    (limit, clock): (Duration, &dyn Clock),
+    limit: Duration,
+    clock: &dyn Clock,
 ) -> Result<DialHead, TunnelError> {
     let reading = timeout(clock, limit, reader.message(&[Kind::Dial]));
     let (_, bytes) = reading.await.map_err(TunnelError::deadline("a dial request"))??;
@@ -83,7 +90,8 @@ pub(crate) async fn read_head<R: RecvHalf>(
 
 /// Sends the outcome of `connect` to the caller, and copies bytes until the connection ends.
 pub(crate) async fn serve<S: SendHalf, R: RecvHalf>(
-    (mut writer, reader): (FrameWriter<S>, FrameReader<R>),
+    mut writer: FrameWriter<S>,
+    reader: FrameReader<R>,
     clock: &dyn Clock,
     connect: impl Future<Output = Result<Upstream, DialError>>,
 ) -> Result<(), TunnelError> {

@@ -160,7 +160,7 @@ impl NodeAccess {
         };
         let (address, mut failure) = (route.address.to_string(), String::new());
         for node in &nodes {
-            match dial_from_node(&*self.uplink, (tenant, self.epoch), node, &address).await {
+            match dial_from_node(&*self.uplink, tenant, self.epoch, node, &address).await {
                 Ok(server) => {
                     client.write_all(ESTABLISHED).await?;
                     Box::pin(relay(client, server, clock)).await;

@@ -53,7 +53,7 @@ pub(super) async fn run(
         };
         intent.pki.clone_from(&observed.credentials);
         let address = locate(&intent.tenant, &release, &inventory.borrow_and_update(), &observed);
-        let health = address.and_then(|address| connect(host, (&intent, &desired), address, &mut tasks));
+        let health = address.and_then(|address| connect(host, &intent, &desired, address, &mut tasks));
         if health.is_err() {
             tasks = None;
             host.targets.remove(&intent.tenant);
@@ -127,7 +127,8 @@ fn locate(
 /// Starts `tasks` for `address` and the keys in `intent`, unless they run already. Returns the API server's health.
 fn connect(
     host: &Arc<Host>,
-    (intent, desired): (&TenantIntent, &watch::Receiver<Option<TenantIntent>>),
+    intent: &TenantIntent,
+    desired: &watch::Receiver<Option<TenantIntent>>,
     address: SocketAddr,
     tasks: &mut Option<ApiTasks>,
 ) -> Result<Health, Problem> {

@@ -243,7 +243,7 @@ impl Download<'_> {
         } else {
             Trust::System
         };
-        let client = Client::for_download(&trust, CONNECT_TIMEOUT, (host, &addresses), self.clock.clone());
+        let client = Client::for_download(&trust, CONNECT_TIMEOUT, host, &addresses, self.clock.clone());
         let client = client.map_err(|error| rejected(&error.to_string()))?;
         let mut request = Request::get(url.as_str())
             .header(USER_AGENT, "hanse-agent")

@@ -4,13 +4,13 @@ use super::{CONTROL_PLANE_CLASS, LimitsError};
 use crate::config::{AllowList, LimitsConfig};
 use crate::host_namespace::{LABEL_CLUSTER, cluster_label};
 use crate::tenant::roles::CLUSTER_MARKERS;
-use serde::de::DeserializeOwned;
-use kube::ResourceExt;
-use k8s_openapi::api::scheduling::v1::PriorityClass;
-use k8s_openapi::api::storage::v1::StorageClass;
 use hanse_api::access::Principal;
 use hanse_api::nodes::gpus::OTHER_DEVICES;
-use hanse_k8s::{Page, ApiClient, ApiError, Confinement, optional};
+use hanse_k8s::{ApiClient, ApiError, Confinement, Page, optional};
+use k8s_openapi::api::scheduling::v1::PriorityClass;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// User as whom the agent writes these objects, and the name of its ClusterRole and binding. The agent grants that role
@@ -94,7 +94,7 @@ async fn manager(api: &ApiClient) -> Result<ApiClient, ApiError> {
 
 /// Returns all classes at `path`.
 async fn classes<K: DeserializeOwned>(api: &ApiClient, path: &str) -> Result<Vec<K>, ApiError> {
-Ok(api.get::<Page<K>>(path).await?.items.unwrap_or_default())
+    Ok(api.get::<Page<K>>(path).await?.items.unwrap_or_default())
 }
 
 /// Creates or repairs the objects. Returns the PriorityClasses that only control planes can have.
@@ -109,9 +109,9 @@ pub(super) async fn apply(api: &ApiClient, cluster: &str, config: &LimitsConfig)
         reserved.push(CONTROL_PLANE_CLASS.to_owned());
     }
     let mut storage: Vec<StorageClass> = classes(&api, "/apis/storage.k8s.io/v1/storageclasses").await?;
-let default = "storageclass.kubernetes.io/is-default-class";
-storage.retain(|class| class.annotations().get(default).is_some_and(|value| value == "true"));
-priorities.retain(|class| class.global_default == Some(true));
+    let default = "storageclass.kubernetes.io/is-default-class";
+    storage.retain(|class| class.annotations().get(default).is_some_and(|value| value == "true"));
+    priorities.retain(|class| class.global_default == Some(true));
     let mut allow = config.allow.clone();
     allow.storage_classes.extend(storage.iter().map(ResourceExt::name_any));
     allow

@@ -16,6 +16,7 @@ use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use hanse_api::intent::{SpaceIntent, SpaceState, TenantIntent};
 use hanse_api::name::check_label;
+use hanse_k8s::{ApiClient, Change, Confinement, Event, Selection};
 use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::supervisor::TaskKind;

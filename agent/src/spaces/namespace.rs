@@ -5,11 +5,11 @@
 
 use crate::host_limits::{ACTIVE_PODS, Desired, LimitsError, NamespaceLimits, ResourceQuota};
 use crate::host_namespace::{self, LABEL_CLUSTER, NamespaceError, Owner, OwnerKind};
-use hanse_k8s::{Selection, ApiClient, ApiError, optional};
 use hanse_api::access::TENANT_ROLES;
 use hanse_api::intent::SpaceIntent;
 use hanse_api::quantity::Quantity;
 use hanse_api::space::{RESERVED_NAME_PREFIX, role_group};
+use hanse_k8s::{ApiClient, ApiError, Selection, optional};
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::supervisor::error_chain;
 use k8s_openapi::api::core::v1::Namespace;

@@ -1,7 +1,6 @@
 //! Host-specific certificates of a tenant. They are issued locally from the tenant's CA and stored on disk.
 //! [`super::renewal`] then keeps them valid.
 
-use super::render::KUBERNETES_SERVICE_IP;
 use crate::egress::front_proxy;
 use crate::error::AgentError;
 use crate::files;
@@ -32,7 +31,6 @@ struct IssuanceRecord {
     address: IpAddr,
     service_ip: IpAddr,
 }
-
 
 /// Issues the certificates of `tenant` unless those on disk are current. kube-apiserver reloads its certificate when it
 /// changes.
@@ -154,6 +152,7 @@ fn kwok() -> LeafSpec {
 mod tests {
     use super::*;
     use crate::paths::Layout;
+    use crate::tenant::render::KUBERNETES_SERVICE_IP;
     use std::time::Duration;
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);

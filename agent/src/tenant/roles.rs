@@ -110,7 +110,7 @@ impl<D> RoleReconciler<D> {
             let failure = match timeout(
                 &*self.clock,
                 RECONCILE_TIMEOUT,
-                reconcile(&client, &self.clock, self.markers, (&role_names, &definitions)),
+                reconcile(&client, &self.clock, self.markers, &role_names, &definitions),
             )
             .await
             {
@@ -146,7 +146,8 @@ async fn reconcile(
     client: &Client,
     clock: &SharedClock,
     markers: RoleMarkers,
-    (role_names, definitions): (&BTreeSet<String>, &BTreeMap<String, TenantRole>),
+    role_names: &BTreeSet<String>,
+    definitions: &BTreeMap<String, TenantRole>,
 ) -> Result<(), kube::Error> {
     let defined = role_names
         .iter()

@@ -4,7 +4,7 @@ use super::bootstrap::create_if_absent;
 use super::render::SIMULATED_LABEL;
 use futures::stream::{self, TryStreamExt};
 use hanse_api::nodes::labels::CLAIM_UID;
-use hanse_k8s::{Selection, ApiClient, Metadata};
+use hanse_k8s::{ApiClient, Metadata, Selection};
 use hanse_runtime::clock::SharedClock;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;

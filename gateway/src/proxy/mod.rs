@@ -362,7 +362,7 @@ fn sign_assertion(
 ) -> ApiResult<Vec<u8>> {
     let now = deps.clock.wall();
     let signed = if deps.hub.shares_assertions(destination.0) {
-        deps.signer.sign_shared(principal, destination, now)
+        deps.signer.sign_shared(principal, destination.0, destination.1, now)
     } else {
         deps.signer.sign(&Claims {
             principal,

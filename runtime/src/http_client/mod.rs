@@ -69,7 +69,8 @@ impl Client {
     pub fn for_download(
         trust: &Trust,
         connect_timeout: Duration,
-        (host, addresses): (&str, &[SocketAddr]),
+        host: &str,
+        addresses: &[SocketAddr],
         clock: SharedClock,
     ) -> Result<Self, ConfigError> {
         let mut client = Self::new(trust, connect_timeout, clock)?;

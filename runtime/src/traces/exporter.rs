@@ -83,7 +83,7 @@ fn http_exporter(url: &Url, ca: Option<&str>, clock: SharedClock) -> Result<Span
     };
     let host = url.host_str().unwrap_or_default();
     let transport = HttpTransport {
-        client: Arc::new(Client::for_download(&trust, HTTP_LIMITS.timeout, (host, &[]), clock)?),
+        client: Arc::new(Client::for_download(&trust, HTTP_LIMITS.timeout, host, &[], clock)?),
         runtime: Handle::try_current()?,
     };
     Ok(SpanExporter::builder()

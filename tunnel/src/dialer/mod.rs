@@ -371,7 +371,7 @@ impl Uplink for Dialer {
         links.sort_by_cached_key(|link| (link.is_draining(), !inner.prefers(link), link.conn.rtt()));
         let mut outcome = Err(DialError::Unavailable("no server is connected".to_owned()));
         for link in links {
-            outcome = relay::dial(&link.conn, &head, (relay::CALLER_TIMEOUT, &*inner.deps.clock)).await;
+            outcome = relay::dial(&link.conn, &head, relay::CALLER_TIMEOUT, &*inner.deps.clock).await;
             if !outcome.as_ref().is_err_and(DialError::retryable) {
                 break;
             }
@@ -522,9 +522,7 @@ impl Inner {
         let mut offered = None;
         loop {
             let began = self.deps.clock.mono();
-            let end = self
-                .connect_and_serve((server, protocol), offered.take(), removed)
-                .await;
+            let end = self.connect_and_serve(server, protocol, offered.take(), removed).await;
             if removed.is_cancelled() || stopping.is_cancelled() {
                 return;
             }
@@ -568,7 +566,8 @@ impl Inner {
 
     async fn connect_and_serve(
         self: &Arc<Self>,
-        (server, protocol): (&str, Protocol),
+        server: &str,
+        protocol: Protocol,
         offered: Option<VerifiedPath>,
         removed: &CancellationToken,
     ) -> Result<LinkEnd, TunnelError> {

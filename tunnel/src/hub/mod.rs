@@ -514,9 +514,9 @@ impl Inner {
                 peer: format!("server {}", self.name),
             });
         };
-        let limit = (self.settings.handshake_timeout, &self.deps.clock);
+        let (limit, clock) = (self.settings.handshake_timeout, &self.deps.clock);
         let nodes = self.nodes.events.get().map(|events| &**events as &dyn NodeEnrolments);
-        let outcome = crate::enrol::serve(&conn, (&*self.events, nodes), limit).await;
+        let outcome = crate::enrol::serve(&conn, &*self.events, nodes, limit, clock).await;
         conn.close(Code::None, "enrolment finished");
         outcome
     }

@@ -138,7 +138,7 @@ impl Hub {
             address: address.to_owned(),
             ..DialHead::default()
         };
-        relay::dial(&session.conn, &head, (relay::SERVER_TIMEOUT, &*self.inner.deps.clock)).await
+        relay::dial(&session.conn, &head, relay::SERVER_TIMEOUT, &*self.inner.deps.clock).await
     }
 
     /// Connects to the API server of `tenant` through the agent of `cluster`.
@@ -164,7 +164,7 @@ impl Hub {
                 "the agent of cluster {cluster} does not support private nodes; upgrade it"
             )));
         }
-        relay::dial(&session.conn, head, (relay::SERVER_TIMEOUT, &*self.inner.deps.clock)).await
+        relay::dial(&session.conn, head, relay::SERVER_TIMEOUT, &*self.inner.deps.clock).await
     }
 }
 
@@ -172,10 +172,11 @@ impl Hub {
 pub(super) async fn serve_agent_dial(
     inner: &Arc<Inner>,
     cluster: &str,
-    (writer, mut reader): (FrameWriter<QuicSend>, FrameReader<QuicRecv>),
+    writer: FrameWriter<QuicSend>,
+    mut reader: FrameReader<QuicRecv>,
 ) -> Result<(), TunnelError> {
     let clock = &*inner.deps.clock;
-    let head = relay::read_head(&mut reader, (inner.settings.handshake_timeout, clock)).await?;
+    let head = relay::read_head(&mut reader, inner.settings.handshake_timeout, clock).await?;
     let hub = Hub {
         inner: Arc::clone(inner),
     };
@@ -185,7 +186,7 @@ pub(super) async fn serve_agent_dial(
             None => Err(DialError::Unavailable("the server is starting".to_owned())),
         }
     };
-    relay::serve((writer, reader), clock, connect).await
+    relay::serve(writer, reader, clock, connect).await
 }
 
 /// Serves the node of `claim` until its connection ends.
@@ -407,7 +408,7 @@ async fn serve_node_dial(
     let (peer, clock) = (session.conn.peer(), &*hub.inner.deps.clock);
     let mut reader = FrameReader::new(recv, Grammar::Dial, peer, Code::None);
     let writer = FrameWriter::new(send, peer);
-    let head = relay::read_head(&mut reader, (hub.inner.settings.handshake_timeout, clock)).await?;
+    let head = relay::read_head(&mut reader, hub.inner.settings.handshake_timeout, clock).await?;
     let connect = async {
         if head != DialHead::default() {
             return Err(DialError::Failed("a node cannot choose a destination".to_owned()));
@@ -415,7 +416,7 @@ async fn serve_node_dial(
         events.node_dial(hub, &session.grant).await
     };
     tokio::select! {
-        outcome = relay::serve((writer, reader), clock, connect) => outcome,
+        outcome = relay::serve(writer, reader, clock, connect) => outcome,
         // A connection that is blocked on its upstream would not notice.
         _ended = session.conn.closed() => Ok(()),
     }

@@ -366,7 +366,7 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
             let outcome = match session.protocol {
                 Protocol::Store => {
                     let caller = hub.cpu_isolation.connection();
-                    let called = store_call(Arc::clone(&hub), Arc::clone(&session), (streams, guard), caller.clone());
+                    let called = store_call(Arc::clone(&hub), Arc::clone(&session), streams, guard, caller.clone());
                     caller.run(called).await
                 }
                 Protocol::Control | Protocol::Enrol | Protocol::Node => {
@@ -386,7 +386,8 @@ async fn accept(hub: &Arc<Inner>, session: &Arc<Session>) -> Result<(), TunnelEr
 async fn store_call(
     hub: Arc<Inner>,
     session: Arc<Session>,
-    (streams, _guard): ((QuicSend, QuicRecv), StreamGuard),
+    streams: (QuicSend, QuicRecv),
+    _guard: StreamGuard,
     caller: ConnectionAccount,
 ) -> Result<(), TunnelError> {
     let accepting = server::accept(streams, session.conn.peer());
@@ -422,7 +423,7 @@ async fn report_or_dial(
         reader.begins_with(Kind::Dial),
     );
     if peeking.await.map_err(TunnelError::deadline("a report"))?? {
-        return nodes::serve_agent_dial(hub, &session.info.cluster, (writer, reader)).await;
+        return nodes::serve_agent_dial(hub, &session.info.cluster, writer, reader).await;
     }
     let Ok(_permit) = session.reports.try_acquire() else {
         writer.reset(Code::Busy);

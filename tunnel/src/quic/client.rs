@@ -365,7 +365,9 @@ pub(crate) async fn over_stream(
     side: Side,
     credentials: &Credentials,
     peer: String,
-    (settings, liveness, streams): (&Settings, Liveness, u32),
+    settings: &Settings,
+    liveness: Liveness,
+    streams: u32,
 ) -> Result<Conn, TunnelError> {
     let (path, transport) = (
         Path::over_stream(io),

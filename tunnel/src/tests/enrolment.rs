@@ -148,7 +148,7 @@ async fn server_enrols_and_accepts_only_its_own_name(transport: Transport) {
     };
     let (server, token) = issuing(&fixture, "hanse://server/us-1");
     let address = server.dial_address.clone();
-    let joining = join(&address, &token, &key, &newcomer, &fixture.settings, (limit, &clock));
+    let joining = join(&address, &token, &key, &newcomer, &fixture.settings, limit, &clock);
     let admitted = soon("place", joining).await.unwrap();
     assert_eq!(
         (admitted.name.as_str(), &admitted.join_info[..]),
@@ -159,7 +159,7 @@ async fn server_enrols_and_accepts_only_its_own_name(transport: Transport) {
     for uri in ["hanse://server/us-2", "hanse://agent/us-1"] {
         let (server, token) = issuing(&fixture, uri);
         let address = server.dial_address.clone();
-        let joining = join(&address, &token, &key, &newcomer, &fixture.settings, (limit, &clock));
+        let joining = join(&address, &token, &key, &newcomer, &fixture.settings, limit, &clock);
         let error = soon("place", joining).await.unwrap_err();
         assert!(matches!(error, TunnelError::Identity { .. }), "{uri}: {error}");
     }

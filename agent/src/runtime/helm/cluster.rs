@@ -1,9 +1,9 @@
 //! Requests to the connected cluster for the release of one tenant, and the watches that announce changes.
 
-use super::shared::HelmRuntime;
 use super::error::{Error, INSTALLER_GROUP};
 use super::observed::{ANNOTATION_AWAKE_REPLICAS, Instance, NamespaceState, Observed, Workload, exit_cause, rejection};
 use super::record::Record;
+use super::shared::HelmRuntime;
 use crate::helm::{Destination, Release};
 use crate::host_namespace::{self, Owner, OwnerKind};
 use futures::stream::{self, BoxStream, StreamExt};

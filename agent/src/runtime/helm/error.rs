@@ -4,8 +4,8 @@ use crate::error::AgentError;
 use crate::helm::HelmError;
 use crate::host_limits::LimitsError;
 use crate::host_namespace::NamespaceError;
-use std::time::Duration;
 use hanse_runtime::supervisor::error_chain;
+use std::time::Duration;
 
 /// Timeout of the requests of one step. It is longer than the default timeout of an admission webhook.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -37,13 +37,13 @@ use crate::plan::Component;
 use async_trait::async_trait;
 use cluster::Cluster;
 use error::Error;
-use shared::{desired_limits, desired_namespace};
 use hanse_api::intent::TenantIntent;
 use hanse_api::{ApiResult, Reason, Status};
 use hanse_tunnel::{Body, RequestHead, TunnelError};
 use http::Response;
 use http_body_util::BodyExt;
 use record::Record;
+use shared::{desired_limits, desired_namespace};
 use tokio::sync::watch;
 use worker::Worker;
 

@@ -96,4 +96,3 @@ pub(super) fn desired_namespace(intent: &TenantIntent) -> Option<Desired> {
         sleeping: helm.sleeping,
     })
 }
-

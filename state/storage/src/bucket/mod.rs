@@ -62,7 +62,7 @@ impl Bucket {
         let (trust, clock) = (Trust::pinned_or_system(credentials.ca.as_deref()), Arc::clone(clock));
         let (client, credentials) = match owner {
             Owner::Installation => (
-                Client::for_download(&trust, CONNECT_TIMEOUT, ("", &[]), clock),
+                Client::for_download(&trust, CONNECT_TIMEOUT, "", &[], clock),
                 credentials.has_keys().then_some(credentials),
             ),
             Owner::Project(guard) => (

@@ -197,7 +197,7 @@ impl PeerRelay {
     async fn multiplex(&self, server: &str, io: TunnelIo, side: Side, streams: u32) -> Result<CloseGuard, TunnelError> {
         let (settings, clock) = (&self.hub.inner.settings, &*self.hub.inner.deps.clock);
         let peer = Identity::Server(server.to_owned()).to_string();
-        let handshake = quic::over_stream(io, side, &self.credentials, peer, (settings, settings.control, streams));
+        let handshake = quic::over_stream(io, side, &self.credentials, peer, settings, settings.control, streams);
         let conn = timeout(clock, settings.handshake_timeout, handshake).await;
         conn.map_err(TunnelError::deadline("the handshake of a relay"))?
             .map(CloseGuard)

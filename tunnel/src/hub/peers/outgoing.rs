@@ -85,8 +85,8 @@ impl Hub {
         links.sort_by_cached_key(Conn::rtt);
         let deadline = clock.mono() + relay::SERVER_TIMEOUT;
         for conn in links {
-            let limit = (deadline.checked_sub(clock.mono())?, clock);
-            let outcome = async { relay::dial_after(route("", false)?, &conn, head, limit).await }.await;
+            let limit = deadline.checked_sub(clock.mono())?;
+            let outcome = async { relay::dial_after(route("", false)?, &conn, head, limit, clock).await }.await;
             if !outcome.as_ref().is_err_and(DialError::retryable) {
                 return Some(peers.count("to_node", outcome));
             }
@@ -138,8 +138,8 @@ impl Relay<'_> {
 
     /// Relays a node's connection to its API server.
     pub(in crate::hub) async fn dial(self, head: &DialHead) -> Result<TunnelIo, DialError> {
-        let limit = (relay::SERVER_TIMEOUT, &*self.hub.inner.deps.clock);
-        let outcome = relay::dial_after(route(self.cluster, false)?, &self.conn, head, limit).await;
+        let (limit, clock) = (relay::SERVER_TIMEOUT, &*self.hub.inner.deps.clock);
+        let outcome = relay::dial_after(route(self.cluster, false)?, &self.conn, head, limit, clock).await;
         self.hub.inner.peers.count("from_node", outcome)
     }
 }

@@ -3,10 +3,10 @@
 use super::{MAX_ATTEMPTS, Next, Worker};
 use crate::helm::{Reach, UpgradeOptions};
 use crate::runtime::helm::cluster::Cluster;
-use crate::runtime::helm::shared::desired_limits;
 use crate::runtime::helm::error::Error;
 use crate::runtime::helm::observed::Workload;
 use crate::runtime::helm::plan::Change;
+use crate::runtime::helm::shared::desired_limits;
 use crate::runtime::helm::values::Rendered;
 use crate::vcluster_state;
 use hanse_api::intent::TenantIntent;

@@ -3,12 +3,12 @@
 mod changes;
 mod report;
 
-use super::shared::HelmRuntime;
 use super::cluster::Cluster;
 use super::error::Error;
 use super::observed::{Instance, NamespaceState, Observed};
 use super::plan::{self, Change, Progress, Step, Stop};
 use super::record::Record;
+use super::shared::HelmRuntime;
 use super::traffic::Traffic;
 use super::values::{Config, Rendered};
 use crate::files;
