@@ -67,19 +67,14 @@ fn sha256(text: &str) -> String {
     HEXLOWER.encode(&Sha256::digest(text))
 }
 
-fn has_flag(vci: &VirtualClusterInstance) -> bool {
-    vci.spec.other.get("external") == Some(&Value::Bool(true))
-}
-
-/// Returns true if `vci` is an external tenant cluster. Earlier versions ignored `spec.external`, and a tenant cluster
-/// to which they gave a control plane keeps it.
-pub fn is_external(vci: &VirtualClusterInstance) -> bool {
-    has_flag(vci) && (vci.status.placement.cluster.is_empty() || !vci.status.service_uid.is_empty())
+/// Returns true if `vci` is an external tenant cluster.
+pub const fn is_external(vci: &VirtualClusterInstance) -> bool {
+    vci.spec.external
 }
 
 /// Returns the vCluster of an external tenant cluster, once an agent has found it.
 pub fn release(vci: &VirtualClusterInstance) -> Option<ExternalRelease> {
-    (has_flag(vci) && !vci.status.service_uid.is_empty()).then(|| ExternalRelease {
+    (is_external(vci) && !vci.status.service_uid.is_empty()).then(|| ExternalRelease {
         namespace: vci.spec.cluster_ref.namespace.clone(),
         name: vci.spec.cluster_ref.virtual_cluster.clone(),
         service_uid: vci.status.service_uid.clone(),
@@ -101,7 +96,7 @@ pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     fields.extend(kubernetes_version::annotated(&vci.metadata).map(|_| kubernetes_version::annotation_field()));
     if vci.spec.template_ref.is_some() {
         fields.push("spec.templateRef".to_owned());
-    } else if configures(definition(vci), "") {
+    } else if configures(&definition(vci).to_value(), "") {
         fields.push("spec.template".to_owned());
     }
     if vci.status.is_asleep() && fields.is_empty() {
@@ -126,11 +121,11 @@ fn configures(value: &Value, pointer: &str) -> bool {
 /// any instance that has the Service's UID, so that field is protected on all tenant clusters.
 pub fn validate_change(old: &VirtualClusterInstance, new: &VirtualClusterInstance) -> Vec<Cause> {
     let (before, after) = (&old.status, &new.status);
-    let [old_version, new_version] = [old, new].map(|vci| definition(vci).pointer(CHART_VERSION));
+    let [old_version, new_version] = [old, new].map(|vci| &definition(vci).helm_release.chart.version);
     let read_only = "only the server writes it";
     let checks = [
         (
-            is_external(old) != is_external(new) || has_flag(new) && !has_flag(old),
+            is_external(old) != is_external(new),
             "spec.external",
             "Hanse neither takes over nor gives up a control plane; create another tenant cluster",
         ),
@@ -141,7 +136,7 @@ pub fn validate_change(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
             read_only,
         ),
         (
-            is_external(old) && new_version.is_some() && new_version != old_version,
+            is_external(old) && !new_version.is_empty() && new_version != old_version,
             "spec.template.helmRelease.chart.version",
             NOT_MANAGED,
         ),

@@ -6,7 +6,6 @@
 
 use crate::kinds::ANNOTATION_KUBERNETES_VERSION;
 use crate::meta::ObjectMeta;
-use crate::resources::invalid;
 use crate::status::Cause;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -144,7 +143,7 @@ pub fn annotation_field() -> String {
 /// Returns the error for a version that [`choose`] rejects for `reason`. `field` is its path.
 pub fn cause(field: &str, version: &str, reason: &str) -> Cause {
     let quoted = String::from_iter(version.chars().take(MAX_QUOTED_CHARS));
-    invalid(field, format!("Invalid value: {quoted:?}: {reason}"))
+    Cause::invalid(field, format!("Invalid value: {quoted:?}: {reason}"))
 }
 
 /// Validates the syntax of a requested version, such as `1.34` or `v1.34.3`. `field` is its path, for the error.

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::HashSet;
 
+pub use hanse_meta::object::OwnerReference;
+
 /// Finalizer that delays an object's deletion until its dependents are deleted.
 pub const FINALIZER_FOREGROUND: &str = "foregroundDeletion";
 /// Finalizer that delays an object's deletion until its dependents are orphaned.
@@ -18,42 +20,6 @@ pub const FINALIZER_ORPHAN: &str = "orphan";
 pub const MAX_OWNERS: usize = 64;
 /// Field path used in validation errors.
 const FIELD_PATH: &str = "metadata.ownerReferences";
-
-/// `metav1.OwnerReference`. The owner is in the dependent's namespace or is cluster-scoped.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct OwnerReference {
-    /// Group and version of the owner.
-    pub api_version: String,
-    /// Kind of the owner.
-    pub kind: String,
-    /// Name of the owner.
-    pub name: String,
-    /// UID of the owner. Another object with the same name is not the owner.
-    pub uid: String,
-    /// True if the owner is the object's managing controller.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub controller: Option<bool>,
-    /// True if foreground deletion of the owner waits for this dependent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub block_owner_deletion: Option<bool>,
-}
-
-impl OwnerReference {
-    /// Returns true if foreground deletion of the owner waits for this dependent.
-    pub fn blocks(&self) -> bool {
-        self.block_owner_deletion == Some(true)
-    }
-
-    /// Returns the owner's group and version. Both are empty if `api_version` is malformed.
-    pub fn group_version(&self) -> (&str, &str) {
-        match self.api_version.split_once('/') {
-            None => ("", &self.api_version),
-            Some((_, version)) if version.contains('/') => ("", ""),
-            Some(parts) => parts,
-        }
-    }
-}
 
 /// Returns the owner references in `metadata`. Malformed entries are skipped, since validation rejects them on write.
 pub fn owners(metadata: &Value) -> Vec<OwnerReference> {

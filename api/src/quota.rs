@@ -23,8 +23,7 @@ use crate::quantity::Quantity;
 use crate::status::Cause;
 use crate::time::Timestamp;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of limits in one quota.
@@ -39,20 +38,11 @@ pub type Amounts = BTreeMap<String, Quantity>;
 pub struct Quotas {
     /// Limits for all tenant clusters of the project together, such as `virtualclusterinstances`, `requests.cpu`,
     /// `nodeclaims` or `gpu.hanse.dev/h100`.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "any_limits")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub project: BTreeMap<String, String>,
     /// Limits for the tenant clusters of each owner, which is a user or a team.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "any_limits")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub user: BTreeMap<String, String>,
-}
-
-/// Decodes limits of any shape. Earlier versions stored quotas unchecked, and such a project must remain decodable.
-fn any_limits<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let Value::Object(limits) = Value::deserialize(deserializer)? else {
-        return Ok(BTreeMap::new());
-    };
-    let text = |value: Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    Ok(limits.into_iter().map(|(name, value)| (name, text(value))).collect())
 }
 
 impl Quotas {
@@ -144,7 +134,7 @@ enum Level {
 fn validate(field: &str, limits: &BTreeMap<String, String>, level: Level) -> Vec<Cause> {
     if limits.len() > MAX_LIMITS {
         let message = format!("Too many: {}: must have at most {MAX_LIMITS} limits", limits.len());
-        return vec![invalid(field, message)];
+        return vec![Cause::invalid(field, message)];
     }
     let error = |(name, text): (&String, &String)| {
         let is_enforced = is_compute(name)
@@ -165,14 +155,9 @@ fn validate(field: &str, limits: &BTreeMap<String, String>, level: Level) -> Vec
                 names::COMPUTE_EXAMPLES
             )
         };
-        Some(invalid(&format!("{field}[{name}]"), message))
+        Some(Cause::invalid(format!("{field}[{name}]"), message))
     };
     limits.iter().filter_map(error).collect()
-}
-
-fn invalid(field: &str, message: String) -> Cause {
-    let (reason, field) = ("FieldValueInvalid".to_owned(), field.to_owned());
-    Cause { reason, message, field }
 }
 
 fn check_limit(name: &str, text: &str) -> Result<(), String> {
@@ -324,13 +309,5 @@ mod tests {
         let amounts = node_amounts("aws", "h100", 8);
         let used: Vec<Quantity> = quotas.node_limits().keys().map(|name| amount(&amounts, name)).collect();
         assert_eq!(used, [8, 1, 1].map(Quantity::whole));
-    }
-
-    #[test]
-    fn quotas_that_earlier_versions_stored_are_decoded() {
-        let stored = json!({ "project": { "pods": 5, "cpu": [], "x": "1" }, "user": 7, "other": true });
-        let quotas: Quotas = crate::json::decode(&stored).unwrap();
-        let expected: Amounts = [("pods".to_owned(), Quantity::whole(5))].into();
-        assert_eq!(quotas.compute_limits().project, expected);
     }
 }

@@ -1,6 +1,6 @@
 //! Rules for the snapshots of tenant clusters (docs/design/0060-tenant-snapshots.md).
 
-use crate::access::ObjectAccess;
+use crate::access::{InstanceRoles, ObjectAccess, Owner};
 use crate::kinds::SNAPSHOTS;
 use crate::kubernetes_version::Version;
 use crate::meta::ObjectMeta;
@@ -10,7 +10,7 @@ use crate::resources::snapshot::{
     SnapshotTrigger,
 };
 use crate::resources::virtual_cluster_instance::definition;
-use crate::resources::{VirtualClusterInstance, invalid};
+use crate::resources::{VciSpec, VirtualClusterInstance};
 use crate::retention::{Retention, Schedule};
 use crate::status::Cause;
 use crate::time::Timestamp;
@@ -53,22 +53,18 @@ pub fn blocker(tenant: &VirtualClusterInstance) -> Option<&'static str> {
     }
 }
 
-/// Returns `spec.owner` for the snapshots of a tenant cluster. It is null unless the owner is cluster-admin by default,
+/// Returns `spec.owner` for the snapshots of a tenant cluster. It is set only if the owner is cluster-admin by default,
 /// so that deleting a tenant cluster does not give its owner access to more of its data.
-pub fn owner_of(tenant: &VirtualClusterInstance) -> Value {
-    let access = ObjectAccess::from_fields(|name| match name {
-        "template" => Some(definition(tenant)),
-        "owner" => tenant.spec.other.get(name),
-        _ => None,
-    });
-    // Only the names are copied, because the tenant cluster's field may hold other data of any size.
-    let mut owner = Value::Null;
-    for (field, name) in [("user", &access.owner.user), ("team", &access.owner.team)] {
-        if access.defaults_to_cluster_admin() && (1..=SUBDOMAIN_MAX).contains(&name.len()) {
-            owner[field] = name.as_str().into();
+pub fn owner_of(tenant: &VirtualClusterInstance) -> Option<Owner> {
+    let roles = ObjectAccess::default().with_roles(&[], &definition(tenant).access);
+    let mut owner = tenant.spec.owner.clone()?;
+    // The tenant cluster's field may hold text of any size.
+    for name in [&mut owner.user, &mut owner.team] {
+        if name.len() > SUBDOMAIN_MAX {
+            name.clear();
         }
     }
-    owner
+    (roles.defaults_to_cluster_admin() && owner != Owner::default()).then_some(owner)
 }
 
 /// Returns a pending snapshot of `tenant`. Its name consists of the tenant cluster's name, `now` and part of `uid`.
@@ -76,7 +72,8 @@ pub fn request(
     tenant: &VirtualClusterInstance,
     bucket: Option<ProjectBucket>,
     trigger: SnapshotTrigger,
-    (now, uid): (Timestamp, String),
+    now: Timestamp,
+    uid: String,
 ) -> Snapshot {
     let meta = &tenant.metadata;
     Snapshot {
@@ -121,19 +118,21 @@ pub fn record_source(status: &mut SnapshotStatus, tenant: &VirtualClusterInstanc
         target if is_upgrading && !target.is_empty() => target.to_owned(),
         _ => source.kubernetes_version.clone(),
     };
-    status.runtime = source.fixed_runtime();
+    status.runtime = source.runtime;
     status.service_cidr.clone_from(&source.service_cidr);
     let mut annotations = tenant.metadata.annotations.clone();
     annotations.retain(|key, _| key.starts_with("hanse.dev/"));
-    let mut instance = json!({ "metadata": { "annotations": annotations }, "spec": { "parameters": spec.parameters } });
-    if let Some(reference) = &spec.template_ref {
-        instance["spec"]["templateRef"] = json!(reference);
-    }
-    if let Some(Value::Object(mut inline)) = spec.other.get("template").cloned() {
+    let mut kept = VciSpec {
+        parameters: spec.parameters.clone(),
+        template_ref: spec.template_ref.clone(),
+        template: spec.template.clone(),
+        ..VciSpec::default()
+    };
+    if let Some(inline) = &mut kept.template {
         // The users that the rules name may be deleted before the snapshot is.
-        inline.remove("access");
-        instance["spec"]["template"] = inline.into();
+        inline.access = InstanceRoles::default();
     }
+    let instance = json!({ "metadata": { "annotations": annotations }, "spec": kept });
     status.instance = if instance.to_string().len() <= MAX_INSTANCE_BYTES {
         instance
     } else {
@@ -183,12 +182,12 @@ pub fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
     let (spec, mut errors) = (&new.spec, Vec::new());
     for (field, name) in [("metadata.name", &new.metadata.name), ("spec.tenant", &spec.tenant)] {
         if let Err(reason) = check_label(name) {
-            errors.push(invalid(field, format!("Invalid value: {name:?}: {reason}")));
+            errors.push(Cause::invalid(field, format!("Invalid value: {name:?}: {reason}")));
         }
     }
     if spec.description.len() > MAX_DESCRIPTION_BYTES || spec.description.chars().any(char::is_control) {
         let message = format!("Invalid value: must be one line of at most {MAX_DESCRIPTION_BYTES} bytes");
-        errors.push(invalid("spec.description", message));
+        errors.push(Cause::invalid("spec.description", message));
     }
     let Some(old) = old else {
         return errors;
@@ -200,7 +199,7 @@ pub fn validate(old: Option<&Snapshot>, new: &Snapshot) -> Vec<Cause> {
         ("status", old.status != new.status),
     ] {
         if is_changed {
-            errors.push(invalid(field, "Invalid value: field is immutable".to_owned()));
+            errors.push(Cause::invalid(field, "Invalid value: field is immutable".to_owned()));
         }
     }
     errors

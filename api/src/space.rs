@@ -3,19 +3,20 @@
 
 use crate::access::{CLUSTER_ADMIN, GROUP_AUTHENTICATED, ObjectAccess, Principal, TENANT_ROLES};
 use crate::apps::embedded;
+use crate::meta::is_default;
 use crate::name::{LABEL_MAX, check_label, label_value_errors, qualified_name_errors};
 use crate::quantity::Quantity;
 use crate::quota::{Amounts, CountedResource, MAX_LIMITS};
+use crate::resources::Definition;
 use crate::resources::app_instance::DestinationKind;
 use crate::resources::virtual_cluster_instance::{definition, template_name};
-use crate::resources::{SpaceInstance, instance_metadata, invalid};
+use crate::resources::{SpaceInstance, instance_metadata};
 use crate::sleep::annotations::DELETE_AFTER;
 use crate::status::Cause;
 use crate::tenant_config::objects::{Manifest, ObjectBundle, parse_manifests};
 use data_encoding::HEXLOWER;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
 
 /// Condition: the namespace has had its roles, quotas and objects at least once. Until then, users cannot reach it.
 pub const INITIALIZED: &str = "Initialized";
@@ -36,7 +37,7 @@ pub const SPEC_FIELDS: [&str; 9] = [
     "templateRef",
 ];
 /// The fields of a space's definition.
-const DEFINITION_FIELDS: [&str; 6] = ["access", "apps", "charts", "instanceTemplate", "metadata", "objects"];
+pub const DEFINITION_FIELDS: [&str; 6] = ["access", "apps", "charts", "instanceTemplate", "metadata", "objects"];
 /// Maximum size of the labels and annotations of a namespace, in bytes. They are part of the intent.
 const MAX_METADATA_BYTES: usize = 1024;
 /// Number of hexadecimal digits that make the default name of a namespace unique.
@@ -82,17 +83,9 @@ pub fn identity<'a>(space: &str, user: &str, roles: impl IntoIterator<Item = &'a
 /// Returns the objects that are applied in a space.
 pub fn bundle(space: &SpaceInstance) -> ObjectBundle {
     ObjectBundle {
-        manifests: crate::resources::template::objects(definition(space)).to_owned(),
+        manifests: definition(space).objects.clone(),
         ..ObjectBundle::default()
     }
-}
-
-/// Returns the `labels` or the `annotations` that a definition sets on the namespace.
-pub fn namespace_metadata(definition: &Value, part: &str) -> BTreeMap<String, String> {
-    let entries = definition["metadata"][part].as_object().into_iter().flatten();
-    entries
-        .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
-        .collect()
 }
 
 /// Raises `status.reservedQuota` to the limits of the definition's ResourceQuotas. It is never lowered, because a lower
@@ -146,28 +139,31 @@ pub fn validate(old: Option<&SpaceInstance>, space: &SpaceInstance) -> Vec<Cause
         ("spec.clusterRef.namespace", before.namespace.as_str(), &host.namespace),
     ] {
         if !before.is_empty() && before != after {
-            errors.push(invalid(field, format!("Invalid value: {after:?}: field is immutable")));
+            errors.push(Cause::invalid(
+                field,
+                format!("Invalid value: {after:?}: field is immutable"),
+            ));
         } else if let (false, Err(reason)) = (after.is_empty(), check_label(after)) {
-            errors.push(invalid(field, format!("Invalid value: {after:?}: {reason}")));
+            errors.push(Cause::invalid(field, format!("Invalid value: {after:?}: {reason}")));
         }
     }
     if space.metadata.annotations.contains_key(DELETE_AFTER) {
-        errors.push(invalid(
-            &format!("metadata.annotations[{DELETE_AFTER}]"),
+        errors.push(Cause::invalid(
+            format!("metadata.annotations[{DELETE_AFTER}]"),
             NO_AUTO_DELETION,
         ));
     }
-    let rules = ObjectAccess::from_fields(|name| spec.other.get(name).filter(|_| name == "extraAccessRules"));
+    let rules = ObjectAccess::default().with_roles(&spec.extra_access_rules, &Definition::empty().access);
     errors.extend(check_roles("spec.extraAccessRules", &rules));
     let is_unchanged = old.is_some_and(|old| template_name(old).is_none() && definition(old) == definition(space));
     if template_name(space).is_none() && !is_unchanged {
-        if !is_empty(&definition(space)["metadata"]) {
+        if !is_default(&definition(space).metadata) {
             // Admission webhooks and network policies select namespaces by their labels.
             let message = "Forbidden: only a SpaceTemplate may set labels and annotations of the namespace";
-            errors.push(invalid("spec.template.metadata", message));
+            errors.push(Cause::invalid("spec.template.metadata", message));
         }
         let found = validate_definition(definition(space), &host.namespace).into_iter();
-        errors.extend(found.map(|error| invalid(&format!("spec.template.{}", error.field), error.message)));
+        errors.extend(found.map(|error| Cause::invalid(format!("spec.template.{}", error.field), error.message)));
     }
     errors
 }
@@ -175,17 +171,18 @@ pub fn validate(old: Option<&SpaceInstance>, space: &SpaceInstance) -> Vec<Cause
 /// Rejects roles other than the built-in ones. Any other ClusterRole might allow changes of the namespace itself.
 fn check_roles(field: &str, access: &ObjectAccess) -> Option<Cause> {
     let role = access.custom_roles().pop_first()?;
-    Some(invalid(
+    Some(Cause::invalid(
         field,
         format!("Invalid value: {role:?}: the roles in a space are admin, edit and view"),
     ))
 }
 
 /// Returns an error for a field of a definition that spaces do not have. The definition need not be rendered.
-pub fn check_definition_fields(definition: &Value) -> Option<Cause> {
-    let mut fields = definition.as_object()?.iter();
+pub fn check_definition_fields(definition: &Definition) -> Option<Cause> {
+    let document = definition.to_value();
+    let mut fields = document.as_object()?.iter();
     let (field, _) = fields.find(|(field, value)| !DEFINITION_FIELDS.contains(&field.as_str()) && !is_empty(value))?;
-    Some(invalid(
+    Some(Cause::invalid(
         field,
         format!(
             "Forbidden: the definition of a space has only {}",
@@ -195,35 +192,35 @@ pub fn check_definition_fields(definition: &Value) -> Option<Cause> {
 }
 
 /// Validates the definition of the space with this namespace. The fields of the errors are relative to it.
-pub fn validate_definition(definition: &Value, namespace: &str) -> Vec<Cause> {
+pub fn validate_definition(definition: &Definition, namespace: &str) -> Vec<Cause> {
     let mut errors = Vec::from_iter(check_definition_fields(definition));
-    let access = ObjectAccess::from_fields(|name| (name == "template").then_some(definition));
+    let access = ObjectAccess::default().with_roles(&[], &definition.access);
     errors.extend(check_roles("access", &access));
     errors.extend(embedded::validate(definition, DestinationKind::Space));
-    if instance_metadata::entries(definition, "annotations").contains_key(DELETE_AFTER) {
-        errors.push(invalid(
-            &format!("instanceTemplate.metadata.annotations[{DELETE_AFTER}]"),
+    if instance_metadata::of(definition).annotations.contains_key(DELETE_AFTER) {
+        errors.push(Cause::invalid(
+            format!("instanceTemplate.metadata.annotations[{DELETE_AFTER}]"),
             NO_AUTO_DELETION,
         ));
     }
     for (field, result) in [
         ("metadata", check_metadata(definition)),
-        ("objects", check_objects(&definition["objects"], namespace)),
+        ("objects", check_objects(&definition.objects, namespace)),
     ] {
         errors.extend(
             result
                 .err()
-                .map(|reason| invalid(field, format!("Invalid value: {reason}"))),
+                .map(|reason| Cause::invalid(field, format!("Invalid value: {reason}"))),
         );
     }
     errors
 }
 
-fn check_metadata(definition: &Value) -> Result<(), String> {
-    if definition["metadata"].to_string().len() > MAX_METADATA_BYTES {
+fn check_metadata(definition: &Definition) -> Result<(), String> {
+    if serde_json::json!(definition.metadata).to_string().len() > MAX_METADATA_BYTES {
         return Err(format!("must have at most {MAX_METADATA_BYTES} bytes"));
     }
-    for (key, value) in namespace_metadata(definition, "labels") {
+    for (key, value) in &definition.metadata.labels {
         let is_enforcement = key.starts_with("pod-security.kubernetes.io/enforce");
         if is_enforcement && !matches!(value.as_str(), "baseline" | "restricted" | "latest") {
             return Err(format!(
@@ -233,21 +230,15 @@ fn check_metadata(definition: &Value) -> Result<(), String> {
         if key.starts_with("hanse.dev/") {
             return Err(format!("label {key} is reserved"));
         }
-        if let Some(error) = [qualified_name_errors(&key), label_value_errors(&value)]
-            .concat()
-            .first()
-        {
+        if let Some(error) = [qualified_name_errors(key), label_value_errors(value)].concat().first() {
             return Err(format!("label {key:?}: {error}"));
         }
     }
     Ok(())
 }
 
-fn check_objects(objects: &Value, namespace: &str) -> Result<(), String> {
-    if objects.is_null() {
-        return Ok(());
-    }
-    for Manifest { id, body } in parse_manifests(objects.as_str().ok_or("must be a string that contains YAML")?)? {
+fn check_objects(objects: &str, namespace: &str) -> Result<(), String> {
+    for Manifest { id, body } in parse_manifests(objects)? {
         let named = body["metadata"]["namespace"].as_str().unwrap_or_default();
         if !named.is_empty() && named != namespace {
             return Err(format!("{id} is in another namespace; remove its metadata.namespace"));

@@ -34,9 +34,9 @@ use self::objects::ObjectBundle;
 use self::reader::Reader;
 use crate::apps::embedded;
 use crate::intent::ControlPlaneConfig;
+use crate::resources::Definition;
 use crate::resources::VirtualClusterInstance;
 use crate::resources::app_instance::DestinationKind;
-use crate::resources::invalid;
 use crate::resources::virtual_cluster_instance::definition;
 use crate::sleep::AutoSleep;
 use crate::status::Cause;
@@ -87,11 +87,11 @@ pub struct TenantConfig {
 }
 
 impl TenantConfig {
-    /// Parses a definition, which may be null.
-    pub fn parse(definition: &Value) -> Self {
+    /// Parses a definition.
+    pub fn parse(definition: &Definition) -> Self {
         let mut errors = Vec::new();
         let mut values = Reader::new(parse_values(definition).unwrap_or_else(|reason| {
-            errors.push(invalid("helmRelease.values", format!("Invalid value: {reason}")));
+            errors.push(Cause::invalid("helmRelease.values", format!("Invalid value: {reason}")));
             Value::Null
         }));
         let mut config = Self {
@@ -106,8 +106,8 @@ impl TenantConfig {
         };
         (config.resource_quota, config.limit_range) = policies::quota_and_limit_range(&mut values);
         let mut bundle = config.bundle(definition);
-        if let Err(reason) = text(&definition["objects"]).and_then(objects::parse_manifests) {
-            errors.push(invalid("objects", format!("Invalid value: {reason}")));
+        if let Err(reason) = objects::parse_manifests(&definition.objects) {
+            errors.push(Cause::invalid("objects", format!("Invalid value: {reason}")));
             bundle.manifests.clear();
         }
         match embedded::parse(definition, DestinationKind::Tenant) {
@@ -129,9 +129,9 @@ impl TenantConfig {
     }
 
     /// Returns what is applied inside the tenant cluster. `definition` is the one that was parsed.
-    pub fn bundle(&self, definition: &Value) -> ObjectBundle {
+    pub fn bundle(&self, definition: &Definition) -> ObjectBundle {
         let is_valid = self.errors.iter().all(|error| error.field != "objects");
-        let manifests = definition["objects"].as_str().filter(|_| is_valid);
+        let manifests = is_valid.then_some(definition.objects.as_str());
         ObjectBundle {
             manifests: manifests.unwrap_or_default().to_owned(),
             limit_range: self.limit_range.clone(),
@@ -191,17 +191,8 @@ impl TenantConfig {
     }
 }
 
-/// Returns the text of an optional field.
-fn text(value: &Value) -> Result<&str, String> {
-    match value {
-        Value::Null => Ok(""),
-        Value::String(text) => Ok(text),
-        _ => Err("must be a string that contains YAML".to_owned()),
-    }
-}
-
-fn parse_values(definition: &Value) -> Result<Value, String> {
-    let mut documents = yaml::parse(text(&definition["helmRelease"]["values"])?, MAX_VALUES_BYTES)?;
+fn parse_values(definition: &Definition) -> Result<Value, String> {
+    let mut documents = yaml::parse(&definition.helm_release.values, MAX_VALUES_BYTES)?;
     match documents.pop() {
         None => Ok(Value::Null),
         Some(values) if values.is_object() && documents.is_empty() => Ok(values),

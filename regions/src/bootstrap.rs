@@ -171,8 +171,7 @@ impl Bootstrapper<'_> {
                 project.spec.allowed_clusters = vec![AllowedCluster { name: "*".to_owned() }];
                 project.spec.allowed_templates = vec![AllowedTemplate::new("*")];
                 // Members could not create any tenant cluster if a project without templates required one.
-                let optional = serde_json::json!({ "disabled": true });
-                project.spec.other.insert("requireTemplate".to_owned(), optional);
+                project.spec.require_template.disabled = true;
             }
         })
         .await

@@ -104,7 +104,7 @@ mod tests {
     /// Returns an external tenant cluster, and what an agent reports for its token.
     fn registered(name: &str, secret: &str) -> (VirtualClusterInstance, Registration) {
         let mut tenant = vci(name);
-        tenant.spec.other.insert("external".into(), true.into());
+        tenant.spec.external = true;
         let (token, hash) = new_token(&tenant.metadata.uid, secret);
         tenant.status.registration_hash = hash;
         let release = ExternalRelease {

@@ -31,7 +31,7 @@ fn fixture() -> Fixture {
 
 fn set_values(tenant: &mut VirtualClusterInstance, values: &str) {
     let definition = json!({ "helmRelease": { "values": values } });
-    tenant.spec.other.insert("template".into(), definition);
+    tenant.spec.template = serde_json::from_value(definition).unwrap();
 }
 
 fn demo(fixture: &Fixture) -> VirtualClusterInstance {

@@ -113,7 +113,7 @@ impl Host {
 fn with_long_roles(name: &str, count: usize) -> VirtualClusterInstance {
     let rules = (0..count).map(|n| json!({ "users": ["u"], "clusterRole": format!("{n:03}{}", "\"".repeat(250)) }));
     let mut tenant = vci(name);
-    tenant.spec.other.insert("extraAccessRules".into(), rules.collect());
+    tenant.spec.extra_access_rules = serde_json::from_value(rules.collect()).unwrap();
     tenant
 }
 

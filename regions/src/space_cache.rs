@@ -7,7 +7,7 @@ use hanse_api::kinds::SPACE_INSTANCES;
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{Project, SpaceInstance};
-use hanse_api::space::{bundle, has_condition, namespace_metadata};
+use hanse_api::space::{bundle, has_condition};
 use hanse_api::tenant_config::{SharedConfig, TenantConfig};
 use hanse_controller::{KindCache, ObjectRef, RawObject};
 
@@ -118,8 +118,8 @@ impl SpaceCache {
         SpaceIntent {
             space: meta.uid.clone(),
             namespace: space.spec.cluster_ref.namespace.clone(),
-            labels: namespace_metadata(definition(space), "labels"),
-            annotations: namespace_metadata(definition(space), "annotations"),
+            labels: definition(space).metadata.labels.clone(),
+            annotations: definition(space).metadata.annotations.clone(),
             quota,
             objects_digest: self
                 .by_uid

@@ -47,7 +47,7 @@ pub(crate) fn candidates(
                 draining: cache.is_draining(name),
                 revoked: cache.is_revoked(name),
                 version,
-                runtime_problem: placement::runtime_problem(cluster, (tenant, cache.config(key)), project, rules),
+                runtime_problem: placement::runtime_problem(cluster, tenant, cache.config(key), project, rules),
                 tenants,
                 capacity,
             };

@@ -45,9 +45,48 @@ pub struct ObjectMeta {
     /// Free-form metadata for users and tools.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Other fields, such as `ownerReferences` and `managedFields`, which are preserved as they are.
+    /// Owners of the object. It is garbage collected when all of them are deleted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub owner_references: Vec<OwnerReference>,
+    /// Other fields, such as `managedFields`, which are preserved as they are.
     #[serde(flatten)]
     pub other: BTreeMap<String, serde_json::Value>,
+}
+
+/// `metav1.OwnerReference`. The owner is in the dependent's namespace or is cluster-scoped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct OwnerReference {
+    /// Group and version of the owner.
+    pub api_version: String,
+    /// Kind of the owner.
+    pub kind: String,
+    /// Name of the owner.
+    pub name: String,
+    /// UID of the owner. Another object with the same name is not the owner.
+    pub uid: String,
+    /// True if the owner is the object's managing controller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controller: Option<bool>,
+    /// True if foreground deletion of the owner waits for this dependent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub block_owner_deletion: Option<bool>,
+}
+
+impl OwnerReference {
+    /// Returns true if foreground deletion of the owner waits for this dependent.
+    pub fn blocks(&self) -> bool {
+        self.block_owner_deletion == Some(true)
+    }
+
+    /// Returns the owner's group and version. Both are empty if `api_version` is malformed.
+    pub fn group_version(&self) -> (&str, &str) {
+        match self.api_version.split_once('/') {
+            None => ("", &self.api_version),
+            Some((_, version)) if version.contains('/') => ("", ""),
+            Some(parts) => parts,
+        }
+    }
 }
 
 fn is_zero(n: &i64) -> bool {
@@ -117,7 +156,7 @@ mod tests {
 
     #[test]
     fn unknown_metadata_survives_a_round_trip() {
-        let text = r#"{"name":"a","ownerReferences":[{"uid":"1"}]}"#;
+        let text = r#"{"name":"a","managedFields":[{"manager":"m"}]}"#;
         let meta: ObjectMeta = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&meta).unwrap(), text);
     }

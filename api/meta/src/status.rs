@@ -144,6 +144,11 @@ impl Cause {
         Self::new("FieldValueTooLong", field, message)
     }
 
+    /// Reports that `field` has too many items.
+    pub fn too_many(field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self::new("FieldValueTooMany", field, message)
+    }
+
     /// Reports that `field` has the wrong type.
     pub fn type_invalid(field: impl Into<String>, message: impl Into<String>) -> Self {
         Self::new("FieldValueTypeInvalid", field, message)

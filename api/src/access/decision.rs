@@ -4,6 +4,7 @@ use super::membership::Membership;
 use super::object::{CLUSTER_ADMIN, ObjectAccess};
 use super::policy::{Role, team_suffix};
 use super::principal::{GROUP_ADMINS, Principal};
+use super::target::{PUBLIC_RESOURCES, SELF_RESOURCES, Target, is_discovery};
 use crate::kinds::{HANSE_GROUP, LOFT_GROUP};
 use std::collections::BTreeSet;
 
@@ -12,45 +13,6 @@ use std::collections::BTreeSet;
 pub struct Action<'a> {
     /// Verb.
     pub verb: &'a str,
-}
-
-/// The target of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target<'a> {
-    /// An object or collection of the management API.
-    Resource {
-        /// API group, empty for core.
-        group: &'a str,
-        /// Plural resource name.
-        resource: &'a str,
-        /// Subresource, if any.
-        subresource: Option<&'a str>,
-        /// Namespace, if any.
-        namespace: Option<&'a str>,
-        /// Object name, if any.
-        name: Option<&'a str>,
-    },
-    /// A non-resource path, such as `/apis`.
-    Path(&'a str),
-    /// The API of a tenant cluster.
-    Tenant {
-        /// Project.
-        project: &'a str,
-        /// Name of the VirtualClusterInstance.
-        name: &'a str,
-    },
-    /// The namespace of a space.
-    Space {
-        /// Project.
-        project: &'a str,
-        /// Name of the SpaceInstance.
-        name: &'a str,
-    },
-    /// The API of a connected cluster.
-    Cluster {
-        /// Name of the Cluster.
-        name: &'a str,
-    },
 }
 
 /// Roles and grants that apply to a request. The caller of [`decide`] gathers them. Omitting one can only reduce the
@@ -84,7 +46,7 @@ pub struct Decision {
 /// access key is checked first and can only restrict.
 pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, roles: &Roles) -> Decision {
     let verb = action.verb;
-    if !principal.scope.allows_for(principal, verb, target) {
+    if !is_in_scope(principal, verb, target) {
         let reason = format!(
             "the access key of user {:?} is not scoped to this request",
             principal.user
@@ -110,6 +72,27 @@ pub fn decide(principal: &Principal, action: &Action<'_>, target: &Target<'_>, r
             reason: format!("no role of user {:?} allows {verb}", principal.user),
         },
     }
+}
+
+/// Returns true if the scope of the caller's key permits the request. A key that is scoped to projects may also read
+/// its own user or team, which the `vcluster` CLI does at login.
+fn is_in_scope(principal: &Principal, verb: &str, target: &Target<'_>) -> bool {
+    let is_own_object = match *target {
+        Target::Resource {
+            group: LOFT_GROUP,
+            resource,
+            subresource: None,
+            namespace: None,
+            name: Some(name),
+        } => match resource {
+            "users" => name == principal.user,
+            "teams" => principal.teams().any(|team| team == name),
+            _ => false,
+        },
+        _ => false,
+    };
+    let scope = &principal.scope;
+    scope.allows(verb, target) || (is_own_object && verb == "get" && !scope.projects.is_empty() && !scope.proxy_only)
 }
 
 /// Returns true for a write to `/status`, which neither ownership, an access list nor a project role allows.
@@ -226,39 +209,6 @@ pub fn cluster_roles(principal: &Principal, target: &Target<'_>, roles: &Roles) 
     }
     roles.cluster_roles.iter().cloned().collect()
 }
-
-/// Root paths of discovery and health endpoints, which reveal no object data.
-pub(super) const DISCOVERY_PATHS: &[&str] = &["/api", "/apis", "/openapi", "/version", "/healthz", "/livez", "/readyz"];
-
-pub(super) fn is_discovery(path: &str) -> bool {
-    let below = |root: &str| {
-        path.strip_prefix(root)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    path == "/" || DISCOVERY_PATHS.iter().any(|root| below(root))
-}
-
-/// Resources that only read or change the caller's own data.
-pub(super) const SELF_RESOURCES: &[(&str, &str)] = &[
-    ("management.loft.sh", "selves"),
-    ("management.loft.sh", "selfsubjectaccessreviews"),
-    ("management.loft.sh", "ownedaccesskeys"),
-    ("management.loft.sh", "rendervirtualclustertemplates"),
-    ("hanse.dev", "projectinvitations"),
-    ("hanse.dev", "scopedtokens"),
-    ("authorization.k8s.io", "selfsubjectaccessreviews"),
-    ("authorization.k8s.io", "selfsubjectrulesreviews"),
-    ("authentication.k8s.io", "selfsubjectreviews"),
-];
-
-/// Resources that describe the system and contain no user data, or whose handler shows only that of the caller's
-/// projects. Every authenticated user may read them.
-pub(super) const PUBLIC_RESOURCES: &[(&str, &str)] = &[
-    ("management.loft.sh", "announcements"),
-    ("management.loft.sh", "features"),
-    ("hanse.dev", "costreports"),
-    ("hanse.dev", "gpucapacities"),
-];
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,10 @@
 //! The record of who made each grant of an object (docs/design/0010-access-control.md#grantors).
 //!
-//! The server keeps it in an annotation. A grant without a record comes from an earlier version, and has no grantor.
+//! The server keeps it in an annotation. A grant without a record has no grantor.
 
-use super::object::Owner;
+use super::subject::Grantor;
+use crate::meta::ObjectMeta;
 use crate::status::{ApiResult, Reason, Status};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -26,35 +26,6 @@ const SECRETS: &str = "secrets:";
 const MAX_TOKEN_RECORDS: usize = 16;
 /// Maximum size of the annotation. A further grant is rejected.
 const MAX_BYTES: usize = 128 << 10;
-
-/// The user or team that made a grant or created an access key.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Grantor {
-    /// Name of the user.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub user: String,
-    /// Name of the team, if the request used a team's key.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub team: String,
-    /// UID of the user or team.
-    pub uid: String,
-}
-
-impl Grantor {
-    /// Returns the user or team, without its UID.
-    pub fn subject(&self) -> Owner {
-        Owner {
-            user: self.user.clone(),
-            team: self.team.clone(),
-        }
-    }
-
-    /// Returns the name of the user or team.
-    pub fn name(&self) -> &str {
-        if self.team.is_empty() { &self.user } else { &self.team }
-    }
-}
 
 /// Service account tokens of one tenant cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +82,15 @@ pub struct Grantors(Vec<Record>);
 impl Grantors {
     /// Reads the grantors of a stored object.
     pub fn of(object: &Value) -> Self {
-        let text = object["metadata"]["annotations"][ANNOTATION_GRANTORS].as_str();
+        Self::parse(object["metadata"]["annotations"][ANNOTATION_GRANTORS].as_str())
+    }
+
+    /// Reads the grantors in an object's metadata.
+    pub fn from_meta(meta: &ObjectMeta) -> Self {
+        Self::parse(meta.annotations.get(ANNOTATION_GRANTORS).map(String::as_str))
+    }
+
+    fn parse(text: Option<&str>) -> Self {
         Self(
             text.and_then(|text| serde_json::from_str(text).ok())
                 .unwrap_or_default(),

@@ -1,15 +1,17 @@
 //! Project roles and their permissions.
 
-use super::decision::Target;
-use super::object::{ObjectAccess, includes_principal};
+use super::object::{AccessEntry, ObjectAccess, includes_principal};
 use super::policy::{PolicyRule, Role, namespace_of, team_suffix};
 use super::principal::Principal;
+use super::subject::{Owner, Subject};
+use super::target::Target;
 use crate::kinds::{HANSE_GROUP, LOFT_GROUP, PROJECTS};
 use crate::meta::add_preserved_fields;
 use crate::name::project_namespace;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// Role with all permissions in a project.
 pub const PROJECT_ADMIN: &str = "loft-management-project-admin";
@@ -33,7 +35,7 @@ pub struct Member {
 
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
 fn extend_member_schema(schema: &mut Schema) {
-    add_preserved_fields(schema, &[("group", "API group of the member's kind.")]);
+    add_preserved_fields(schema, &[("group", "string", "API group of the member's kind.")]);
 }
 
 /// The fields of a project's `spec` that determine access. It is converted from a `&ProjectSpec`.
@@ -42,11 +44,11 @@ pub struct ProjectAccess<'a> {
     /// `spec.members`.
     pub members: &'a [Member],
     /// `spec.owner`.
-    pub owner: Option<&'a Value>,
+    pub owner: Option<&'a Owner>,
     /// `spec.access`.
-    pub access: Option<&'a Value>,
-    /// `spec.requireTemplate`.
-    pub require_template: Option<&'a Value>,
+    pub access: &'a [AccessEntry],
+    /// `spec.requireTemplate.disabled`.
+    pub template_optional: bool,
 }
 
 /// A role in a project.
@@ -166,7 +168,7 @@ impl Membership {
     ) -> Self {
         let spec = spec.into();
         let (mut roles, mut teams) = (Vec::new(), Vec::new());
-        let owner = spec.owner.map(ObjectAccess::parse_owner).unwrap_or_default();
+        let owner = spec.owner.cloned().unwrap_or_default();
         if owner.is(principal) {
             roles.push(ProjectRole::Admin);
             teams.push(if owner.user == principal.user { "" } else { &owner.team }.to_owned());
@@ -194,11 +196,7 @@ impl Membership {
             project: project.to_owned(),
             roles,
             teams,
-            template_optional: spec
-                .require_template
-                .and_then(|t| t.get("disabled"))
-                .and_then(Value::as_bool)
-                .unwrap_or(false),
+            template_optional: spec.template_optional,
             access_list_rules: ObjectAccess::rules(spec.access, principal, &PROJECTS, project),
         }
     }
@@ -245,6 +243,25 @@ impl Membership {
         };
         let team = team_suffix(self.teams.get(index).map_or("", String::as_str));
         Some(format!("role {} in project {}{team}", role.name(), self.project))
+    }
+}
+
+impl From<&Member> for Subject {
+    fn from(member: &Member) -> Self {
+        match member.kind.as_str() {
+            "User" => Self::User(member.name.clone()),
+            _ => Self::Team(member.name.clone()),
+        }
+    }
+}
+
+impl Subject {
+    /// Returns the subjects in a project's `spec`. They include every member and every subject of its access list.
+    pub fn in_project<'a>(spec: impl Into<ProjectAccess<'a>>) -> Vec<Self> {
+        let spec = spec.into();
+        let mut subjects = BTreeSet::from_iter(Self::in_object(&ObjectAccess::new(spec.owner, spec.access)));
+        subjects.extend(spec.members.iter().map(Self::from));
+        Vec::from_iter(subjects)
     }
 }
 

@@ -10,15 +10,16 @@ pub mod references;
 mod rules;
 mod scope;
 mod subject;
+mod target;
 
-pub use decision::{Action, Decision, Roles, Target, cluster_roles, decide, tenant_roles};
-pub use grantors::Grantor;
+pub use decision::{Action, Decision, Roles, cluster_roles, decide, tenant_roles};
 pub use membership::{
     Member, Membership, PROJECT_ADMIN, PROJECT_USER, PROJECT_VIEWER, ProjectAccess, ProjectRole, changes_roles,
 };
 pub(crate) use object::canonical_role_name;
 pub use object::{
-    CLUSTER_ADMIN, MAX_CUSTOM_ROLES, OWNERSHIP_OFFER, ObjectAccess, Owner, TENANT_ROLES, changes_grants, is_role_name,
+    AccessEntry, CLUSTER_ADMIN, InstanceRoles, MAX_CUSTOM_ROLES, OWNERSHIP_OFFER, ObjectAccess, RoleRule, TENANT_ROLES,
+    changes_grants, is_role_name,
 };
 pub use policy::{PolicyRule, Role};
 pub use principal::{
@@ -29,4 +30,5 @@ pub use rules::rules;
 pub use scope::{
     SCOPE_ROLES, Scope, ScopeCluster, ScopeObject, ScopeProject, ScopeRole, ScopeSpace, ScopeVirtualCluster,
 };
-pub use subject::Subject;
+pub use subject::{Grantor, Owner, Subject};
+pub use target::Target;

@@ -1,13 +1,15 @@
 //! Per-object access control: the owner, the access list and, for tenant clusters, the roles inside the cluster.
 
-use super::decision::Target;
 use super::grantors::{Grantors, Grants};
 use super::policy::PolicyRule;
-use super::principal::{GROUP_TEAM_PREFIX, Principal};
-use super::subject::Subject;
+use super::principal::Principal;
+use super::subject::{Owner, Subject};
+use super::target::Target;
 use crate::json;
 use crate::kinds::{KindName, SPACE_INSTANCES};
-use serde::Deserialize;
+use crate::meta::is_default;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
@@ -33,62 +35,52 @@ pub fn is_role_name(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && name.len() <= MAX_ROLE_NAME_LEN && name.chars().all(is_valid_char)
 }
 
-/// A user or a team.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, Deserialize)]
-#[serde(default)]
-pub struct Owner {
-    /// User name.
-    pub user: String,
-    /// Team name.
-    pub team: String,
-}
-
-impl Owner {
-    /// Returns the user that `principal` is or, for a team's key, the team.
-    pub fn of(principal: &Principal) -> Self {
-        match principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
-            Some(team) => Subject::Team(team.to_owned()).into(),
-            None => Subject::User(principal.user.clone()).into(),
-        }
-    }
-
-    /// Returns the kind and name of the team or, if there is none, of the user.
-    pub fn kind_and_name(&self) -> (&'static KindName, &str) {
-        match self.team.as_str() {
-            "" => (&crate::kinds::USERS, &self.user),
-            team => (&crate::kinds::TEAMS, team),
-        }
-    }
-
-    /// Returns true if the principal is this user or a member of this team.
-    pub fn is(&self, principal: &Principal) -> bool {
-        (!self.user.is_empty() && self.user == principal.user)
-            || (!self.team.is_empty() && principal.teams().any(|t| t == self.team))
-    }
-
-    /// Returns true if this names no one but the principal and one of the principal's teams.
-    pub fn is_only(&self, principal: &Principal) -> bool {
-        self.is(principal)
-            && (self.user.is_empty() || self.user == principal.user)
-            && (self.team.is_empty() || principal.teams().any(|t| t == self.team))
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-struct AccessEntry {
-    verbs: Vec<String>,
-    subresources: Vec<String>,
-    users: Vec<String>,
-    teams: Vec<String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+/// An entry of an access list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-struct RoleRule {
-    users: Vec<String>,
-    teams: Vec<String>,
-    cluster_role: String,
+pub struct AccessEntry {
+    /// Name of the entry.
+    #[serde(skip_serializing_if = "is_default")]
+    pub name: String,
+    /// Allowed verbs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub verbs: Vec<String>,
+    /// Subresources that the verbs also apply to.
+    #[serde(skip_serializing_if = "is_default")]
+    pub subresources: Vec<String>,
+    /// Names of users. `*` matches all users.
+    #[serde(skip_serializing_if = "is_default")]
+    pub users: Vec<String>,
+    /// Names of teams.
+    #[serde(skip_serializing_if = "is_default")]
+    pub teams: Vec<String>,
+}
+
+/// A rule that grants a role inside a tenant cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RoleRule {
+    /// Names of users. `*` matches all users.
+    #[serde(skip_serializing_if = "is_default")]
+    pub users: Vec<String>,
+    /// Names of teams.
+    #[serde(skip_serializing_if = "is_default")]
+    pub teams: Vec<String>,
+    /// ClusterRole that they have in the tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cluster_role: String,
+}
+
+/// The roles that a definition grants.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct InstanceRoles {
+    /// ClusterRole of the users that no rule matches.
+    #[serde(skip_serializing_if = "is_default")]
+    pub default_cluster_role: String,
+    /// Rules that grant roles inside the tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub rules: Vec<RoleRule>,
 }
 
 /// Access control settings of one object.
@@ -104,7 +96,7 @@ pub struct ObjectAccess {
     /// The grantors of the object.
     pub grantors: Grantors,
     /// Number of rules at the end of `rules` that come from a template, and so have no grantor.
-    template_rules: usize,
+    pub(crate) template_rules: usize,
     /// True if a rule for the caller has ended. It still replaces the default role, which may be stronger.
     has_ended_rule: bool,
 }
@@ -114,76 +106,89 @@ pub(super) fn includes_principal(users: &[String], teams: &[String], principal: 
     users.iter().any(|u| u == "*" || *u == principal.user) || principal.teams().any(|t| teams.iter().any(|x| x == t))
 }
 
-/// Deserializes a field, or returns the default. A malformed field therefore grants no permissions.
-fn parse_or_default<T: Default + for<'a> Deserialize<'a>>(value: Option<&Value>) -> T {
-    value.and_then(|v| json::decode(v).ok()).unwrap_or_default()
-}
-
-fn parse_list<T: for<'a> Deserialize<'a>>(value: Option<&Value>) -> Vec<T> {
-    let items = value.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-    items.iter().filter_map(|v| json::decode(v).ok()).collect()
+/// Decodes a field. One that is absent or malformed names no one.
+fn field<T: Default + for<'a> Deserialize<'a>>(parent: &Value, name: &str) -> T {
+    parent
+        .get(name)
+        .and_then(|value| json::decode(value).ok())
+        .unwrap_or_default()
 }
 
 impl ObjectAccess {
-    /// Reads the settings of a stored object. The roles inside a tenant cluster that has a `templateRef` come from the
-    /// definition that was rendered from the template.
-    pub fn from_object(object: &Value) -> Self {
-        let mut access = Self::from_fields(|name| match name {
-            "template" => Some(definition(object)),
-            _ => object["spec"].get(name),
-        });
-        access.grantors = Grantors::of(object);
-        if object["spec"]["templateRef"]["name"]
-            .as_str()
-            .is_some_and(|name| !name.is_empty())
-        {
-            access.template_rules = parse_list::<RoleRule>(definition(object).pointer("/access/rules")).len();
+    /// Creates the settings of a `spec` with this `owner` and `access` list.
+    pub fn new(owner: Option<&Owner>, access: &[AccessEntry]) -> Self {
+        Self {
+            owner: owner.cloned().unwrap_or_default(),
+            is_orphaned: owner.is_some_and(is_default),
+            entries: access.to_vec(),
+            ..Self::default()
         }
+    }
+
+    /// Sets the roles inside a tenant cluster or a space, from its `extraAccessRules` and its definition.
+    #[must_use]
+    pub fn with_roles(mut self, extra_rules: &[RoleRule], defined: &InstanceRoles) -> Self {
+        self.rules = [extra_rules, &defined.rules].concat();
+        self.default_role.clone_from(&defined.default_cluster_role);
+        self
+    }
+
+    /// Reads the settings of a stored object of any kind. The roles inside a tenant cluster that has a `templateRef`
+    /// come from the definition that was rendered from the template.
+    pub fn from_object(object: &Value) -> Self {
+        let spec = &object["spec"];
+        let mut access = match spec["templateRef"]["name"].as_str() {
+            None | Some("") => Self::from_spec(spec),
+            Some(_) if object["kind"] == SPACE_INSTANCES.kind => Self::read(spec, &object["status"]["space"], true),
+            Some(_) => Self::read(spec, &object["status"]["virtualCluster"], true),
+        };
+        access.grantors = Grantors::of(object);
         access
     }
 
     /// Reads the settings that an object's `spec` states itself. Use [`Self::from_object`] to authorize a request.
     pub fn from_spec(spec: &Value) -> Self {
-        Self::from_fields(|name| spec.get(name))
+        Self::read(spec, &spec["template"], false)
     }
 
-    /// Reads the settings through a function that looks up `spec` fields.
-    pub fn from_fields<'a>(field: impl Fn(&str) -> Option<&'a Value>) -> Self {
-        let template_access = field("template").and_then(|template| template.get("access"));
-        let mut rules: Vec<RoleRule> = parse_list(field("extraAccessRules"));
-        rules.extend(parse_list::<RoleRule>(
-            template_access.and_then(|access| access.get("rules")),
-        ));
-        let owner: Owner = parse_or_default(field("owner"));
-        Self {
-            is_orphaned: owner == Owner::default() && field("owner").is_some_and(|value| !value.is_null()),
-            owner,
-            entries: parse_list(field("access")),
-            rules,
-            default_role: parse_or_default(template_access.and_then(|access| access.get("defaultClusterRole"))),
-            ..Self::default()
-        }
+    /// Each field is decoded alone. A kind that does not have one stores it unchecked, and it must not hide the others
+    /// from admission. In a kind that has it, a malformed field makes the object undecodable.
+    fn read(spec: &Value, definition: &Value, is_rendered: bool) -> Self {
+        let roles = &definition["access"];
+        let roles = InstanceRoles {
+            default_cluster_role: field(roles, "defaultClusterRole"),
+            rules: field(roles, "rules"),
+        };
+        let extra_rules: Vec<RoleRule> = field(spec, "extraAccessRules");
+        let mut access = Self::from_non_cluster_spec(spec).with_roles(&extra_rules, &roles);
+        access.is_orphaned = is_default(&access.owner) && !spec["owner"].is_null();
+        access.template_rules = if is_rendered { roles.rules.len() } else { 0 };
+        access
     }
 
     /// Reads only the owner and access list, for objects that are not clusters.
     pub fn from_non_cluster_spec(spec: &Value) -> Self {
         Self {
-            owner: parse_or_default(spec.get("owner")),
-            entries: parse_list(spec.get("access")),
+            owner: field(spec, "owner"),
+            entries: field(spec, "access"),
             ..Self::default()
         }
     }
 
     /// Converts the `access` list of the object `name` of `kind` to the rules that it grants to `principal`.
-    pub(super) fn rules(access: Option<&Value>, principal: &Principal, kind: &KindName, name: &str) -> Vec<PolicyRule> {
-        let entries: Vec<AccessEntry> = parse_list(access);
+    pub(super) fn rules(
+        entries: &[AccessEntry],
+        principal: &Principal,
+        kind: &KindName,
+        name: &str,
+    ) -> Vec<PolicyRule> {
         let matching = entries
-            .into_iter()
+            .iter()
             .filter(|e| includes_principal(&e.users, &e.teams, principal));
-        let rule = |entry: AccessEntry| {
+        let rule = |entry: &AccessEntry| {
             let parts = entry.subresources.iter().map(|part| format!("{}/{part}", kind.plural));
             PolicyRule {
-                verbs: entry.verbs,
+                verbs: entry.verbs.clone(),
                 api_groups: vec![kind.group.to_owned()],
                 resources: std::iter::once(kind.plural.to_owned()).chain(parts).collect(),
                 resource_names: vec![name.to_owned()],
@@ -230,14 +235,13 @@ impl ObjectAccess {
     }
 
     /// Returns the users and teams in an `access` list.
-    pub fn listed_subjects(access: Option<&Value>) -> (Vec<String>, Vec<String>) {
-        let entries: Vec<AccessEntry> = parse_list(access);
-        let (users, teams): (Vec<_>, Vec<_>) = entries.into_iter().map(|e| (e.users, e.teams)).unzip();
+    pub fn listed_subjects(entries: &[AccessEntry]) -> (Vec<String>, Vec<String>) {
+        let (users, teams): (Vec<_>, Vec<_>) = entries.iter().map(|e| (&e.users[..], &e.teams[..])).unzip();
         (users.concat(), teams.concat())
     }
 
     /// Returns the users and teams in the access list and rules, without the owner.
-    pub(super) fn users_and_teams(&self) -> (impl Iterator<Item = &str>, impl Iterator<Item = &str>) {
+    fn users_and_teams(&self) -> (impl Iterator<Item = &str>, impl Iterator<Item = &str>) {
         let (entries, rules) = (self.entries.iter(), self.rules.iter());
         let users = entries
             .clone()
@@ -286,11 +290,6 @@ impl ObjectAccess {
         for rule in self.rules.iter_mut().rev().skip(self.template_rules) {
             self.has_ended_rule |= remove(&mut rule.users, &mut rule.teams);
         }
-    }
-
-    /// Parses an `owner` field.
-    pub(super) fn parse_owner(value: &Value) -> Owner {
-        parse_or_default(Some(value))
     }
 
     /// Returns the tenant cluster roles of the rules that match the principal.
@@ -354,15 +353,6 @@ impl ObjectAccess {
     }
 }
 
-/// Returns the definition of a stored tenant cluster: the rendered template, or else the inline one.
-fn definition(object: &Value) -> &Value {
-    match object["spec"]["templateRef"]["name"].as_str() {
-        None | Some("") => &object["spec"]["template"],
-        Some(_) if object["kind"] == SPACE_INSTANCES.kind => &object["status"]["space"],
-        Some(_) => &object["status"]["virtualCluster"],
-    }
-}
-
 /// Maps a vCluster Platform role name to the name of the ClusterRole.
 pub(crate) fn canonical_role_name(role: &str) -> String {
     if role == SPACE_ADMIN { "admin" } else { role }.to_owned()
@@ -384,6 +374,41 @@ const GRANT_FIELDS: &[&str] = &[
 pub fn changes_grants(old: &Value, new: &Value) -> bool {
     let part = |spec: &Value, pointer: &str| spec.pointer(pointer).cloned().unwrap_or(Value::Null);
     GRANT_FIELDS.iter().any(|p| part(old, p) != part(new, p))
+}
+
+impl Subject {
+    /// Returns the subject through which the object refers to `principal`. A user match takes precedence over a team
+    /// match.
+    pub fn first_match(access: &ObjectAccess, principal: &Principal) -> Option<Self> {
+        let subjects = Self::in_object(access);
+        Self::for_principal(principal)
+            .into_iter()
+            .find(|subject| subjects.contains(subject))
+    }
+
+    /// Returns the subjects in an object's access list and access rules, without its owner.
+    pub fn shared_with(access: &ObjectAccess) -> Vec<Self> {
+        let mut shares = access.clone();
+        shares.owner = Owner::default();
+        Self::in_object(&shares)
+    }
+
+    /// Returns the subjects in an object's owner, access list and access rules. They include every subject that the
+    /// object grants a permission to.
+    pub fn in_object(access: &ObjectAccess) -> Vec<Self> {
+        let (users, teams) = access.users_and_teams();
+        let users = users.map(|name| Self::User(name.to_owned()));
+        let teams = teams.map(|name| Self::Team(name.to_owned()));
+        let subjects: BTreeSet<Self> = users.chain(teams).chain(owner_subjects(&access.owner)).collect();
+        Vec::from_iter(subjects)
+    }
+}
+
+fn owner_subjects(owner: &Owner) -> impl Iterator<Item = Subject> {
+    let user = Some(&owner.user).filter(|name| !name.is_empty());
+    let team = Some(&owner.team).filter(|name| !name.is_empty());
+    let user = user.map(|name| Subject::User(name.clone()));
+    user.into_iter().chain(team.map(|name| Subject::Team(name.clone())))
 }
 
 #[cfg(test)]

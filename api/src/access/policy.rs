@@ -1,6 +1,6 @@
 //! Policy rules, with the semantics of Kubernetes RBAC.
 
-use super::decision::Target;
+use super::target::Target;
 use crate::kinds::{CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::name::project_namespace;
 use schemars::JsonSchema;

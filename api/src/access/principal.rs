@@ -1,7 +1,7 @@
 //! The verified identity behind a request.
 
-use super::grantors::Grantor;
 use super::scope::Scope;
+use super::subject::{Grantor, Owner, Subject};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -52,5 +52,37 @@ impl Principal {
     /// Returns the teams that the caller belongs to.
     pub fn teams(&self) -> impl Iterator<Item = &str> {
         self.groups.iter().filter_map(|g| g.strip_prefix(GROUP_TEAM_PREFIX))
+    }
+}
+
+impl Owner {
+    /// Returns the user that `principal` is or, for a team's key, the team.
+    pub fn of(principal: &Principal) -> Self {
+        match principal.user.strip_prefix(GROUP_TEAM_PREFIX) {
+            Some(team) => Self::team(team),
+            None => Self::user(&principal.user),
+        }
+    }
+
+    /// Returns true if the principal is this user or a member of this team.
+    pub fn is(&self, principal: &Principal) -> bool {
+        (!self.user.is_empty() && self.user == principal.user)
+            || (!self.team.is_empty() && principal.teams().any(|t| t == self.team))
+    }
+
+    /// Returns true if this names no one but the principal and one of the principal's teams.
+    pub fn is_only(&self, principal: &Principal) -> bool {
+        self.is(principal)
+            && (self.user.is_empty() || self.user == principal.user)
+            && (self.team.is_empty() || principal.teams().any(|t| t == self.team))
+    }
+}
+
+impl Subject {
+    /// Returns all subjects that match `principal`.
+    pub fn for_principal(principal: &Principal) -> Vec<Self> {
+        let users = ["*", principal.user.as_str()].map(|name| Self::User(name.to_owned()));
+        let teams = principal.teams().map(|name| Self::Team(name.to_owned()));
+        users.into_iter().chain(teams).collect()
     }
 }

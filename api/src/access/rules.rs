@@ -2,9 +2,10 @@
 //!
 //! [`super::decide`] is authoritative. A test checks that the two agree.
 
+use super::decision::Roles;
 use super::policy::PolicyRule;
 use super::principal::{GROUP_ADMINS, Principal};
-use super::{Roles, decision};
+use super::target;
 use crate::kinds::{LOFT_GROUP, PLACEMENT_POLICIES};
 
 /// Returns the rules that apply to `principal` in `namespace` and to cluster-scoped resources. Per-object grants are
@@ -20,11 +21,11 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
             paths(&["*"], vec!["*".to_owned()]),
         ];
     }
-    let mut rules: Vec<PolicyRule> = decision::SELF_RESOURCES
+    let mut rules: Vec<PolicyRule> = target::SELF_RESOURCES
         .iter()
         .map(|(group, resource)| PolicyRule::new(&["*"], &[group], &[resource]))
         .collect();
-    let public = decision::PUBLIC_RESOURCES.iter();
+    let public = target::PUBLIC_RESOURCES.iter();
     rules.extend(public.map(|(group, resource)| PolicyRule::new(&["get", "list"], &[group], &[resource])));
     let policies = [PLACEMENT_POLICIES.plural];
     rules.push(PolicyRule::new(
@@ -42,7 +43,7 @@ pub fn rules(principal: &Principal, namespace: &str, roles: &Roles) -> Vec<Polic
     rules.extend(teams.map(|team| PolicyRule::new(&["get"], &[LOFT_GROUP], &team_resources).named(team)));
     rules.extend(roles.management.iter().flat_map(|role| role.rules.iter().cloned()));
     rules.extend(roles.project.rules(namespace));
-    let discovery_urls = decision::DISCOVERY_PATHS
+    let discovery_urls = target::DISCOVERY_PATHS
         .iter()
         .flat_map(|root| [(*root).to_owned(), format!("{root}/*")]);
     rules.push(paths(&["get"], discovery_urls.collect()));
@@ -110,7 +111,7 @@ mod tests {
                     ]
                     .contains(&resource)
                         || rule.api_groups[0].contains("k8s.io")
-                        || decision::SELF_RESOURCES.iter().any(|(_, r)| *r == resource);
+                        || target::SELF_RESOURCES.iter().any(|(_, r)| *r == resource);
                     let target = Target::Resource {
                         group: &rule.api_groups[0],
                         resource,

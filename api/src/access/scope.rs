@@ -1,7 +1,6 @@
 //! Access key scopes. A scope never grants a permission: it is checked first and can only deny.
 
-use super::decision::{SELF_RESOURCES, Target, is_discovery};
-use super::principal::Principal;
+use super::target::{SELF_RESOURCES, Target, is_discovery};
 use crate::kinds::{CLUSTERS, KindName, LOFT_GROUP, PROJECTS, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::name::{project_namespace, project_of_namespace};
 use schemars::JsonSchema;
@@ -206,26 +205,6 @@ impl Scope {
         let matches =
             |v: &ScopeVirtualCluster| matches_name(&v.project, project) && matches_name(&v.virtual_cluster, name);
         self.includes_project(project) || self.virtual_clusters.iter().any(matches)
-    }
-
-    /// Like [`Scope::allows`], for a key of `principal`. A key that is scoped to projects may also read its own user or
-    /// team, which the `vcluster` CLI does at login.
-    pub(super) fn allows_for(&self, principal: &Principal, verb: &str, target: &Target<'_>) -> bool {
-        let is_own_object = match *target {
-            Target::Resource {
-                group: LOFT_GROUP,
-                resource,
-                subresource: None,
-                namespace: None,
-                name: Some(name),
-            } => match resource {
-                "users" => name == principal.user,
-                "teams" => principal.teams().any(|team| team == name),
-                _ => false,
-            },
-            _ => false,
-        };
-        self.allows(verb, target) || (is_own_object && verb == "get" && !self.projects.is_empty() && !self.proxy_only)
     }
 
     /// Returns true if the scope permits `verb` on `target`. The request still needs a role that allows it.

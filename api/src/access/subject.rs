@@ -1,9 +1,10 @@
 //! Users and teams that an object refers to. They are the keys of an index that finds the objects a caller may see
 //! without a full scan.
 
-use super::membership::{Member, ProjectAccess};
-use super::object::{ObjectAccess, Owner};
-use super::principal::Principal;
+use crate::kinds::KindName;
+use crate::meta::is_default;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// A user or team that an object refers to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -23,15 +24,6 @@ impl std::fmt::Display for Subject {
     }
 }
 
-impl From<&Member> for Subject {
-    fn from(member: &Member) -> Self {
-        match member.kind.as_str() {
-            "User" => Self::User(member.name.clone()),
-            _ => Self::Team(member.name.clone()),
-        }
-    }
-}
-
 impl From<Subject> for Owner {
     fn from(subject: Subject) -> Self {
         let (user, team) = match subject {
@@ -42,70 +34,71 @@ impl From<Subject> for Owner {
     }
 }
 
-impl Subject {
-    /// Returns all subjects that match `principal`.
-    pub fn for_principal(principal: &Principal) -> Vec<Self> {
-        let users = ["*", principal.user.as_str()].map(|name| Self::User(name.to_owned()));
-        let teams = principal.teams().map(|name| Self::Team(name.to_owned()));
-        users.into_iter().chain(teams).collect()
+/// A user or a team.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Owner {
+    /// Name of a user.
+    #[serde(skip_serializing_if = "is_default")]
+    pub user: String,
+    /// Name of a team.
+    #[serde(skip_serializing_if = "is_default")]
+    pub team: String,
+}
+
+impl Owner {
+    /// Returns the user with this name.
+    pub fn user(name: impl Into<String>) -> Self {
+        Subject::User(name.into()).into()
     }
 
-    /// Returns the subject through which the object refers to `principal`. A user match takes precedence over a team
-    /// match.
-    pub fn first_match(access: &ObjectAccess, principal: &Principal) -> Option<Self> {
-        let subjects = Self::in_object(access);
-        Self::for_principal(principal)
-            .into_iter()
-            .find(|subject| subjects.contains(subject))
+    /// Returns the team with this name.
+    pub fn team(name: impl Into<String>) -> Self {
+        Subject::Team(name.into()).into()
     }
 
-    /// Returns the subjects in a project's `spec`. They include every member and every subject of its access list.
-    pub fn in_project<'a>(spec: impl Into<ProjectAccess<'a>>) -> Vec<Self> {
-        let spec = spec.into();
-        let owner = spec.owner.map(ObjectAccess::parse_owner).unwrap_or_default();
-        let members = spec.members.iter().map(Self::from);
-        let (users, teams) = ObjectAccess::listed_subjects(spec.access);
-        let listed = users
-            .into_iter()
-            .map(Self::User)
-            .chain(teams.into_iter().map(Self::Team));
-        sorted(members.chain(owner_subjects(&owner)).chain(listed).collect())
-    }
-
-    /// Returns the subjects in an object's access list and access rules, without its owner.
-    pub fn shared_with(access: &ObjectAccess) -> Vec<Self> {
-        let mut shares = access.clone();
-        shares.owner = Owner::default();
-        Self::in_object(&shares)
-    }
-
-    /// Returns the subjects in an object's owner, access list and access rules. They include every subject that the
-    /// object grants a permission to.
-    pub fn in_object(access: &ObjectAccess) -> Vec<Self> {
-        let (users, teams) = access.users_and_teams();
-        let users = users.map(|name| Self::User(name.to_owned()));
-        let teams = teams.map(|name| Self::Team(name.to_owned()));
-        sorted(users.chain(teams).chain(owner_subjects(&access.owner)).collect())
+    /// Returns the kind and name of the team or, if there is none, of the user.
+    pub fn kind_and_name(&self) -> (&'static KindName, &str) {
+        match self.team.as_str() {
+            "" => (&crate::kinds::USERS, &self.user),
+            team => (&crate::kinds::TEAMS, team),
+        }
     }
 }
 
-fn owner_subjects(owner: &Owner) -> impl Iterator<Item = Subject> {
-    let user = Some(&owner.user).filter(|name| !name.is_empty());
-    let team = Some(&owner.team).filter(|name| !name.is_empty());
-    let user = user.map(|name| Subject::User(name.clone()));
-    user.into_iter().chain(team.map(|name| Subject::Team(name.clone())))
+/// The user or team that made a grant or created an access key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Grantor {
+    /// Name of the user.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub user: String,
+    /// Name of the team, if the request used a team's key.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub team: String,
+    /// UID of the user or team.
+    pub uid: String,
 }
 
-fn sorted(mut subjects: Vec<Subject>) -> Vec<Subject> {
-    subjects.sort();
-    subjects.dedup();
-    subjects
+impl Grantor {
+    /// Returns the user or team, without its UID.
+    pub fn subject(&self) -> Owner {
+        Owner {
+            user: self.user.clone(),
+            team: self.team.clone(),
+        }
+    }
+
+    /// Returns the name of the user or team.
+    pub fn name(&self) -> &str {
+        if self.team.is_empty() { &self.user } else { &self.team }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access::{Action, Membership, Roles, Target, decide};
+    use crate::access::{Action, Membership, ObjectAccess, Principal, Roles, Target, decide};
     use crate::resources::ProjectSpec;
     use proptest::prelude::*;
     use serde_json::{Value, json};

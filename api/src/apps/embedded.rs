@@ -3,44 +3,16 @@
 use super::digest;
 use super::validation::{Checker, MAX_TEXT_BYTES};
 use crate::name::check_subdomain;
-use crate::resources::app::{AppChart, AppDefinition, ReleaseConfig};
+use crate::resources::app::{AppDefinition, ReleaseConfig};
 use crate::resources::app_instance::{AppDestination, AppInstanceSpec, AppRef, DestinationKind};
-use crate::resources::invalid;
+use crate::resources::definition::{AppEntry, ChartEntry, Definition};
 use crate::status::Cause;
-use crate::{json, yaml};
-use serde::Deserialize;
+use crate::yaml;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// Maximum number of entries in each of the two lists.
 const MAX_ENTRIES: usize = 16;
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct ChartEntry {
-    #[serde(flatten)]
-    chart: AppChart,
-    release_name: String,
-    release_namespace: String,
-    values: String,
-    wait: bool,
-    timeout: String,
-    #[serde(flatten)]
-    unknown: BTreeMap<String, Value>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-struct AppEntry {
-    name: String,
-    namespace: String,
-    release_name: String,
-    version: String,
-    parameters: String,
-    /// Bookkeeping of vCluster Platform, which exported definitions contain.
-    #[serde(rename = "hash")]
-    _hash: String,
-}
 
 /// The `charts` and `apps` of a definition, by namespace and name of their release.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -75,30 +47,26 @@ impl Entries {
 /// # Errors
 ///
 /// Returns the invalid fields, relative to the definition.
-pub fn parse(definition: &Value, kind: DestinationKind) -> Result<Entries, Vec<Cause>> {
+pub fn parse(definition: &Definition, kind: DestinationKind) -> Result<Entries, Vec<Cause>> {
     let (mut instances, mut causes, mut nodes) = (BTreeMap::new(), Vec::new(), yaml::MAX_NODES);
-    for (list, namespace_field) in [("charts", "releaseNamespace"), ("apps", "namespace")] {
-        let entries = match &definition[list] {
-            Value::Null => continue,
-            Value::Array(entries) if entries.len() <= MAX_ENTRIES => entries,
-            _ => {
-                return Err(vec![invalid(
-                    list,
-                    format!("must be a list of at most {MAX_ENTRIES} entries"),
-                )]);
-            }
-        };
-        for (index, entry) in entries.iter().enumerate() {
+    for (list, namespace_field, count) in [
+        ("charts", "releaseNamespace", definition.charts.len()),
+        ("apps", "namespace", definition.apps.len()),
+    ] {
+        if count > MAX_ENTRIES {
+            let message = format!("must be a list of at most {MAX_ENTRIES} entries");
+            return Err(vec![Cause::invalid(list, message)]);
+        }
+        for index in 0..count {
             let path = format!("{list}[{index}]");
             let mut check = Checker {
                 path: &path,
                 causes: &mut causes,
             };
-            let converted = match list {
-                "charts" => json::decode(entry).map(|entry| from_chart(entry, &mut check, &mut nodes)),
-                _ => json::decode(entry).map(|entry| from_app(entry, &mut check, &mut nodes)),
+            let (spec, namespace) = match list {
+                "charts" => from_chart(definition.charts[index].clone(), &mut check, &mut nodes),
+                _ => from_app(definition.apps[index].clone(), &mut check, &mut nodes),
             };
-            let (spec, namespace) = converted.map_err(|error| vec![invalid(&path, error.to_string())])?;
             check.release_name(&spec.release_name);
             check.namespace(namespace_field, &namespace);
             let is_confined = kind != DestinationKind::Space || namespace.is_empty();
@@ -123,7 +91,7 @@ pub fn parse(definition: &Value, kind: DestinationKind) -> Result<Entries, Vec<C
 }
 
 /// Returns the errors in the `charts` and `apps` of `definition`.
-pub fn validate(definition: &Value, kind: DestinationKind) -> Vec<Cause> {
+pub fn validate(definition: &Definition, kind: DestinationKind) -> Vec<Cause> {
     parse(definition, kind).err().unwrap_or_default()
 }
 
@@ -131,7 +99,7 @@ fn from_chart(entry: ChartEntry, check: &mut Checker<'_>, nodes: &mut usize) -> 
     check.chart(&entry.chart);
     check.timeout(&entry.timeout);
     mapping(&entry.values, "values", check, nodes);
-    if let Some(field) = entry.unknown.keys().next() {
+    if let Some(field) = entry.other.keys().next() {
         check.require(false, field, "is not a known field");
     }
     let spec = AppInstanceSpec {
@@ -157,6 +125,9 @@ fn from_app(entry: AppEntry, check: &mut Checker<'_>, nodes: &mut usize) -> (App
         "name",
         "must be the name of an app",
     );
+    if let Some(field) = entry.other.keys().next() {
+        check.require(false, field, "is not a known field");
+    }
     let spec = AppInstanceSpec {
         release_name: or_default(entry.release_name, &entry.name),
         parameters: mapping(&entry.parameters, "parameters", check, nodes),

@@ -4,7 +4,6 @@ use crate::duration::parse_duration;
 use crate::name::{check_label, check_subdomain};
 use crate::resources::app::{AppChart, AppDefinition, AppSpec, ReleaseConfig};
 use crate::resources::app_instance::{AppInstance, DestinationKind, release_name};
-use crate::resources::invalid;
 use crate::status::Cause;
 use std::time::Duration;
 
@@ -32,7 +31,8 @@ pub(super) struct Checker<'a> {
 impl Checker<'_> {
     pub(super) fn require(&mut self, is_valid: bool, field: &str, message: &str) {
         if !is_valid {
-            self.causes.push(invalid(&format!("{}.{field}", self.path), message));
+            self.causes
+                .push(Cause::invalid(format!("{}.{field}", self.path), message));
         }
     }
 
@@ -135,7 +135,7 @@ pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
         .iter()
         .any(|kind| !["cluster", "space", "virtualcluster"].contains(&kind.as_str()))
     {
-        causes.push(invalid(
+        causes.push(Cause::invalid(
             "spec.recommendedApp",
             "may contain only cluster, space and virtualcluster",
         ));
@@ -147,7 +147,7 @@ pub fn validate_app(spec: &AppSpec) -> Vec<Cause> {
 pub fn validate_instance(old: Option<&AppInstance>, instance: &AppInstance) -> Vec<Cause> {
     let (mut causes, spec) = (Vec::new(), &instance.spec);
     if old.is_none() && instance.metadata.name.contains('.') {
-        causes.push(invalid(
+        causes.push(Cause::invalid(
             "metadata.name",
             "must not contain a dot, which is reserved for the apps of templates",
         ));

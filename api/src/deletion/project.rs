@@ -2,7 +2,7 @@
 
 use crate::kinds::DELETED_PROJECTS;
 use crate::meta::{Object, ObjectMeta};
-use crate::resources::{DeletedProject, DeletedProjectSpec};
+use crate::resources::{DeletedProject, DeletedProjectSpec, Project};
 use crate::time::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -53,4 +53,15 @@ pub fn restored(record: &DeletedProject) -> Option<Value> {
         .as_object_mut()?
         .insert("deletion".into(), json!({ "restores": restores.saturating_add(1) }));
     Some(project)
+}
+
+impl DeletedProjectSpec {
+    /// Decodes the project.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the record does not hold one.
+    pub fn project(&self) -> Result<Project, crate::json::Error> {
+        crate::json::decode(&self.project)
+    }
 }

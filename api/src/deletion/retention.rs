@@ -1,18 +1,19 @@
 //! What is kept of a deleted tenant cluster, what a restore makes of it, and how many are kept.
 
-use crate::access::ObjectAccess;
+use crate::access::Owner;
 use crate::intent::{HelmIntent, Runtime};
 use crate::json;
 use crate::kinds::{DELETED_VIRTUAL_CLUSTERS, FINALIZER_TENANT, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::{Object, ObjectMeta};
 use crate::resources::deletion::{ANNOTATION_FIRST_OWNER, DeletionStatus};
 use crate::resources::helm_status::HelmStatus;
-use crate::resources::{DeletedVirtualCluster, DeletedVirtualClusterSpec, TenantStore, VirtualClusterInstance};
+use crate::resources::{
+    DeletedVirtualCluster, DeletedVirtualClusterSpec, TenantStore, VciStatus, VirtualClusterInstance,
+};
 use crate::time::Timestamp;
 use data_encoding::HEXLOWER;
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Annotations that request or record sleep. A restored tenant cluster starts awake.
@@ -69,37 +70,23 @@ pub fn record(
 ) -> DeletedVirtualCluster {
     let (meta, status) = (&vci.metadata, &vci.status);
     let mut spec = vci.spec.clone();
-    let mut other = BTreeMap::new();
     // Only the owner is at the top level, so that users with whom it was shared have no access to the record.
-    if let Some(owner) = spec.other.remove("owner") {
-        other.insert("owner".to_owned(), owner);
-    }
-    let mut kept = json!({
-        "kubernetesVersion": status.kubernetes_version, "deletion": { "restores": status.deletion.restores },
-    });
-    if let Some(runtime) = status.runtime {
-        kept["runtime"] = json!(runtime);
-    }
-    if let Some(helm) = &status.helm {
-        kept["helm"] = json!(helm);
-    }
-    if let Some(encryption) = &status.encryption {
-        kept["encryption"] = json!(encryption);
-    }
-    if !status.service_cidr.is_empty() {
-        kept["serviceCIDR"] = status.service_cidr.as_str().into();
-    }
-    if !status.virtual_cluster.is_null() {
-        kept["virtualCluster"] = status.virtual_cluster.clone();
-    }
-    if let Some(applied) = &status.applied_template {
-        kept["appliedTemplate"] = json!(applied);
-    }
+    let owner = spec.owner.take();
+    let kept = VciStatus {
+        kubernetes_version: status.kubernetes_version.clone(),
+        deletion: DeletionStatus {
+            restores: status.deletion.restores,
+            ..DeletionStatus::default()
+        },
+        runtime: status.runtime,
+        helm: status.helm.clone(),
+        encryption: status.encryption.clone(),
+        service_cidr: status.service_cidr.clone(),
+        virtual_cluster: status.virtual_cluster.clone(),
+        applied_template: status.applied_template.clone(),
+        ..VciStatus::default()
+    };
     let metadata = json!({ "labels": meta.labels, "annotations": meta.annotations, "generation": meta.generation });
-    other.insert(
-        "instance".to_owned(),
-        json!({ "metadata": metadata, "spec": spec, "status": kept }),
-    );
     let cluster = match crate::resources::virtual_cluster_instance::host(vci) {
         "" => status.deletion.previous_cluster.as_str(),
         cluster => cluster,
@@ -123,7 +110,8 @@ pub fn record(
             with_project: false,
             orphaned: false,
             expires: Some(now.plus(period)),
-            other,
+            owner,
+            instance: json!({ "metadata": metadata, "spec": spec, "status": kept }),
         },
         status: (),
     }
@@ -140,7 +128,7 @@ pub fn restored(
     now: Timestamp,
 ) -> Result<VirtualClusterInstance, json::Error> {
     let spec = &record.spec;
-    let mut vci: VirtualClusterInstance = json::decode(spec.other.get("instance").unwrap_or(&Value::Null))?;
+    let mut vci = spec.instance()?;
     vci.api_version = VIRTUAL_CLUSTER_INSTANCES.api_version();
     vci.kind = VIRTUAL_CLUSTER_INSTANCES.kind.to_owned();
     let meta = &mut vci.metadata;
@@ -151,9 +139,7 @@ pub fn restored(
     meta.finalizers = vec![FINALIZER_TENANT.to_owned()];
     meta.annotations
         .retain(|key, _| !SLEEP_ANNOTATIONS.contains(&key.as_str()));
-    if let Some(owner) = spec.other.get("owner") {
-        vci.spec.other.insert("owner".to_owned(), owner.clone());
-    }
+    vci.spec.owner.clone_from(&spec.owner);
     let host = &mut vci.spec.cluster_ref;
     host.cluster.clear();
     if name != spec.name {
@@ -169,9 +155,9 @@ pub fn restored(
     Ok(vci)
 }
 
-/// Returns the owner in a `spec` as one string, such as `user:ann`.
-pub fn owner_id(spec: &Value) -> String {
-    let owner = ObjectAccess::from_non_cluster_spec(spec).owner;
+/// Returns an owner as one string, such as `user:ann`.
+pub fn owner_id(owner: Option<&Owner>) -> String {
+    let owner = owner.cloned().unwrap_or_default();
     match owner.team.as_str() {
         "" => format!("user:{}", owner.user),
         team => format!("team:{team}"),
@@ -190,10 +176,8 @@ pub struct Owners {
 impl Owners {
     /// Returns the owners of a record.
     pub fn of(record: &DeletedVirtualCluster) -> Self {
-        let other = &record.spec.other;
-        let last = owner_id(&json!({ "owner": other.get("owner") }));
-        let instance = other.get("instance").unwrap_or(&Value::Null);
-        let first = instance["metadata"]["annotations"][ANNOTATION_FIRST_OWNER].as_str();
+        let last = owner_id(record.spec.owner.as_ref());
+        let first = record.spec.instance["metadata"]["annotations"][ANNOTATION_FIRST_OWNER].as_str();
         Self {
             first: first.unwrap_or(&last).to_owned(),
             last,
@@ -229,6 +213,17 @@ pub fn excess(records: &[&Owners], per_owner: usize, per_project: usize) -> Vec<
         }
     }
     purged
+}
+
+impl DeletedVirtualClusterSpec {
+    /// Decodes the tenant cluster, which has no owner.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the record does not hold one.
+    pub fn instance(&self) -> Result<VirtualClusterInstance, crate::json::Error> {
+        crate::json::decode(&self.instance)
+    }
 }
 
 #[cfg(test)]
@@ -279,7 +274,7 @@ mod tests {
         let now = Timestamp::from_millis(1_800_000_000_000);
         let stored = serde_json::to_vec(&record(&vci, "project", now, Duration::from_secs(60))).unwrap();
         let record: DeletedVirtualCluster = json::from_slice(&stored).unwrap();
-        assert!(record.spec.automatic && !record.spec.other.contains_key("access"));
+        assert!(record.spec.automatic && json!(record.spec)["access"].is_null());
         assert_eq!(Owners::of(&record).first, "user:ann");
         let again = restored(&record, "new", now).unwrap();
         let expected = json!({
@@ -288,8 +283,8 @@ mod tests {
         });
         assert_eq!(json!(again.metadata), expected);
         assert_eq!(
-            (&again.spec.other, &again.spec.template_ref),
-            (&vci.spec.other, &vci.spec.template_ref)
+            (&again.spec.owner, &again.spec.access, &again.spec.template_ref),
+            (&vci.spec.owner, &vci.spec.access, &vci.spec.template_ref)
         );
         assert_eq!(json!(again.spec.cluster_ref), json!({ "virtualCluster": "new" }));
         assert_eq!(

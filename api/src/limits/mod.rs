@@ -10,7 +10,6 @@ pub mod quota;
 pub mod tenant;
 
 use crate::kinds::{CLUSTERS, KindName, PROJECTS, TEAMS, USERS};
-use crate::resources::invalid;
 use crate::status::Cause;
 use std::collections::BTreeMap;
 
@@ -253,7 +252,7 @@ fn value_error(scope: Option<LimitScope>, name: &str, text: &str) -> Option<Stri
 pub fn validate_annotations(kind: &KindName, annotations: &StringMap) -> Vec<Cause> {
     let error = |(key, text): (&String, &String)| {
         let message = value_error(LimitScope::of(kind), key.strip_prefix(ANNOTATION_PREFIX)?, text)?;
-        Some(invalid(&format!("metadata.annotations[{key}]"), message))
+        Some(Cause::invalid(format!("metadata.annotations[{key}]"), message))
     };
     annotations.iter().filter_map(error).collect()
 }
@@ -264,7 +263,7 @@ pub fn validate_defaults(data: &StringMap) -> Vec<Cause> {
         let mut scopes = [LimitScope::Identity, LimitScope::Project].into_iter();
         let found = scopes.find_map(|scope| Some((Some(scope), key.strip_prefix(scope.key_prefix()?)?)));
         let (scope, name) = found.unwrap_or((None, key));
-        Some(invalid(&format!("data[{key}]"), value_error(scope, name, text)?))
+        Some(Cause::invalid(format!("data[{key}]"), value_error(scope, name, text)?))
     };
     data.iter().filter_map(error).collect()
 }

@@ -29,29 +29,24 @@ pub(crate) fn entry(field: &str, key: &str) -> String {
 }
 
 impl Findings {
-    fn add(&mut self, reason: &str, field: &str, message: String) {
-        let (reason, field) = (reason.to_owned(), field.to_owned());
-        self.0.push(Cause { reason, message, field });
-    }
-
     pub(crate) fn invalid(&mut self, field: &str, value: &str, problem: &str) {
         let message = format!("Invalid value: {}: {problem}", quoted(value));
-        self.add("FieldValueInvalid", field, message);
+        self.0.push(Cause::invalid(field, message));
     }
 
     pub(crate) fn required(&mut self, field: &str, remedy: &str) {
-        self.add("FieldValueRequired", field, format!("Required value: {remedy}"));
+        self.0.push(Cause::required(field, format!("Required value: {remedy}")));
     }
 
     pub(crate) fn forbidden(&mut self, field: &str, problem: &str) {
-        self.add("FieldValueForbidden", field, format!("Forbidden: {problem}"));
+        self.0.push(Cause::forbidden(field, format!("Forbidden: {problem}")));
     }
 
     /// Checks the length of a map or list, and returns true if it is within `max`.
     pub(crate) fn at_most(&mut self, field: &str, length: usize, max: usize) -> bool {
         if length > max {
             let message = format!("Too many: {length}: must have at most {max} items");
-            self.add("FieldValueTooMany", field, message);
+            self.0.push(Cause::too_many(field, message));
         }
         length <= max
     }

@@ -9,7 +9,8 @@ use crate::tenant_config::{TenantConfig, helm};
 /// Returns the reason why the runtime of `cluster` cannot take `tenant`, and the remedy.
 pub fn runtime_problem(
     cluster: &Cluster,
-    (tenant, config): (&VirtualClusterInstance, &TenantConfig),
+    tenant: &VirtualClusterInstance,
+    config: &TenantConfig,
     project: &Project,
     rules: &Rules,
 ) -> Option<(&'static str, &'static str)> {
@@ -28,10 +29,7 @@ pub fn runtime_problem(
     if tenant.status.encryption.is_some() && cluster.status.runtime.is_some() && !cluster.status.encrypts_secrets {
         return Some(("its agent is too old to read encrypted Secrets", "upgrade the agent"));
     }
-    match (
-        tenant.status.fixed_runtime(),
-        cluster.status.runtime.unwrap_or_default(),
-    ) {
+    match (tenant.status.runtime, cluster.status.runtime.unwrap_or_default()) {
         (Some(Runtime::Helm), Runtime::Process) => {
             Some(("it does not have the tenant cluster's runtime, helm", RECREATE))
         }

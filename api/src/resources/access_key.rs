@@ -166,9 +166,14 @@ fn add_create_only_fields(schema: &mut Schema) {
         &[
             (
                 "key",
+                "string",
                 "The secret key. It is returned only in the response to the create request.",
             ),
-            ("ttl", "Lifetime of the key in seconds. It is set on creation."),
+            (
+                "ttl",
+                "integer",
+                "Lifetime of the key in seconds. It is set on creation.",
+            ),
         ],
     );
 }

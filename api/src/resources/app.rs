@@ -1,8 +1,9 @@
 //! `management.loft.sh/v1` App: a Helm chart or manifests in the catalog, with parameters and versions.
 
 use super::Parameter;
-use crate::meta::{Object, add_preserved_fields, is_default};
-use schemars::{JsonSchema, Schema};
+use crate::access::{AccessEntry, Owner};
+use crate::meta::{Object, is_default};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -17,7 +18,6 @@ pub struct AppStatus {}
 /// Desired state of an app.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = add_grants)]
 pub struct AppSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "is_default")]
@@ -34,7 +34,13 @@ pub struct AppSpec {
     /// Versions of the app. If there are any, instances use one of them.
     #[serde(skip_serializing_if = "is_default")]
     pub versions: Vec<AppVersion>,
-    /// The remaining fields: `owner` and `access`.
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -45,15 +51,6 @@ impl AppSpec {
     pub fn definitions(&self) -> impl Iterator<Item = &AppDefinition> {
         std::iter::once(&self.definition).chain(self.versions.iter().map(|version| &version.definition))
     }
-}
-
-pub(super) fn add_grants(schema: &mut Schema) {
-    let owner = ("owner", "User or team that owns the object.");
-    let access = (
-        "access",
-        "Access list: the verbs that users and teams may use on the object.",
-    );
-    add_preserved_fields(schema, &[owner, access]);
 }
 
 /// One version of an app.

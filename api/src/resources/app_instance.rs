@@ -1,7 +1,7 @@
 //! `management.loft.sh/v1` AppInstance: one Helm release of an app in a tenant cluster, a space or a connected cluster.
 
-use super::app::{AppDefinition, add_grants};
-use crate::access::{ObjectAccess, Owner};
+use super::app::AppDefinition;
+use crate::access::{AccessEntry, Owner};
 use crate::kinds::{CLUSTERS, KindName, SPACE_INSTANCES, VIRTUAL_CLUSTER_INSTANCES};
 use crate::meta::{Condition, Object, is_default};
 use crate::time::Timestamp;
@@ -30,7 +30,6 @@ pub type AppInstance = Object<AppInstanceSpec, AppInstanceStatus>;
 /// Desired state of an installed app.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = add_grants)]
 pub struct AppInstanceSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "is_default")]
@@ -53,7 +52,13 @@ pub struct AppInstanceSpec {
     pub release_name: String,
     /// Where the app is installed. It cannot be changed.
     pub destination: AppDestination,
-    /// The remaining fields: `owner` and `access`.
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -62,7 +67,7 @@ pub struct AppInstanceSpec {
 impl AppInstanceSpec {
     /// Returns the user or team with whose permissions the app is installed.
     pub fn owner(&self) -> Owner {
-        ObjectAccess::from_fields(|name| self.other.get(name)).owner
+        self.owner.clone().unwrap_or_default()
     }
 }
 

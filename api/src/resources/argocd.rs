@@ -1,13 +1,11 @@
 //! The fields of a project that register its tenant clusters with Argo CD (docs/guides/gitops.md).
 
-use super::invalid;
 use crate::access::{Grantor, Target};
 use crate::meta::add_ignored_fields;
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// Name of the field in a project's `spec` and `status`.
 pub const FIELD: &str = "argoCD";
@@ -44,10 +42,9 @@ pub struct ArgoCdStatus {
 }
 
 impl ArgoCdSpec {
-    /// Decodes `spec.argoCD` if it is enabled. Earlier versions stored the field unchecked, so a value of another shape
-    /// counts as disabled, and does not make the project undecodable.
-    pub fn if_enabled(field: &Value) -> Option<Self> {
-        crate::json::decode::<Self>(field).ok().filter(|spec| spec.enabled)
+    /// Returns the settings if the integration is enabled.
+    pub fn if_enabled(&self) -> Option<&Self> {
+        self.enabled.then_some(self)
     }
 
     /// Returns the namespace of the cluster Secrets.
@@ -71,7 +68,7 @@ impl ArgoCdSpec {
         let mut errors = Vec::new();
         if self.cluster.is_empty() == self.virtual_cluster_instance.is_empty() {
             let message = "Invalid value: set either cluster or virtualClusterInstance to where Argo CD runs";
-            errors.push(invalid("spec.argoCD", message));
+            errors.push(Cause::invalid("spec.argoCD", message));
         }
         let tenant = &self.virtual_cluster_instance;
         for (field, value, checked) in [
@@ -81,7 +78,7 @@ impl ArgoCdSpec {
         ] {
             if let (false, Err(reason)) = (value.is_empty(), checked) {
                 let message = format!("Invalid value: {value:?}: {reason}");
-                errors.push(invalid(&format!("spec.argoCD.{field}"), message));
+                errors.push(Cause::invalid(format!("spec.argoCD.{field}"), message));
             }
         }
         errors
@@ -92,16 +89,12 @@ fn extend_schema(schema: &mut Schema) {
     add_ignored_fields(
         schema,
         &[
-            ("sso", "Configures Argo CD to log users in through the platform."),
-            ("project", "Creates an AppProject."),
+            (
+                "sso",
+                "object",
+                "Configures Argo CD to log users in through the platform.",
+            ),
+            ("project", "object", "Creates an AppProject."),
         ],
     );
-}
-
-/// Adds the field to the schema of a project's `spec`.
-pub(super) fn add_to_schema(project: &mut Schema) {
-    let field = ArgoCdSpec::json_schema(&mut schemars::SchemaGenerator::default()).to_value();
-    if let Some(properties) = project.get_mut("properties") {
-        properties[FIELD] = field;
-    }
 }

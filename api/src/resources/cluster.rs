@@ -1,8 +1,8 @@
 //! `management.loft.sh/v1` Cluster: a connected cluster, where one agent runs tenant control planes.
 
-use super::invalid;
+use crate::access::{AccessEntry, Owner};
 use crate::kinds::ANNOTATION_REGION;
-use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
+use crate::meta::{Condition, Object, add_ignored_fields, is_default};
 use crate::name;
 use crate::status::Cause;
 use crate::time::Timestamp;
@@ -32,7 +32,16 @@ pub struct ClusterSpec {
     /// If true, no new tenant clusters are placed on this cluster.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unusable: bool,
-    /// All other fields, preserved as they are.
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -105,7 +114,7 @@ pub struct AgentUpgrade {
 pub fn validate(cluster: &Cluster) -> Vec<Cause> {
     let mut errors = Vec::new();
     if let Err(reason) = name::check_label(&cluster.metadata.name) {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", cluster.metadata.name),
         ));
@@ -114,33 +123,26 @@ pub fn validate(cluster: &Cluster) -> Vec<Cause> {
         && let Err(reason) = name::check_label(region)
     {
         let field = format!("metadata.annotations[{ANNOTATION_REGION}]");
-        errors.push(invalid(&field, format!("Invalid value: {region:?}: {reason}")));
+        errors.push(Cause::invalid(&field, format!("Invalid value: {region:?}: {reason}")));
     }
     errors
 }
 
 /// Adds the vCluster Platform fields that are stored as they are to the schema.
 fn extend_spec_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-        ],
-    );
     add_ignored_fields(
         schema,
         &[
-            ("local", "True if the management control plane runs in this cluster."),
-            ("managementNamespace", "Namespace of the agent."),
-            ("config", "Credentials for a cluster without an agent."),
-            ("metrics", "Metrics settings."),
-            ("opencost", "Cost settings."),
-            ("argoCD", "Integration with Argo CD."),
+            (
+                "local",
+                "boolean",
+                "True if the management control plane runs in this cluster.",
+            ),
+            ("managementNamespace", "string", "Namespace of the agent."),
+            ("config", "object", "Credentials for a cluster without an agent."),
+            ("metrics", "object", "Metrics settings."),
+            ("opencost", "object", "Cost settings."),
+            ("argoCD", "object", "Integration with Argo CD."),
         ],
     );
 }

@@ -1,9 +1,9 @@
 //! ClusterAccess: permissions of users and teams in connected clusters themselves, as opposed to the tenant clusters
 //! that run there.
 
-use super::{RoleName, invalid};
-use crate::access::{MAX_CUSTOM_ROLES, Principal, canonical_role_name, is_role_name};
-use crate::meta::{Object, add_ignored_fields, add_preserved_fields};
+use super::RoleName;
+use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, Owner, Principal, canonical_role_name, is_role_name};
+use crate::meta::{Object, add_ignored_fields, add_preserved_fields, is_default};
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,6 @@ pub type ClusterAccess = Object<ClusterAccessSpec, ()>;
 /// Connected clusters, and the users and teams that may access them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct ClusterAccessSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -27,7 +26,16 @@ pub struct ClusterAccessSpec {
     pub clusters: Vec<String>,
     /// Users, teams and roles that apply in each of the clusters.
     pub local_cluster_access_template: LocalAccess,
-    /// All other fields, preserved as they are.
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -116,7 +124,7 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
     for (i, entry) in local.users.iter().enumerate() {
         if entry.user.is_empty() == entry.team.is_empty() {
             let field = format!("spec.localClusterAccessTemplate.spec.users[{i}]");
-            errors.push(invalid(
+            errors.push(Cause::invalid(
                 &field,
                 "Invalid value: must name a user or a team, and not both",
             ));
@@ -125,7 +133,7 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
     for (i, role) in local.cluster_roles.iter().enumerate() {
         if !is_role_name(&role.name) {
             let field = format!("spec.localClusterAccessTemplate.spec.clusterRoles[{i}].name");
-            errors.push(invalid(
+            errors.push(Cause::invalid(
                 &field,
                 "Invalid value: must be the name of a ClusterRole: up to 253 visible ASCII characters without / and %",
             ));
@@ -133,7 +141,7 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
     }
     if local.cluster_roles.len() > MAX_CUSTOM_ROLES {
         let field = "spec.localClusterAccessTemplate.spec.clusterRoles";
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             field,
             format!("Too many: must have at most {MAX_CUSTOM_ROLES} roles"),
         ));
@@ -142,26 +150,12 @@ pub fn validate(access: &ClusterAccess) -> Vec<Cause> {
 }
 
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
-fn extend_spec_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-        ],
-    );
-}
-
-/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
 fn extend_template_schema(schema: &mut Schema) {
     add_ignored_fields(
         schema,
         &[(
             "metadata",
+            "object",
             "Labels and annotations of the objects created in the clusters.",
         )],
     );
@@ -172,13 +166,17 @@ fn extend_local_schema(schema: &mut Schema) {
     add_preserved_fields(
         schema,
         &[
-            ("displayName", "Human-readable name."),
-            ("description", "Human-readable description."),
+            ("displayName", "string", "Human-readable name."),
+            ("description", "string", "Human-readable description."),
         ],
     );
     add_ignored_fields(
         schema,
-        &[("priority", "Precedence when several ClusterAccess objects apply.")],
+        &[(
+            "priority",
+            "integer",
+            "Precedence when several ClusterAccess objects apply.",
+        )],
     );
 }
 

@@ -1,13 +1,12 @@
 //! `hanse.dev/v1` DeletedVirtualCluster and DeletedProject, and the status fields that concern deletion.
 
-use super::invalid;
-use crate::meta::{Object, ObjectMeta, add_preserved_fields};
+use crate::access::Owner;
+use crate::meta::{Object, ObjectMeta, is_default};
 use crate::status::Cause;
 use crate::time::Timestamp;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Tenant cluster annotation: seconds without activity after which it is deleted. 0 means never.
@@ -31,8 +30,8 @@ pub fn delete_after(meta: &ObjectMeta) -> Result<Option<Duration>, Cause> {
     match text.parse::<u64>() {
         Ok(0) => Ok(None),
         Ok(seconds) if seconds <= MAX_DELETE_AFTER_SECONDS => Ok(Some(Duration::from_secs(seconds))),
-        Ok(_) | Err(_) => Err(invalid(
-            &format!("metadata.annotations[{ANNOTATION_DELETE_AFTER}]"),
+        Ok(_) | Err(_) => Err(Cause::invalid(
+            format!("metadata.annotations[{ANNOTATION_DELETE_AFTER}]"),
             format!(
                 "Invalid value: {text:?}: must be a number of seconds up to {MAX_DELETE_AFTER_SECONDS}, or 0 for never"
             ),
@@ -74,7 +73,6 @@ pub type DeletedVirtualCluster = Object<DeletedVirtualClusterSpec, ()>;
 /// A deleted tenant cluster, and the time until which it can be restored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct DeletedVirtualClusterSpec {
     /// Name of the tenant cluster.
     pub name: String,
@@ -96,26 +94,13 @@ pub struct DeletedVirtualClusterSpec {
     /// Time at which its data is purged. Absent if it is orphaned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<Timestamp>,
-    /// The `owner`, and the `instance` to restore.
-    #[serde(flatten)]
-    #[schemars(skip)]
-    pub other: BTreeMap<String, Value>,
-}
-
-fn extend_spec_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            (
-                "owner",
-                "User or team that owned the tenant cluster, and may restore or purge it.",
-            ),
-            (
-                "instance",
-                "The labels, annotations, spec and status that are restored.",
-            ),
-        ],
-    );
+    /// User or team that owned the tenant cluster, and may restore or purge it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// The labels, annotations, spec and status that are restored.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
+    pub instance: Value,
 }
 
 /// A deleted project that can still be restored. It has the project's name, which no other project can take.

@@ -1,6 +1,5 @@
 //! `hanse.dev/v1` Drill: a rehearsal of the loss of a region, and its results.
 
-use super::invalid;
 use crate::meta::{Object, is_default};
 use crate::name;
 use crate::status::Cause;
@@ -103,14 +102,14 @@ pub fn validate(drill: &Drill) -> Vec<Cause> {
         ("spec.region", &drill.spec.region),
     ] {
         if let Err(reason) = name::check_label(value) {
-            causes.push(invalid(field, format!("Invalid value: {value:?}: {reason}")));
+            causes.push(Cause::invalid(field, format!("Invalid value: {value:?}: {reason}")));
         }
     }
     let seconds = drill.spec.duration_seconds;
     if !(MIN_DURATION_SECONDS..=MAX_DURATION_SECONDS).contains(&seconds) {
         let message =
             format!("Invalid value: {seconds}: must be from {MIN_DURATION_SECONDS} to {MAX_DURATION_SECONDS} seconds");
-        causes.push(invalid("spec.durationSeconds", message));
+        causes.push(Cause::invalid("spec.durationSeconds", message));
     }
     causes
 }

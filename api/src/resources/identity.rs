@@ -1,6 +1,5 @@
 //! Identity provider accounts, login sessions and passwords.
 
-use super::invalid;
 use crate::meta::Object;
 use crate::name;
 use crate::status::Cause;
@@ -45,16 +44,16 @@ pub fn validate(identity: &Identity) -> Vec<Cause> {
     let mut errors = Vec::new();
     if !identity.spec.issuer.starts_with("https://") {
         let text = format!("Invalid value: {:?}: must begin with https://", identity.spec.issuer);
-        errors.push(invalid("spec.issuer", text));
+        errors.push(Cause::invalid("spec.issuer", text));
     }
     if identity.spec.subject.is_empty() {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "spec.subject",
             "Required value: the sub claim of the issuer's tokens",
         ));
     }
     if let Err(reason) = name::check_subdomain(&identity.spec.user) {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "spec.user",
             format!("Invalid value: {:?}: {reason}", identity.spec.user),
         ));

@@ -1,6 +1,5 @@
 //! Identity providers managed through the API. Providers in the servers' configuration files have the same settings.
 
-use super::invalid;
 use crate::meta::Object;
 use crate::name;
 use crate::status::Cause;
@@ -69,7 +68,7 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
     let (spec, mut errors) = (&provider.spec, Vec::new());
     if let Err(reason) = name::check_label(&provider.metadata.name) {
         let text = format!("Invalid value: {:?}: {reason}", provider.metadata.name);
-        errors.push(invalid("metadata.name", text));
+        errors.push(Cause::invalid("metadata.name", text));
     }
     for (field, text, max) in [
         ("displayName", &spec.display_name, MAX_TEXT_BYTES),
@@ -84,7 +83,7 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
     ] {
         if text.len() > max {
             let reason = format!("Too long: may not be more than {max} bytes");
-            errors.push(invalid(&format!("spec.{field}"), reason));
+            errors.push(Cause::invalid(format!("spec.{field}"), reason));
         }
     }
     for (field, names) in [
@@ -96,7 +95,7 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
     ] {
         if names.len() > MAX_LIST_ITEMS {
             let reason = format!("Too many: {}: must have at most {MAX_LIST_ITEMS} items", names.len());
-            errors.push(invalid(&format!("spec.{field}"), reason));
+            errors.push(Cause::invalid(format!("spec.{field}"), reason));
         }
         let malformed =
             |text: &String| text.is_empty() || text.len() > MAX_TEXT_BYTES || text.contains(char::is_whitespace);
@@ -106,7 +105,7 @@ pub fn validate(provider: &IdentityProvider) -> Vec<Cause> {
             .filter(|_| field != "groups" && field != "allowedGroups");
         if let Some(index) = malformed {
             let reason = format!("Invalid value: {:.100?}: must be a name without spaces", names[index]);
-            errors.push(invalid(&format!("spec.{field}[{index}]"), reason));
+            errors.push(Cause::invalid(format!("spec.{field}[{index}]"), reason));
         }
     }
     errors

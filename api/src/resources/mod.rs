@@ -6,6 +6,7 @@ pub mod app_instance;
 pub mod argocd;
 pub mod cluster;
 pub mod cluster_access;
+pub mod definition;
 pub mod deletion;
 pub mod drill;
 pub mod gpu_reservation;
@@ -50,6 +51,7 @@ pub use app::App;
 pub use app_instance::AppInstance;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus};
 pub use cluster_access::{ClusterAccess, ClusterAccessSpec};
+pub use definition::Definition;
 pub use deletion::{DeletedProject, DeletedProjectSpec, DeletedVirtualCluster, DeletedVirtualClusterSpec};
 pub use drill::{Drill, DrillPhase, DrillSpec, DrillStatus, ProbeResult};
 pub use gpu_reservation::GpuReservation;
@@ -86,9 +88,3 @@ pub use user::{
     ClusterRoleTemplate, ClusterRoleTemplateSpec, EntityInfo, RoleName, Team, TeamSpec, User, UserSpec, UserStatus,
 };
 pub use virtual_cluster_instance::{ClusterRef, Phase, VciSpec, VciStatus, VirtualClusterInstance};
-
-use crate::status::Cause;
-
-pub(crate) fn invalid(field: &str, message: impl Into<String>) -> Cause {
-    Cause::invalid(field, message)
-}

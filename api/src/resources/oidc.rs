@@ -1,6 +1,5 @@
 //! Objects of Hanse's own OpenID provider: `management.loft.sh/v1` OIDCClient, grants and signing keys.
 
-use super::invalid;
 use crate::meta::Object;
 use crate::status::Cause;
 use crate::time::Timestamp;
@@ -53,7 +52,7 @@ pub fn validate_client(client: &OidcClient) -> Vec<Cause> {
             "Invalid value: {:?}: must be omitted or equal the object's name, {:?}",
             spec.client_id, client.metadata.name
         );
-        errors.push(invalid("spec.clientId", text));
+        errors.push(Cause::invalid("spec.clientId", text));
     }
     // A valid secret has already been replaced by its hash, so any remaining secret is invalid.
     if !spec.client_secret.is_empty() {
@@ -61,14 +60,14 @@ pub fn validate_client(client: &OidcClient) -> Vec<Cause> {
             "Invalid value: must be {MIN_SECRET_LEN} to {MAX_SECRET_LEN} random visible ASCII characters, or \
              omitted for a public client"
         );
-        errors.push(invalid("spec.clientSecret", text));
+        errors.push(Cause::invalid("spec.clientSecret", text));
     } else if spec.client_secret_sha256.is_empty() && !spec.public {
         let text = "Required value: a random secret, or `public: true` for a client that cannot keep a secret";
-        errors.push(invalid("spec.clientSecret", text));
+        errors.push(Cause::invalid("spec.clientSecret", text));
     }
     if spec.redirect_uris.is_empty() || spec.redirect_uris.len() > MAX_REDIRECT_URIS {
         let text = format!("Invalid value: must have 1 to {MAX_REDIRECT_URIS} redirect URIs");
-        errors.push(invalid("spec.redirectURIs", text));
+        errors.push(Cause::invalid("spec.redirectURIs", text));
     }
     errors
 }

@@ -1,6 +1,5 @@
 //! `hanse.dev/v1` PlacementPolicy: where tenant clusters may run, and whether they fail over.
 
-use super::invalid;
 use crate::meta::{Object, ObjectMeta, is_default};
 use crate::name;
 use crate::status::Cause;
@@ -70,7 +69,10 @@ pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
     let (name, spec) = (&policy.metadata.name, &policy.spec);
     let mut errors = Vec::new();
     if let Err(reason) = name::check_label(name) {
-        errors.push(invalid("metadata.name", format!("Invalid value: {name:?}: {reason}")));
+        errors.push(Cause::invalid(
+            "metadata.name",
+            format!("Invalid value: {name:?}: {reason}"),
+        ));
     }
     let (allowed, preferred) = (&spec.allowed_regions, &spec.preferred_regions);
     errors.extend(validate_regions("spec.allowedRegions", allowed, &[]));
@@ -78,7 +80,7 @@ pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
     let (min, max) = (MIN_FAILOVER_AFTER_SECONDS, MAX_FAILOVER_AFTER_SECONDS);
     if let Some(seconds) = spec.failover.after_seconds.filter(|n| !(min..=max).contains(n)) {
         let message = format!("Invalid value: {seconds}: must be from {min} to {max}");
-        errors.push(invalid("spec.failover.afterSeconds", message));
+        errors.push(Cause::invalid("spec.failover.afterSeconds", message));
     }
     errors
 }
@@ -87,7 +89,7 @@ pub fn validate(policy: &PlacementPolicy) -> Vec<Cause> {
 fn validate_regions(field: &str, regions: &[String], allowed: &[String]) -> Vec<Cause> {
     if regions.len() > MAX_POLICY_REGIONS {
         let message = format!("Too many: must have at most {MAX_POLICY_REGIONS} items");
-        return vec![invalid(field, message)];
+        return vec![Cause::invalid(field, message)];
     }
     let mut errors = Vec::new();
     for (index, region) in regions.iter().enumerate() {
@@ -100,7 +102,7 @@ fn validate_regions(field: &str, regions: &[String], allowed: &[String]) -> Vec<
         } else {
             continue;
         };
-        errors.push(invalid(&format!("{field}[{index}]"), reason));
+        errors.push(Cause::invalid(format!("{field}[{index}]"), reason));
     }
     errors
 }

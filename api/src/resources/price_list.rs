@@ -1,6 +1,5 @@
 //! `hanse.dev/v1` PriceList: the prices at which usage is recorded.
 
-use super::invalid;
 use crate::meta::Object;
 use crate::status::Cause;
 use schemars::JsonSchema;
@@ -61,20 +60,20 @@ pub fn validate(list: &PriceList) -> Vec<Cause> {
     let (name, spec, mut errors) = (&list.metadata.name, &list.spec, Vec::new());
     if name != PRICE_LIST_NAME {
         let message = format!("Invalid value: {name:?}: must be {PRICE_LIST_NAME:?}, because there is one price list");
-        errors.push(invalid("metadata.name", message));
+        errors.push(Cause::invalid("metadata.name", message));
     }
     if spec.currency.len() != 3 || !spec.currency.bytes().all(|b| b.is_ascii_uppercase()) {
         let message = format!("Invalid value: {:?}: must be a code such as USD or EUR", spec.currency);
-        errors.push(invalid("spec.currency", message));
+        errors.push(Cause::invalid("spec.currency", message));
     }
     if spec.gpu_hour.len() > MAX_GPU_MODELS {
         let message = format!("Too many: must have at most {MAX_GPU_MODELS} models");
-        errors.push(invalid("spec.gpuHour", message));
+        errors.push(Cause::invalid("spec.gpuHour", message));
     }
     let mut check = |field: &str, price: &str| {
         if parse_price(price).is_none() {
             let rule = "must be a number such as \"0.25\", from 0 to 999999999 and with at most six decimals";
-            errors.push(invalid(field, format!("Invalid value: {price:?}: {rule}")));
+            errors.push(Cause::invalid(field, format!("Invalid value: {price:?}: {rule}")));
         }
     };
     check("spec.controlPlaneHour", &spec.control_plane_hour);

@@ -1,14 +1,15 @@
 //! `management.loft.sh/v1` Project: the policy boundary for members and tenant clusters.
 
-use super::{InstanceKind, invalid};
-use crate::access::{Member, ProjectAccess};
+use super::InstanceKind;
+use super::argocd::ArgoCdSpec;
+use crate::access::{AccessEntry, Member, Owner, ProjectAccess};
 use crate::kinds::{LOFT_GROUP, STORAGE_GROUP, VIRTUAL_CLUSTER_TEMPLATES};
-use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields};
+use crate::meta::{Condition, Object, add_ignored_fields, add_preserved_fields, is_default};
 use crate::name;
 use crate::quota::Quotas;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -84,14 +85,13 @@ fn is_allowed(entries: Option<&[AllowedName]>, name: &str) -> bool {
     entries.is_none_or(|entries| entries.iter().any(|entry| entry.matches(name)))
 }
 
-/// Decodes a list of any shape. Earlier versions stored it unchecked, and such a project must remain decodable. An
-/// entry without a name allows nothing.
-fn any_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<AllowedName>>, D::Error> {
-    let value = Value::deserialize(deserializer)?;
-    let entry = |entry: &Value| AllowedName {
-        name: entry["name"].as_str().unwrap_or_default().to_owned(),
-    };
-    Ok((!value.is_null()).then(|| value.as_array().into_iter().flatten().map(entry).collect()))
+/// Whether members must use templates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RequireTemplate {
+    /// If true, no template is required.
+    #[serde(skip_serializing_if = "is_default")]
+    pub disabled: bool,
 }
 
 /// Desired state of a project. vCluster Platform fields that this version does not implement are preserved.
@@ -115,10 +115,10 @@ pub struct ProjectSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_templates: Vec<AllowedTemplate>,
     /// Node types that the project may use. If the list is absent, it may use all. An empty list allows none.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "any_names")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed_node_types: Option<Vec<AllowedName>>,
     /// Node profiles that the project may use. If the list is absent, it may use all. An empty list allows none.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "any_names")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub allowed_node_profiles: Option<Vec<AllowedName>>,
     /// Node profile of the pools and claims that name none.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -126,7 +126,22 @@ pub struct ProjectSpec {
     /// Limits on the number of tenant clusters and on what runs in them.
     #[serde(skip_serializing_if = "Quotas::is_empty")]
     pub quotas: Quotas,
-    /// All other fields, preserved as they are.
+    /// With `disabled: true`, members may create tenant clusters without a template.
+    #[serde(skip_serializing_if = "is_default")]
+    pub require_template: RequireTemplate,
+    /// Registers the tenant clusters that have the label `loft.sh/import-argocd: "true"` with Argo CD.
+    #[serde(rename = "argoCD", skip_serializing_if = "is_default")]
+    pub argo_cd: ArgoCdSpec,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -189,9 +204,9 @@ impl<'a> From<&'a ProjectSpec> for ProjectAccess<'a> {
     fn from(spec: &'a ProjectSpec) -> Self {
         Self {
             members: &spec.members,
-            owner: spec.other.get("owner"),
-            access: spec.other.get("access"),
-            require_template: spec.other.get("requireTemplate"),
+            owner: spec.owner.as_ref(),
+            access: &spec.access,
+            template_optional: spec.require_template.disabled,
         }
     }
 }
@@ -201,7 +216,7 @@ impl<'a> From<&'a ProjectSpec> for ProjectAccess<'a> {
 pub fn validate(project: &Project) -> Vec<Cause> {
     let mut errors = Vec::new();
     if let Err(reason) = name::check_label(&name::project_namespace(&project.metadata.name)) {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", project.metadata.name),
         ));
@@ -226,7 +241,7 @@ pub fn validate(project: &Project) -> Vec<Cause> {
 
 fn validate_invitations(invitations: &[Member]) -> Option<Cause> {
     if invitations.len() > MAX_INVITATIONS {
-        return Some(invalid(
+        return Some(Cause::invalid(
             "spec.invitations",
             format!("Too many: must have at most {MAX_INVITATIONS} items"),
         ));
@@ -240,7 +255,7 @@ fn validate_invitations(invitations: &[Member]) -> Option<Cause> {
             || !seen.insert((&entry.kind, &entry.name))
     })?;
     let message = "Invalid value: must have a role, and the name of one User or Team that is not invited yet";
-    Some(invalid(&format!("spec.invitations[{index}]"), message))
+    Some(Cause::invalid(format!("spec.invitations[{index}]"), message))
 }
 
 fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {
@@ -254,14 +269,14 @@ fn validate_node_restrictions(spec: &ProjectSpec) -> Vec<Cause> {
                 let message = format!(
                     "Invalid value: {name:?}: must be a name, or a prefix such as aws.*; to allow all, remove the list"
                 );
-                errors.push(invalid(&format!("spec.{field}[{i}].name"), message));
+                errors.push(Cause::invalid(format!("spec.{field}[{i}].name"), message));
             }
         }
     }
     let default = &spec.default_node_profile;
     if !default.is_empty() && (name::check_subdomain(default).is_err() || !spec.allows_node_profile(default)) {
         let message = format!("Invalid value: {default:?}: must name a profile that spec.allowedNodeProfiles allows");
-        errors.push(invalid("spec.defaultNodeProfile", message));
+        errors.push(Cause::invalid("spec.defaultNodeProfile", message));
     }
     errors
 }
@@ -272,7 +287,7 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
     for (i, entry) in entries.iter().enumerate() {
         let mut reject = |field: &str, value: &dyn std::fmt::Debug, reason: &str| {
             let path = format!("spec.allowedTemplates[{i}].{field}");
-            errors.push(invalid(&path, format!("Invalid value: {value:?}: {reason}")));
+            errors.push(Cause::invalid(&path, format!("Invalid value: {value:?}: {reason}")));
         };
         if !entry.is_for_tenants() && entry.kind != "SpaceTemplate" {
             reject("kind", &entry.kind, "must be VirtualClusterTemplate or SpaceTemplate");
@@ -294,33 +309,26 @@ fn validate_allowed_templates(entries: &[AllowedTemplate]) -> Vec<Cause> {
 
 /// Adds the vCluster Platform fields that are stored as they are to the schema.
 fn extend_spec_schema(schema: &mut Schema) {
-    super::argocd::add_to_schema(schema);
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-            (
-                "requireTemplate",
-                "With `disabled: true`, members may create tenant clusters without a template.",
-            ),
-        ],
-    );
     add_ignored_fields(
         schema,
         &[
-            ("allowedRunners", "Runners that the project may use."),
-            ("requirePreset", "Requires tenant clusters to be created from a preset."),
+            ("allowedRunners", "array", "Runners that the project may use."),
+            (
+                "requirePreset",
+                "object",
+                "Requires tenant clusters to be created from a preset.",
+            ),
             (
                 "namespaceTemplate",
+                "object",
                 "Labels and annotations of the project's namespace.",
             ),
-            ("namespacePattern", "Pattern for the names of host namespaces."),
-            ("vault", "Integration with Vault."),
+            (
+                "namespacePattern",
+                "object",
+                "Pattern for the names of host namespaces.",
+            ),
+            ("vault", "object", "Integration with Vault."),
         ],
     );
 }
@@ -329,7 +337,11 @@ fn extend_spec_schema(schema: &mut Schema) {
 fn extend_status_schema(schema: &mut Schema) {
     add_preserved_fields(
         schema,
-        &[("quotas", "Limits and usage of the quotas. Computed on get and list.")],
+        &[(
+            "quotas",
+            "object",
+            "Limits and usage of the quotas. Computed on get and list.",
+        )],
     );
 }
 
@@ -348,7 +360,6 @@ mod tests {
             (json!([{ "name": "aws.*" }]), "aws.large", true),
             (json!([{ "name": "aws.*" }]), "awsx.large", false),
             (json!([{ "name": "aws*" }]), "aws.large", false),
-            (json!(["aws.large"]), "aws.large", false),
         ] {
             let spec: ProjectSpec = crate::json::decode(&json!({ "allowedNodeTypes": list })).unwrap();
             assert_eq!(spec.allows_node_type(name), expected, "{list} {name}");

@@ -1,6 +1,5 @@
 //! `hanse.dev/v1` Region: a failure domain that runs one or more servers.
 
-use super::invalid;
 use crate::meta::{Condition, Object};
 use crate::name;
 use crate::status::Cause;
@@ -92,7 +91,7 @@ pub struct PlannedMove {
 pub fn validate(region: &Region) -> Vec<Cause> {
     match name::check_label(&region.metadata.name) {
         Ok(()) => Vec::new(),
-        Err(reason) => vec![invalid(
+        Err(reason) => vec![Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", region.metadata.name),
         )],

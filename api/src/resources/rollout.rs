@@ -3,7 +3,6 @@
 //! The status identifies tenant clusters only by UID, because a template's readers may not know other projects' tenant
 //! clusters.
 
-use super::invalid;
 use crate::meta::ObjectMeta;
 use crate::status::Cause;
 use crate::time::Timestamp;
@@ -93,7 +92,7 @@ pub fn is_paused(meta: &ObjectMeta) -> bool {
 }
 
 fn annotation_error(key: &str, message: String) -> Cause {
-    invalid(&format!("metadata.annotations[{key}]"), message)
+    Cause::invalid(format!("metadata.annotations[{key}]"), message)
 }
 
 /// Validates the `hanse.dev/rollout-*` annotations of a template.

@@ -1,12 +1,12 @@
 //! `management.loft.sh/v1` ProjectSecret and SharedSecret: secret key-value data of one project or of the whole
 //! installation.
 
-use super::invalid;
-use crate::meta::{Object, add_preserved_fields};
+use crate::access::{AccessEntry, Owner};
+use crate::meta::{Object, is_default};
 use crate::status::Cause;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -24,7 +24,6 @@ const MAX_KEY_LEN: usize = 253;
 /// Contents of a secret.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct SecretSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -38,7 +37,13 @@ pub struct SecretSpec {
     /// Only for a SharedSecret: the projects whose spaces may receive it. An empty list allows none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub projects: Vec<GrantedProject>,
-    /// All other fields, such as `owner` and `access`, preserved as they are.
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -70,12 +75,15 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
             let reason = format!(
                 "Invalid value: {key:?}: a name is at most {MAX_KEY_LEN} letters, digits, '-', '_' or '.', and not '.' or '..'"
             );
-            errors.push(invalid(&field, reason));
+            errors.push(Cause::invalid(&field, reason));
         }
         // Never include the value in an error message.
         match STANDARD.decode(value) {
             Ok(plain) => bytes += plain.len(),
-            Err(_) => errors.push(invalid(&field, "Invalid value: must be base64 (RFC 4648, section 4)")),
+            Err(_) => errors.push(Cause::invalid(
+                &field,
+                "Invalid value: must be base64 (RFC 4648, section 4)",
+            )),
         }
     }
     if bytes > MAX_SECRET_BYTES {
@@ -83,18 +91,6 @@ pub fn validate(spec: &SecretSpec) -> Vec<Cause> {
         errors.push(Cause::too_long("spec.data", message));
     }
     errors
-}
-
-/// Adds the fields that authorization reads to the schema.
-fn extend_spec_schema(schema: &mut Schema) {
-    let fields = [
-        ("owner", "User or team that owns the object."),
-        (
-            "access",
-            "Access list: the verbs that users and teams may use on the object.",
-        ),
-    ];
-    add_preserved_fields(schema, &fields);
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
 //! `hanse.dev/v1` VirtualClusterSnapshot: a copy of all objects of a tenant cluster at one revision.
 
+use crate::access::Owner;
 use crate::intent::Runtime;
-use crate::meta::{Object, add_preserved_fields, is_default};
+use crate::meta::{Object, is_default};
 use crate::storage::StoredFile;
 use crate::time::Timestamp;
-use schemars::{JsonSchema, Schema};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -21,7 +22,6 @@ pub type Snapshot = Object<SnapshotSpec, SnapshotStatus>;
 /// What a snapshot is taken of. Only the description can be changed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct SnapshotSpec {
     /// Name of the tenant cluster, in the same project.
     pub tenant: String,
@@ -31,16 +31,10 @@ pub struct SnapshotSpec {
     /// Note for users, of at most 256 bytes.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
-    /// User or team that controls the snapshot once the tenant cluster is deleted.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    #[schemars(skip)]
-    pub owner: Value,
-}
-
-fn extend_spec_schema(schema: &mut Schema) {
-    let description = "User or team that controls the snapshot once the tenant cluster is deleted. The server sets it \
-                       to the tenant cluster's owner, if the owner is cluster-admin there.";
-    add_preserved_fields(schema, &[("owner", description)]);
+    /// User or team that controls the snapshot once the tenant cluster is deleted. The server sets it to the tenant
+    /// cluster's owner, if the owner is cluster-admin there.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
 }
 
 /// Progress of a snapshot.

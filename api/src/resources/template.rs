@@ -1,11 +1,10 @@
 //! `management.loft.sh/v1` VirtualClusterTemplate: a reusable definition of tenant clusters.
-//!
-//! A definition is a JSON object in the format of vCluster Platform. Its `helmRelease.values` and `objects` are YAML
-//! text, and in a template they may contain Go template actions.
 
+use super::definition::Definition;
 use super::rollout::RolloutStatus;
-use crate::meta::{Condition, Object, add_preserved_fields};
-use schemars::{JsonSchema, Schema};
+use crate::access::{AccessEntry, Owner};
+use crate::meta::{Condition, Object, is_default};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -16,7 +15,6 @@ pub type VirtualClusterTemplate = Object<TemplateSpec, TemplateStatus>;
 /// Desired state of a template.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct TemplateSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -25,16 +23,21 @@ pub struct TemplateSpec {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
     /// Definition of an unversioned template.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    #[schemars(skip)]
-    pub template: Value,
+    #[serde(skip_serializing_if = "is_default")]
+    pub template: Definition,
     /// Parameters of an unversioned template.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parameters: Vec<Parameter>,
     /// Versions of the template. If there are any, tenant clusters use one of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<TemplateVersion>,
-    /// The remaining fields: `owner` and `access`.
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -43,43 +46,22 @@ pub struct TemplateSpec {
 /// One version of a template.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_version_schema)]
 pub struct TemplateVersion {
     /// Semantic version, such as `1.2.0`.
     pub version: String,
     /// Definition of this version.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    #[schemars(skip)]
-    pub template: Value,
+    #[serde(skip_serializing_if = "is_default")]
+    pub template: Definition,
     /// Parameters of this version.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parameters: Vec<Parameter>,
 }
 
 impl TemplateSpec {
-    /// Returns the unversioned definition, which may be null, and those of all versions.
-    pub fn definitions(&self) -> impl Iterator<Item = &Value> {
+    /// Returns the unversioned definition, which may be empty, and those of all versions.
+    pub fn definitions(&self) -> impl Iterator<Item = &Definition> {
         std::iter::once(&self.template).chain(self.versions.iter().map(|version| &version.template))
     }
-}
-
-/// Adds the fields that are stored as they are to the schema.
-fn extend_spec_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-            ("template", "Definition of an unversioned template."),
-        ],
-    );
-}
-
-fn extend_version_schema(schema: &mut Schema) {
-    add_preserved_fields(schema, &[("template", "Definition of this version.")]);
 }
 
 /// A parameter of a template.
@@ -177,14 +159,4 @@ pub struct RenderInputs {
     pub request: String,
     /// Digest of its owner, its host and the host's annotations.
     pub context: String,
-}
-
-/// Returns the `vcluster.yaml` of a definition.
-pub fn helm_values(definition: &Value) -> &str {
-    definition["helmRelease"]["values"].as_str().unwrap_or_default()
-}
-
-/// Returns the manifests that a definition applies inside the tenant cluster.
-pub fn objects(definition: &Value) -> &str {
-    definition["objects"].as_str().unwrap_or_default()
 }

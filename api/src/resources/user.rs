@@ -1,8 +1,8 @@
 //! Users, teams and role templates.
 
-use super::invalid;
-use crate::access::PolicyRule;
-use crate::meta::{Object, add_ignored_fields, add_preserved_fields};
+use super::definition::Metadata;
+use crate::access::{AccessEntry, Owner, PolicyRule};
+use crate::meta::{Object, add_ignored_fields, is_default};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -32,7 +32,7 @@ pub struct RoleName {
 /// Profile, groups and roles of a user.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_user_schema)]
+#[schemars(transform = add_image_pull_secrets)]
 pub struct UserSpec {
     /// Login name.
     pub username: String,
@@ -54,7 +54,22 @@ pub struct UserSpec {
     /// If true, the user's credentials are rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disabled: bool,
-    /// All other fields, preserved as they are.
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// Profile picture.
+    #[serde(skip_serializing_if = "is_default")]
+    pub icon: String,
+    /// Subject of the user at an identity provider.
+    #[serde(skip_serializing_if = "is_default")]
+    pub subject: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -100,7 +115,7 @@ impl UserSpec {
 /// Members and roles of a team.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_team_schema)]
+#[schemars(transform = add_image_pull_secrets)]
 pub struct TeamSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -117,7 +132,16 @@ pub struct TeamSpec {
     /// Roles in the management API.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cluster_roles: Vec<RoleName>,
-    /// All other fields, preserved as they are.
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -144,7 +168,16 @@ pub struct ClusterRoleTemplateSpec {
     pub management: bool,
     /// Rules of the role.
     pub cluster_role_template: ClusterRoleRules,
-    /// All other fields, preserved as they are.
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
@@ -153,7 +186,6 @@ pub struct ClusterRoleTemplateSpec {
 /// The rules of a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_rules_schema)]
 pub struct ClusterRoleRules {
     /// Rules that the role grants.
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
@@ -161,19 +193,10 @@ pub struct ClusterRoleRules {
     /// If set, the role aggregates the rules of other management API roles, and its own rules are ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub aggregation_rule: Option<AggregationRule>,
-    /// Metadata of the ClusterRole that is created in tenant clusters.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    #[schemars(skip)]
-    pub metadata: Value,
-}
-
-impl ClusterRoleRules {
-    /// Returns the labels of the ClusterRole that is created in tenant clusters.
-    pub fn labels(&self) -> BTreeMap<String, String> {
-        let labels = self.metadata.get("labels").and_then(Value::as_object);
-        let text = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
-        labels.into_iter().flatten().filter_map(text).collect()
-    }
+    /// Metadata of the ClusterRole that is created in tenant clusters. Only its labels are used.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
+    pub metadata: Metadata,
 }
 
 /// Selects the roles that an aggregated role is built from.
@@ -224,7 +247,7 @@ pub fn validate_user(user: &User) -> Vec<Cause> {
     let mut errors = Vec::new();
     // A subdomain cannot contain a colon, so no user can have a name like Kubernetes' `system:` identities.
     if let Err(reason) = name::check_subdomain(&user.metadata.name) {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", user.metadata.name),
         ));
@@ -234,7 +257,7 @@ pub fn validate_user(user: &User) -> Vec<Cause> {
     for (i, group) in user.spec.sso_groups.iter().enumerate() {
         if group.starts_with("system:") {
             let text = format!("Invalid value: {group:?}: identity providers cannot assign system groups");
-            errors.push(invalid(&format!("spec.ssoGroups[{i}]"), text));
+            errors.push(Cause::invalid(format!("spec.ssoGroups[{i}]"), text));
         }
     }
     errors
@@ -244,7 +267,7 @@ pub fn validate_user(user: &User) -> Vec<Cause> {
 pub fn validate_team(team: &Team) -> Vec<Cause> {
     let mut errors = Vec::new();
     if let Err(reason) = name::check_subdomain(&team.metadata.name) {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", team.metadata.name),
         ));
@@ -261,73 +284,29 @@ pub fn is_reserved_group(group: &str) -> bool {
 fn validate_groups(field: &str, groups: &[String]) -> Vec<Cause> {
     let error = |(i, group): (usize, &String)| {
         let text = format!("Invalid value: {group:?}: this group is reserved for the system");
-        (group.is_empty() || is_reserved_group(group)).then(|| invalid(&format!("{field}[{i}]"), text))
+        (group.is_empty() || is_reserved_group(group)).then(|| Cause::invalid(format!("{field}[{i}]"), text))
     };
     groups.iter().enumerate().filter_map(error).collect()
 }
 
 /// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn extend_user_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-            ("icon", "Profile picture."),
-            ("subject", "Subject of the user at an identity provider."),
-        ],
-    );
+fn add_image_pull_secrets(schema: &mut Schema) {
     add_ignored_fields(
         schema,
-        &[("imagePullSecrets", "Secrets with credentials for container registries.")],
-    );
-}
-
-/// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn extend_team_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-        ],
-    );
-    add_ignored_fields(
-        schema,
-        &[("imagePullSecrets", "Secrets with credentials for container registries.")],
+        &[(
+            "imagePullSecrets",
+            "array",
+            "Secrets with credentials for container registries.",
+        )],
     );
 }
 
 /// Adds the vCluster Platform fields that are stored as they are to the schema.
 fn extend_template_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-        ],
-    );
     add_ignored_fields(
         schema,
-        &[("clusters", "Connected clusters in which the role is created.")],
+        &[("clusters", "array", "Connected clusters in which the role is created.")],
     );
-}
-
-/// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
-fn extend_rules_schema(schema: &mut Schema) {
-    add_preserved_fields(schema, &[("metadata", "Labels of the role in tenant clusters.")]);
 }
 
 #[cfg(test)]

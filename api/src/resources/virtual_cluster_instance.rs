@@ -1,18 +1,19 @@
 //! `management.loft.sh/v1` VirtualClusterInstance: a tenant cluster.
 
+use super::definition::Definition;
 use super::deletion::{DeletionStatus, delete_after};
-use super::invalid;
 use super::placement_status::PlacementStatus;
 pub use super::sleep_status::SleepStatus;
 use super::template::{AppliedTemplate, RenderInputs, TemplateRef};
 use super::{InstanceKind, StoreLimits};
-use crate::access::{MAX_CUSTOM_ROLES, ObjectAccess, is_role_name};
+use crate::access::grantors::Grantors;
+use crate::access::{AccessEntry, MAX_CUSTOM_ROLES, ObjectAccess, Owner, RoleRule, is_role_name};
 use crate::intent::{BackingStore, Runtime};
 use crate::kinds::{
     ANNOTATION_SIMULATED_GPUS, ANNOTATION_SIMULATED_NODES, ANNOTATION_STORE_BYTES, ANNOTATION_STORE_KEYS,
     ANNOTATION_STORE_WRITES,
 };
-use crate::meta::{Condition, Object, ObjectMeta, add_ignored_fields, add_preserved_fields};
+use crate::meta::{Condition, Object, ObjectMeta, add_preserved_fields, is_default};
 use crate::name;
 use crate::status::Cause;
 use schemars::{JsonSchema, Schema};
@@ -41,7 +42,6 @@ pub struct ClusterRef {
 /// Desired state of a tenant cluster. Fields that this version does not implement are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[schemars(transform = extend_spec_schema)]
 pub struct VciSpec {
     /// Human-readable name.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -55,14 +55,34 @@ pub struct VciSpec {
     /// Values of the template's parameters, as YAML.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub parameters: String,
-    /// All other fields (`template`, `owner`, `access` and so on), preserved as they are.
+    /// Inline template that defines the tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub template: Option<Box<Definition>>,
+    /// Human-readable description.
+    #[serde(skip_serializing_if = "is_default")]
+    pub description: String,
+    /// User or team that owns the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub owner: Option<Owner>,
+    /// Access list: the verbs that users and teams may use on the object.
+    #[serde(skip_serializing_if = "is_default")]
+    pub access: Vec<AccessEntry>,
+    /// Rules that grant roles inside the tenant cluster.
+    #[serde(skip_serializing_if = "is_default")]
+    pub extra_access_rules: Vec<RoleRule>,
+    /// True for a vCluster that was installed by other means. Immutable.
+    #[serde(skip_serializing_if = "is_default")]
+    pub external: bool,
+    /// Set together with `external`. Hanse always connects through the host's agent.
+    #[serde(skip_serializing_if = "is_default")]
+    pub network_peer: bool,
+    /// True if the tenant cluster has no host cluster. Not supported in this version.
+    #[serde(skip_serializing_if = "is_default")]
+    pub standalone: bool,
+    /// Fields that Hanse does not read, preserved as they are.
     #[serde(flatten)]
     #[schemars(skip)]
     pub other: BTreeMap<String, Value>,
-}
-
-fn is_default(cluster_ref: &ClusterRef) -> bool {
-    *cluster_ref == ClusterRef::default()
 }
 
 /// Lifecycle phase of a tenant cluster.
@@ -87,11 +107,23 @@ pub fn custom_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
 }
 
 fn named_roles(vci: &VirtualClusterInstance) -> BTreeSet<String> {
-    let access = ObjectAccess::from_fields(|name| match name {
-        "template" => Some(definition(vci)),
-        _ => vci.spec.other.get(name),
-    });
-    access.custom_roles()
+    let roles = ObjectAccess::default().with_roles(&vci.spec.extra_access_rules, &definition(vci).access);
+    roles.custom_roles()
+}
+
+/// Returns the settings that authorize a request for a tenant cluster or a space.
+pub fn access(vci: &VirtualClusterInstance) -> ObjectAccess {
+    let (spec, roles) = (&vci.spec, &definition(vci).access);
+    let mut access = ObjectAccess::new(spec.owner.as_ref(), &spec.access).with_roles(&spec.extra_access_rules, roles);
+    access.grantors = Grantors::from_meta(&vci.metadata);
+    access.template_rules = template_name(vci).map_or(0, |_| roles.rules.len());
+    access
+}
+
+/// Returns the settings that a `spec` states itself, without those of its template.
+pub fn stated_access(spec: &VciSpec) -> ObjectAccess {
+    let inline = spec.template.as_deref().unwrap_or(Definition::empty());
+    ObjectAccess::new(spec.owner.as_ref(), &spec.access).with_roles(&spec.extra_access_rules, &inline.access)
 }
 
 /// Observed state of a tenant cluster.
@@ -137,19 +169,18 @@ pub struct VciStatus {
     /// True if the cluster's API is reachable through its agent.
     pub online: bool,
     /// Definition that was rendered from the template.
-    #[serde(skip_serializing_if = "Value::is_null")]
-    #[schemars(extend("type" = "object", "x-kubernetes-preserve-unknown-fields" = true))]
-    pub virtual_cluster: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub virtual_cluster: Option<Box<Definition>>,
     /// The same for a space.
-    #[serde(skip_serializing_if = "Value::is_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
-    pub space: Value,
+    pub space: Option<Box<Definition>>,
     /// The part of its project's compute quotas that a space holds.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(skip)]
     pub reserved_quota: crate::quota::Amounts,
     /// What a space holds in its host cluster.
-    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub host_quota: crate::quota::host::HostShare,
     /// The `cpu`, `memory` and `gpus` that its pods request on shared nodes, as the host last reported them.
@@ -166,7 +197,7 @@ pub struct VciStatus {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub confirmed_pools: String,
     /// Current host, and the latest failovers and moves.
-    #[serde(skip_serializing_if = "crate::meta::is_default")]
+    #[serde(skip_serializing_if = "is_default")]
     pub placement: PlacementStatus,
     /// The latest restore from a snapshot.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,14 +220,6 @@ pub struct VciStatus {
 }
 
 impl VciStatus {
-    /// Returns the runtime that every host must have, or `None` before the first placement and if it is external.
-    pub fn fixed_runtime(&self) -> Option<Runtime> {
-        // Earlier versions had only one runtime, and did not record it.
-        let had_host = !self.placement.cluster.is_empty() || !self.kubernetes_version.is_empty();
-        let is_external = !self.service_uid.is_empty();
-        self.runtime.or((had_host && !is_external).then_some(Runtime::Process))
-    }
-
     /// Returns true if its objects are stored in its connected cluster, and not in the tenant store.
     pub fn has_state_in_cluster(&self) -> bool {
         let is_external = !self.service_uid.is_empty();
@@ -232,22 +255,27 @@ pub fn template_name(vci: &VirtualClusterInstance) -> Option<&str> {
     name.filter(|name| !name.is_empty())
 }
 
-/// Returns the definition of a tenant cluster: the rendered template, or else the inline one. It is null if there is
-/// none.
-pub fn definition(vci: &VirtualClusterInstance) -> &Value {
+/// Returns the definition of a tenant cluster or a space: the rendered template, or else the inline one.
+pub fn find_definition(vci: &VirtualClusterInstance) -> Option<&Definition> {
     match template_name(vci) {
-        Some(_) if InstanceKind::of(vci) == InstanceKind::Space => &vci.status.space,
-        Some(_) => &vci.status.virtual_cluster,
-        None => vci.spec.other.get("template").unwrap_or(&Value::Null),
+        Some(_) if InstanceKind::of(vci) == InstanceKind::Space => vci.status.space.as_deref(),
+        Some(_) => vci.status.virtual_cluster.as_deref(),
+        None => vci.spec.template.as_deref(),
     }
 }
 
+/// Like [`find_definition`], but returns an empty definition if there is none.
+pub fn definition(vci: &VirtualClusterInstance) -> &Definition {
+    find_definition(vci).unwrap_or(Definition::empty())
+}
+
 /// Stores the definition that was rendered from the template of a tenant cluster or a space, and returns the last one.
-pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Value) -> Value {
-    match InstanceKind::of(instance) {
-        InstanceKind::Tenant => std::mem::replace(&mut instance.status.virtual_cluster, definition),
-        InstanceKind::Space => std::mem::replace(&mut instance.status.space, definition),
-    }
+pub fn replace_rendered(instance: &mut VirtualClusterInstance, definition: Definition) -> Definition {
+    let rendered = match InstanceKind::of(instance) {
+        InstanceKind::Tenant => &mut instance.status.virtual_cluster,
+        InstanceKind::Space => &mut instance.status.space,
+    };
+    *rendered.replace(Box::new(definition)).unwrap_or_default()
 }
 
 /// Maximum number of simulated nodes per tenant cluster.
@@ -286,8 +314,8 @@ fn parse_count_annotation(meta: &ObjectMeta, key: &str, default: u32, max: u32) 
     };
     match text.parse() {
         Ok(n) if n <= max => Ok(n),
-        Ok(_) | Err(_) => Err(invalid(
-            &format!("metadata.annotations[{key}]"),
+        Ok(_) | Err(_) => Err(Cause::invalid(
+            format!("metadata.annotations[{key}]"),
             format!("Invalid value: {text:?}: must be a whole number from 0 to {max}"),
         )),
     }
@@ -339,8 +367,8 @@ where
     };
     match text.parse() {
         Ok(n) if n == N::default() || (min..=max).contains(&n) => Ok(n),
-        Ok(_) | Err(_) => Err(invalid(
-            &format!("metadata.annotations[{key}]"),
+        Ok(_) | Err(_) => Err(Cause::invalid(
+            format!("metadata.annotations[{key}]"),
             format!("Invalid value: {text:?}: must be a whole number from {min} to {max}, or 0 for no limit"),
         )),
     }
@@ -353,7 +381,7 @@ fn validate_roles(vci: &VirtualClusterInstance) -> Vec<Cause> {
     let mut errors: Vec<Cause> = bad
         .map(|role| {
             let reason = format!("Invalid value: {role:?}: not a valid ClusterRole name");
-            invalid("spec.extraAccessRules", reason)
+            Cause::invalid("spec.extraAccessRules", reason)
         })
         .collect();
     if named.len() > MAX_CUSTOM_ROLES {
@@ -361,7 +389,7 @@ fn validate_roles(vci: &VirtualClusterInstance) -> Vec<Cause> {
             "Too many: access rules refer to {} roles, but at most {MAX_CUSTOM_ROLES} can be bound",
             named.len()
         );
-        errors.push(invalid("spec.extraAccessRules", reason));
+        errors.push(Cause::invalid("spec.extraAccessRules", reason));
     }
     errors
 }
@@ -370,7 +398,7 @@ fn validate_roles(vci: &VirtualClusterInstance) -> Vec<Cause> {
 pub fn validate(vci: &VirtualClusterInstance) -> Vec<Cause> {
     let mut errors = Vec::new();
     if let Err(reason) = name::check_label(&vci.metadata.name) {
-        errors.push(invalid(
+        errors.push(Cause::invalid(
             "metadata.name",
             format!("Invalid value: {:?}: {reason}", vci.metadata.name),
         ));
@@ -401,39 +429,13 @@ pub fn validate_update(old: &VirtualClusterInstance, new: &VirtualClusterInstanc
         ),
     ] {
         if !before.is_empty() && before != after {
-            errors.push(invalid(field, format!("Invalid value: {after:?}: field is immutable")));
+            errors.push(Cause::invalid(
+                field,
+                format!("Invalid value: {after:?}: field is immutable"),
+            ));
         }
     }
     errors
-}
-
-/// Adds the vCluster Platform fields that are stored as they are to the schema.
-fn extend_spec_schema(schema: &mut Schema) {
-    add_preserved_fields(
-        schema,
-        &[
-            ("description", "Human-readable description."),
-            ("owner", "User or team that owns the object."),
-            (
-                "access",
-                "Access list: the verbs that users and teams may use on the object.",
-            ),
-            ("template", "Inline template that defines the tenant cluster."),
-            ("extraAccessRules", "Rules that grant roles inside the tenant cluster."),
-            (
-                "external",
-                "True for a vCluster that was installed by other means. Immutable.",
-            ),
-            (
-                "networkPeer",
-                "Set together with `external`. Hanse always connects through the host's agent.",
-            ),
-        ],
-    );
-    add_ignored_fields(
-        schema,
-        &[("standalone", "True if the tenant cluster has no host cluster.")],
-    );
 }
 
 /// Adds the vCluster Platform fields that are stored but not interpreted to the schema.
@@ -441,17 +443,31 @@ fn extend_status_schema(schema: &mut Schema) {
     add_preserved_fields(
         schema,
         &[
-            ("deployHash", "Hash of the deployed configuration."),
-            ("virtualClusterObjects", "Objects applied inside the tenant cluster."),
-            ("spaceObjects", "Objects applied in the host namespace."),
-            ("ignoreReconciliation", "True if reconciliation is suspended."),
-            ("sleepModeConfig", "Sleep settings and statistics. Computed on request."),
+            ("deployHash", "string", "Hash of the deployed configuration."),
+            (
+                "virtualClusterObjects",
+                "object",
+                "Objects applied inside the tenant cluster.",
+            ),
+            ("spaceObjects", "object", "Objects applied in the host namespace."),
+            (
+                "ignoreReconciliation",
+                "boolean",
+                "True if reconciliation is suspended.",
+            ),
+            (
+                "sleepModeConfig",
+                "object",
+                "Sleep settings and statistics. Computed on request.",
+            ),
             (
                 "canUse",
+                "boolean",
                 "True if the caller may use the tenant cluster. Computed on request.",
             ),
             (
                 "canUpdate",
+                "boolean",
                 "True if the caller may update the tenant cluster. Computed on request.",
             ),
         ],
@@ -523,7 +539,7 @@ mod tests {
             let rules: Vec<Value> = roles.iter().map(|r| serde_json::json!({ "clusterRole": r })).collect();
             let mut vci = VirtualClusterInstance::default();
             vci.metadata.name = "a".into();
-            vci.spec.other.insert("extraAccessRules".into(), rules.into());
+            vci.spec.extra_access_rules = crate::json::decode(&rules.into()).unwrap();
             vci
         };
         let good = with(&["deployer".into(), "system:node".into(), "edit".into()]);

@@ -1,6 +1,5 @@
 //! `hanse.dev/v1` Webhook: an HTTPS endpoint that receives signed lifecycle events.
 
-use super::invalid;
 use crate::meta::{Condition, Object};
 use crate::status::Cause;
 use crate::time::Timestamp;
@@ -184,24 +183,27 @@ pub struct WebhookAttempt {
 pub fn validate(webhook: &Webhook) -> Vec<Cause> {
     let (spec, mut errors) = (&webhook.spec, Vec::new());
     if spec.url.is_empty() {
-        errors.push(invalid("spec.url", "Required value: the HTTPS URL of the receiver"));
+        errors.push(Cause::invalid(
+            "spec.url",
+            "Required value: the HTTPS URL of the receiver",
+        ));
     } else if spec.url.len() > MAX_URL_BYTES {
         let message = format!("Too long: must have at most {MAX_URL_BYTES} bytes");
-        errors.push(invalid("spec.url", message));
+        errors.push(Cause::invalid("spec.url", message));
     }
     if spec.secret.keys().is_none() {
         let message = "Invalid value: must be whsec_ and 24 to 64 bytes in base64; generate one with \
                        `echo whsec_$(openssl rand -base64 32)`";
-        errors.push(invalid("spec.secret", message));
+        errors.push(Cause::invalid("spec.secret", message));
     }
     if spec.events.len() > WebhookEventType::ALL.len() {
-        errors.push(invalid("spec.events", "Too many: list each type once"));
+        errors.push(Cause::invalid("spec.events", "Too many: list each type once"));
     }
     let test_request = webhook.metadata.annotations.get(ANNOTATION_TEST_REQUEST);
     if test_request.is_some_and(|request| request.len() > MAX_TEST_REQUEST_BYTES) {
         let message = format!("Too long: must have at most {MAX_TEST_REQUEST_BYTES} bytes");
-        errors.push(invalid(
-            &format!("metadata.annotations[{ANNOTATION_TEST_REQUEST}]"),
+        errors.push(Cause::invalid(
+            format!("metadata.annotations[{ANNOTATION_TEST_REQUEST}]"),
             message,
         ));
     }

@@ -4,13 +4,14 @@
 //! of this module, each in one conditional write.
 //!
 //! - `state`: the transitions between awake and asleep.
-//! - [`annotations`]: the `sleepmode.loft.sh/` annotations, and the commands that users give with them.
+//! - [`annotations`], `commands`: the `sleepmode.loft.sh/` annotations, and the commands that users give with them.
 //! - `settings`, `schedule`, `timers`: automatic sleep, and what is due at a given time.
 //! - `activity`: which requests count, and which may wake a tenant cluster.
 //! - `history`, `report`: the share of time asleep, and descriptions for users and the audit log.
 
 mod activity;
 pub mod annotations;
+mod commands;
 mod history;
 mod report;
 pub(crate) mod schedule;
@@ -25,6 +26,7 @@ pub use activity::{
     ActivityFilter, MAX_WATCHERS, NO_ACTIVITY_HEADER, Request, add_watchers, client_digest, record_activity,
     recording_interval, watchers_ignored_until,
 };
+pub use commands::{apply_commands, validate_annotations};
 pub use history::percent_asleep;
 pub use report::{audit_event, describe_sleep, describe_wake, sleep_mode_config};
 pub use schedule::last_occurrence;

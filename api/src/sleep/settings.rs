@@ -3,10 +3,9 @@
 use super::annotations::{SLEEP_AFTER, SLEEP_SCHEDULE, TIMEZONE, WAKEUP_SCHEDULE};
 use super::{digest, schedule};
 use crate::limits::StringMap;
-use crate::resources::invalid;
+use crate::resources::Definition;
 use crate::status::Cause;
 use jiff::tz::TimeZone;
-use serde_json::Value;
 use std::time::Duration;
 
 /// The `sleep.auto` section of `vcluster.yaml`.
@@ -27,7 +26,10 @@ impl AutoSleep {
     pub fn validate(&self) -> Vec<Cause> {
         let mut errors = Vec::new();
         let zone = schedule::parse_zone(self.timezone.as_deref()).unwrap_or_else(|reason| {
-            errors.push(invalid("sleep.auto.timezone", format!("Invalid value: {reason}")));
+            errors.push(Cause::invalid(
+                "sleep.auto.timezone",
+                format!("Invalid value: {reason}"),
+            ));
             TimeZone::UTC
         });
         for (field, expression) in [
@@ -35,7 +37,7 @@ impl AutoSleep {
             ("sleep.auto.wakeup.schedule", &self.wakeup_schedule),
         ] {
             if let Some(Err(reason)) = expression.as_deref().map(|text| schedule::validate(text, &zone)) {
-                errors.push(invalid(field, format!("Invalid value: {reason}")));
+                errors.push(Cause::invalid(field, format!("Invalid value: {reason}")));
             }
         }
         errors
@@ -44,7 +46,7 @@ impl AutoSleep {
     /// Returns the settings that apply to a tenant cluster: these, which are from its `definition`, and those of its
     /// `annotations` that the definition does not override.
     #[must_use]
-    pub fn with_annotations(&self, definition: &Value, annotations: &StringMap) -> Self {
+    pub fn with_annotations(&self, definition: &Definition, annotations: &StringMap) -> Self {
         let get = |key: &str| {
             let value = annotations.get(key).filter(|value| !value.is_empty());
             value.filter(|_| !self.overrides(definition, key)).cloned()
@@ -60,10 +62,10 @@ impl AutoSleep {
     }
 
     /// Returns true if the annotation `key` has no effect, because it could weaken what the definition requires.
-    pub(super) fn overrides(&self, definition: &Value, key: &str) -> bool {
+    pub(super) fn overrides(&self, definition: &Definition, key: &str) -> bool {
         // Template admission protects the annotations that the definition itself sets.
-        let sources = [&definition["metadata"], &definition["instanceTemplate"]["metadata"]];
-        let sets = |key: &str| sources.iter().any(|metadata| metadata["annotations"][key].is_string());
+        let sources = [&definition.metadata, &definition.instance_template.metadata];
+        let sets = |key: &str| sources.iter().any(|metadata| metadata.annotations.contains_key(key));
         let has_limit = self.after_inactivity.is_some_and(|limit| !limit.is_zero());
         let has_schedule = self.schedule.is_some() || sets(SLEEP_SCHEDULE);
         match key {

@@ -4,9 +4,10 @@ use super::annotations::*;
 use super::*;
 use crate::limits::StringMap;
 use crate::meta::Condition;
+use crate::resources::Definition;
 use crate::resources::Phase;
 use proptest::prelude::*;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 
 const ANN: Client<'static> = Client {
@@ -67,7 +68,7 @@ fn wake_manually(vci: &mut VirtualClusterInstance, now: Timestamp) {
 
 /// Runs the timers as the controller does, and checks that nothing remains due.
 fn tick(vci: &mut VirtualClusterInstance, now: Timestamp) -> TimerOutcome {
-    let settings = AutoSleep::default().with_annotations(&Value::Null, &vci.metadata.annotations);
+    let settings = AutoSleep::default().with_annotations(Definition::empty(), &vci.metadata.annotations);
     if next_timer(vci, &settings).is_none_or(|due| due > now) {
         return TimerOutcome::Unchanged;
     }
@@ -234,13 +235,16 @@ fn annotations_cannot_weaken_the_definition() {
         (IGNORE_ALL, "true"),
     ]);
     let annotations = &vci.metadata.annotations;
-    assert_eq!(defined.with_annotations(&Value::Null, annotations), defined);
-    assert_eq!(validate(&StringMap::new(), &vci, || defined.clone()).len(), 3);
-    assert_eq!(validate(annotations, &vci, || defined.clone()), []);
-    assert_eq!(validate(&StringMap::new(), &vci, AutoSleep::default), []);
+    assert_eq!(defined.with_annotations(Definition::empty(), annotations), defined);
+    assert_eq!(
+        validate_annotations(&StringMap::new(), &vci, || defined.clone()).len(),
+        3
+    );
+    assert_eq!(validate_annotations(annotations, &vci, || defined.clone()), []);
+    assert_eq!(validate_annotations(&StringMap::new(), &vci, AutoSleep::default), []);
 
     let definition = json!({ "instanceTemplate": { "metadata": { "annotations": { SLEEP_AFTER: "60" } } } });
-    let settings = AutoSleep::default().with_annotations(&definition, annotations);
+    let settings = AutoSleep::default().with_annotations(&crate::json::decode(&definition).unwrap(), annotations);
     assert_eq!(settings.wakeup_schedule, None);
 }
 
@@ -249,7 +253,7 @@ fn schedule_in_either_metadata_of_a_definition_cannot_be_weakened() {
     let metadata = json!({ "metadata": { "annotations": { SLEEP_SCHEDULE: "0 20 * * *" } } });
     let annotations = map(&[(WAKEUP_SCHEDULE, "* * * * *"), (TIMEZONE, "Asia/Tokyo")]);
     for definition in [json!({ "instanceTemplate": metadata }), metadata] {
-        let settings = AutoSleep::default().with_annotations(&definition, &annotations);
+        let settings = AutoSleep::default().with_annotations(&crate::json::decode(&definition).unwrap(), &annotations);
         assert_eq!(settings, AutoSleep::default(), "{definition}");
     }
 }
@@ -270,7 +274,7 @@ fn invalid_and_unsupported_annotations_are_rejected() {
         ("sleepmode.loft.sh/scope", "workloads-only"),
         ("sleepmode.loft.sh/sleep-afer", "60"),
     ] {
-        let errors = validate(&StringMap::new(), &tenant(&[(key, value)]), AutoSleep::default);
+        let errors = validate_annotations(&StringMap::new(), &tenant(&[(key, value)]), AutoSleep::default);
         let fields = Vec::from_iter(errors.into_iter().map(|error| error.field));
         assert_eq!(fields, [format!("metadata.annotations[{key}]")], "{value}");
     }

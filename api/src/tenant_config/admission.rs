@@ -3,8 +3,8 @@
 use super::control_plane::SERVICE_CIDR;
 use super::helm::{self, CHART_VERSION};
 use super::{TenantConfig, reader, unsupported};
+use crate::resources::VirtualClusterInstance;
 use crate::resources::virtual_cluster_instance::{definition, template_name};
-use crate::resources::{VirtualClusterInstance, invalid};
 use crate::status::Cause;
 
 const INLINE: &str = "spec.template";
@@ -52,7 +52,7 @@ pub fn check_service_cidr(vci: &VirtualClusterInstance, config: &TenantConfig) -
             "Invalid value: {requested:?}: field is immutable, because Services have addresses in {current}; keep that \
              range, or create a new tenant cluster"
         );
-        invalid(&reader::field(SERVICE_CIDR), message)
+        Cause::invalid(&reader::field(SERVICE_CIDR), message)
     })
 }
 
@@ -72,7 +72,7 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
     paths.retain(|path| !known.contains(path));
     // Before placement, the runtime is not known.
     let config = TenantConfig::of(new);
-    let may_use_helm = new.status.fixed_runtime().is_none() && helm::resolve(new, &config, "").is_ok();
+    let may_use_helm = new.status.runtime.is_none() && helm::resolve(new, &config, "").is_ok();
     let never_supported = [unsupported::in_spec(new), helm::unsupported_fields(new, &config)].concat();
     let warning = |path: &String| match may_use_helm && !never_supported.contains(path) {
         true => format!("{path} has an effect only on a connected cluster with the helm runtime"),
@@ -98,7 +98,5 @@ pub fn warnings(old: Option<&VirtualClusterInstance>, new: &VirtualClusterInstan
 }
 
 fn chart_version(vci: &VirtualClusterInstance) -> &str {
-    definition(vci)["helmRelease"]["chart"]["version"]
-        .as_str()
-        .unwrap_or_default()
+    &definition(vci).helm_release.chart.version
 }

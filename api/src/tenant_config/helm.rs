@@ -13,8 +13,9 @@ use super::{MAX_FINDINGS, TenantConfig, arguments, control_plane, unsupported};
 use crate::intent::{ChartRef, HelmConfig};
 use crate::kinds::ANNOTATION_CHART_VERSION;
 use crate::name::check_label;
+use crate::resources::VirtualClusterInstance;
+use crate::resources::definition::{Definition, HelmChart};
 use crate::resources::virtual_cluster_instance::template_name;
-use crate::resources::{VirtualClusterInstance, invalid};
 use crate::status::Cause;
 use serde_json::{Map, Value};
 
@@ -53,7 +54,7 @@ pub struct HelmSettings {
 
 impl HelmSettings {
     /// Reads what remains in `values` after the sections of `config` have taken their settings.
-    pub(super) fn read(definition: &Value, values: &Reader, config: &TenantConfig) -> Self {
+    pub(super) fn read(definition: &Definition, values: &Reader, config: &TenantConfig) -> Self {
         let mut rest = Reader::new(values.remaining.clone());
         let mut withheld = Map::new();
         for path in unsupported::WITHOUT_REQUEST {
@@ -92,7 +93,7 @@ impl HelmSettings {
         remove_empty_sections(&mut rest.remaining);
         let is_too_large = rest.remaining.to_string().len() > MAX_CHART_VALUES_BYTES;
         Self {
-            chart: read_chart(&definition["helmRelease"]["chart"]),
+            chart: read_chart(&definition.helm_release.chart),
             values: match rest.remaining {
                 Value::Object(values) if !is_too_large => values,
                 _ => Map::new(),
@@ -127,7 +128,7 @@ impl HelmSettings {
         if self.is_too_large {
             let message =
                 format!("Too long: the chart's values must have at most {MAX_CHART_VALUES_BYTES} bytes as JSON");
-            errors.push(invalid("helmRelease.values", message));
+            errors.push(Cause::invalid("helmRelease.values", message));
         }
         let ChartRef { repo, name, .. } = &self.chart;
         for (path, text, is_valid, form) in [
@@ -150,7 +151,7 @@ impl HelmSettings {
                     "only a template may name another chart; remove the field",
                 ));
             } else if !text.is_empty() && !is_valid {
-                errors.push(invalid(path, format!("Invalid value: must be {form}")));
+                errors.push(Cause::invalid(path, format!("Invalid value: must be {form}")));
             }
         }
         if !is_template {
@@ -162,16 +163,12 @@ impl HelmSettings {
 }
 
 /// Reads the chart. The public chart, which clients name by default, stands for the agent's own source.
-fn read_chart(chart: &Value) -> ChartRef {
-    let text = |key: &str, default: &str| match &chart[key] {
-        Value::String(text) if text != default => text.clone(),
-        Value::String(_) | Value::Null => String::new(),
-        other => other.to_string(),
-    };
+fn read_chart(chart: &HelmChart) -> ChartRef {
+    let text = |text: &str, default: &str| if text == default { "" } else { text }.to_owned();
     ChartRef {
-        repo: text("repo", "https://charts.loft.sh"),
-        name: text("name", "vcluster"),
-        version: text("version", "").trim_start_matches('v').to_owned(),
+        repo: text(&chart.repo, "https://charts.loft.sh"),
+        name: text(&chart.name, "vcluster"),
+        version: chart.version.trim_start_matches('v').to_owned(),
     }
 }
 
@@ -189,10 +186,7 @@ fn is_repository(url: &str) -> bool {
 }
 
 fn forbidden(field: &str, reason: &str) -> Cause {
-    Cause {
-        reason: "FieldValueForbidden".into(),
-        ..invalid(field, format!("Forbidden: {reason}"))
-    }
+    Cause::forbidden(field, format!("Forbidden: {reason}"))
 }
 
 /// Returns the three numbers of an exact chart version, such as `0.36.1` or `0.37.0-rc.1`.
@@ -242,7 +236,7 @@ fn chart_version<'a>(vci: &'a VirtualClusterInstance, defined: &'a str, default:
             format!("must not be older than {current}, {which}, unless a template sets it")
         }
     };
-    Err(invalid(
+    Err(Cause::invalid(
         &path,
         format!("Invalid value: {:?}: {problem}", printable(requested)),
     ))

@@ -300,7 +300,7 @@ mod tests {
     use serde_json::json;
 
     fn parse(values: &str) -> TenantConfig {
-        TenantConfig::parse(&json!({ "helmRelease": { "values": values } }))
+        TenantConfig::parse(&crate::resources::Definition::with_values(values))
     }
 
     fn with_entry(entry: &Value) -> TenantConfig {

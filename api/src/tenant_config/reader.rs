@@ -1,7 +1,6 @@
 //! Typed access to the settings of `vcluster.yaml`. Reading a setting removes it from the document.
 
 use crate::duration::parse_duration;
-use crate::resources::invalid;
 use crate::status::Cause;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -77,7 +76,7 @@ impl Reader {
     /// Records an error. It returns `None`, so that the setting has its default.
     pub(super) fn reject<T>(&mut self, path: &str, reason: &str) -> Option<T> {
         self.errors
-            .push(invalid(&self.field(path), format!("Invalid value: {reason}")));
+            .push(Cause::invalid(&self.field(path), format!("Invalid value: {reason}")));
         None
     }
 

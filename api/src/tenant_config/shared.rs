@@ -5,9 +5,9 @@
 //! server's cache holds those of all stored definitions.
 
 use super::TenantConfig;
+use crate::resources::Definition;
 use crate::resources::VirtualClusterInstance;
 use crate::resources::virtual_cluster_instance::definition;
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
@@ -35,15 +35,15 @@ static INTERNER: Mutex<Interner> = Mutex::new(Interner {
 
 impl TenantConfig {
     /// Returns the configuration that all equal definitions share. It parses no YAML.
-    pub fn shared(definition: &Value) -> SharedConfig {
-        let digest: [u8; 32] = Sha256::digest(definition.to_string()).into();
+    pub fn shared(definition: &Definition) -> SharedConfig {
+        let digest: [u8; 32] = Sha256::digest(serde_json::to_vec(definition).unwrap_or_default()).into();
         let mut interner = INTERNER.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(config) = interner.by_digest.get(&digest).and_then(Weak::upgrade) {
             return config;
         }
         let copy = definition.clone();
         let config = Arc::new(LazyConfig::new(Box::new(move || Self::parse(&copy))));
-        if definition.is_null() {
+        if definition.is_empty() {
             LazyLock::force(&config);
         }
         if interner.by_digest.len() >= interner.sweep_at {
@@ -58,19 +58,18 @@ impl TenantConfig {
 
     /// Returns the configuration of a stored tenant cluster or space, or the defaults if it cannot be decoded.
     pub fn of_stored(json: &[u8]) -> SharedConfig {
-        let instance = serde_json::from_slice::<VirtualClusterInstance>(json);
-        Self::shared(instance.as_ref().map_or(&Value::Null, definition))
+        let instance = crate::json::from_slice::<VirtualClusterInstance>(json);
+        Self::shared(instance.as_ref().map_or(Definition::empty(), definition))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     #[test]
     fn definition_is_shared_for_as_long_as_it_is_held() {
-        let shared = |n: usize| TenantConfig::shared(&json!({ "helmRelease": { "values": format!("n: {n}") } }));
+        let shared = |n: usize| TenantConfig::shared(&Definition::with_values(format!("n: {n}")));
         let (held, dropped) = (shared(0), Arc::downgrade(&shared(1)));
         (2..100).for_each(|n| drop(shared(n)));
         assert!(Arc::ptr_eq(&held, &shared(0)) && LazyLock::get(&held).is_none());

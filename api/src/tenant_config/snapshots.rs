@@ -4,10 +4,10 @@
 use super::reader::Reader;
 use super::unsupported::report_remaining;
 use crate::name::check_subdomain;
-use crate::resources::invalid;
 use crate::resources::snapshot::ProjectBucket;
 use crate::retention::{Retention, Schedule, ScheduleError};
 use crate::snapshots::SnapshotSettings;
+use crate::status::Cause;
 use crate::storage::{BucketUrl, Service};
 
 /// Default and maximum of `retention.period`, in days.
@@ -33,7 +33,7 @@ pub(super) fn read(values: &mut Reader) -> SnapshotSettings {
         let fields = section.unsupported.iter();
         section
             .errors
-            .extend(fields.map(|field| invalid(field, message.to_owned())));
+            .extend(fields.map(|field| Cause::invalid(field, message.to_owned())));
     }
     if section.errors.is_empty() {
         return settings;

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 fn parse(values: &str) -> TenantConfig {
-    TenantConfig::parse(&json!({ "helmRelease": { "values": values } }))
+    TenantConfig::parse(&Definition::with_values(values))
 }
 
 /// Returns a `vcluster.yaml` with one setting.
@@ -25,7 +25,7 @@ fn tenant(definition: Value) -> VirtualClusterInstance {
 
 #[test]
 fn empty_definitions_have_the_defaults() {
-    assert_eq!(TenantConfig::parse(&Value::Null), TenantConfig::default());
+    assert_eq!(TenantConfig::parse(Definition::empty()), TenantConfig::default());
     for values in ["", "\n", "# nothing\n", "---\n", "{}", "sleep:\ndeletion: {}\n"] {
         assert_eq!(parse(values), TenantConfig::default(), "{values:?}");
     }
@@ -220,7 +220,7 @@ fn every_field_that_asks_for_something_unsupported_is_named() {
         "charts": [{ "name": "a" }], "apps": [], "accessPoint": { "ingress": { "enabled": false } },
         "spaceTemplate": { "objects": "a" }, "access": { "defaultClusterRole": "view" },
     }));
-    vci.spec.other.insert("standalone".into(), true.into());
+    vci.spec.standalone = true;
     vci.spec.cluster_ref.namespace = "mine".into();
     assert_eq!(
         TenantConfig::of(&vci).unsupported_fields(&vci),
@@ -308,7 +308,7 @@ fn invalid_objects_are_rejected_and_not_delivered() {
             "kinds",
         ),
     ] {
-        let definition = json!({ "objects": objects });
+        let definition = crate::json::decode(&json!({ "objects": objects })).unwrap();
         let config = TenantConfig::parse(&definition);
         assert_eq!(error_fields(&config.errors), ["objects"], "{reason}");
         assert!(config.errors[0].message.contains(reason), "{config:?}");
@@ -353,7 +353,7 @@ fn existing_errors_do_not_block_other_changes() {
 proptest! {
     #[test]
     fn no_text_panics_and_the_bundle_matches_the_digest(text in "([a-z]{1,3}|sleep|auto|[-:&*!,\\[\\]{}'\" \n]|: |\n  ){0,40}") {
-        let definition = json!({ "helmRelease": { "values": text }, "objects": text });
+        let definition = crate::json::decode(&json!({ "helmRelease": { "values": text }, "objects": text })).unwrap();
         let config = TenantConfig::parse(&definition);
         prop_assert_eq!(config.bundle(&definition).digest(), config.objects_digest);
     }
@@ -363,7 +363,7 @@ proptest! {
 fn apps_share_one_budget_of_nodes() {
     let parameters = format!("a: &a [{}]\nb: [{}]", "1,".repeat(1000), "*a,".repeat(35));
     let app = |name| serde_json::json!({ "name": name, "parameters": parameters });
-    let config = TenantConfig::parse(&serde_json::json!({ "apps": [app("a"), app("b"), app("c")] }));
+    let config = TenantConfig::of(&tenant(json!({ "apps": [app("a"), app("b"), app("c")] })));
     assert_eq!(
         Vec::from_iter(config.errors.iter().map(|error| error.field.as_str())),
         ["apps[1].parameters"]

@@ -3,11 +3,10 @@
 use super::MAX_FINDINGS;
 use super::reader::{Reader, printable};
 use crate::name::project_of_namespace;
+use crate::resources::Definition;
 use crate::resources::VirtualClusterInstance;
 use serde_json::Value;
 
-/// Flags of `spec` that ask for another runtime.
-pub(super) const SPEC_FLAGS: [&str; 3] = ["external", "networkPeer", "standalone"];
 /// Fields of a definition that are implemented.
 const IMPLEMENTED: [&str; 7] = [
     "access",
@@ -48,9 +47,14 @@ pub(super) const NETWORK_POLICY: &str = "policies.networkPolicy.enabled";
 
 /// Returns the unsupported fields of `spec`, outside the definition.
 pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<String> {
-    let is_set = |name: &&str| vci.spec.other.get(*name).and_then(Value::as_bool) == Some(true);
-    let set = SPEC_FLAGS.into_iter().filter(is_set);
-    let mut paths: Vec<String> = set.map(|name| format!("spec.{name}")).collect();
+    // These flags ask for another runtime.
+    let flags = [
+        ("spec.external", vci.spec.external),
+        ("spec.networkPeer", vci.spec.network_peer),
+        ("spec.standalone", vci.spec.standalone),
+    ];
+    let set = flags.into_iter().filter(|(_, is_set)| *is_set);
+    let mut paths: Vec<String> = set.map(|(path, _)| path.to_owned()).collect();
     // Placement fills in this name for the clients that display it. Only the `helm` runtime creates the namespace.
     let project = vci.metadata.namespace.as_deref().and_then(project_of_namespace);
     let generated = format!("loft-{}-v-{}", project.unwrap_or_default(), vci.metadata.name);
@@ -63,7 +67,7 @@ pub(super) fn in_spec(vci: &VirtualClusterInstance) -> Vec<String> {
 }
 
 /// Returns the unsupported fields of a definition, outside `vcluster.yaml`.
-pub(super) fn in_definition(definition: &Value) -> Vec<String> {
+pub(super) fn in_definition(definition: &Definition) -> Vec<String> {
     let is_honoured = |path: &str, value: &Value| {
         IMPLEMENTED.contains(&path)
             || value
@@ -71,7 +75,7 @@ pub(super) fn in_definition(definition: &Value) -> Vec<String> {
                 .is_some_and(|text| DEFINITION_FACTS.contains(&(path, text)))
     };
     let mut paths = Vec::new();
-    collect_leaves(definition, "", &is_honoured, &mut paths);
+    collect_leaves(&definition.to_value(), "", &is_honoured, &mut paths);
     paths
 }
 

@@ -3,9 +3,9 @@
 use crate::error::TemplateError;
 use crate::rendering::{BuiltIns, render_values};
 use hanse_api::Cause;
-use hanse_api::resources::TemplateSpec;
 use hanse_api::resources::app::{AppDefinition, AppSpec, AppVersion};
 use hanse_api::resources::template::TemplateVersion;
+use hanse_api::resources::{Definition, TemplateSpec};
 use serde_json::{Map, Value, json};
 
 /// Returns the highest version of `app` that matches `pattern`, and its definition. It is cheap.
@@ -31,7 +31,8 @@ pub fn select<'a>(app: &'a AppSpec, pattern: &str) -> Result<(&'a str, &'a AppDe
 
 /// Validates the versions, parameter definitions and template syntax of `app`, whose fields are below `path`.
 pub fn validate(app: &AppSpec, path: &str) -> Vec<Cause> {
-    let sources = |definition: &AppDefinition| json!({ "config": { "values": templated_values(definition) } });
+    let sources =
+        |definition: &AppDefinition| Definition::with_values(templated_values(definition).unwrap_or_default());
     let version = |version: &AppVersion| TemplateVersion {
         version: version.version.clone(),
         template: sources(&version.definition),
@@ -44,7 +45,10 @@ pub fn validate(app: &AppSpec, path: &str) -> Vec<Cause> {
         ..TemplateSpec::default()
     });
     for cause in &mut causes {
-        cause.field = cause.field.replace(".template.", ".").replacen("spec", path, 1);
+        cause.field = cause
+            .field
+            .replace(".template.helmRelease.", ".config.")
+            .replacen("spec", path, 1);
     }
     causes
 }

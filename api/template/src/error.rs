@@ -36,10 +36,6 @@ impl TemplateError {
     }
 }
 
-pub(crate) fn invalid(field: impl Into<String>, message: impl Into<String>) -> Cause {
-    Cause::invalid(field, message)
-}
-
 /// Limits the number and length of field errors, which may contain text that the caller chose.
 pub(crate) fn bounded(mut causes: Vec<Cause>) -> Vec<Cause> {
     causes.truncate(MAX_CAUSES);

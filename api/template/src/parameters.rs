@@ -1,7 +1,7 @@
 //! Checks the values that a tenant cluster gives for the parameters of its template. Errors never quote a value.
 
 use crate::budget::Result;
-use crate::error::{MAX_CAUSES, invalid};
+use crate::error::MAX_CAUSES;
 use crate::text::Text;
 use crate::value::{Context, Value};
 use crate::yaml::{self, Scalars};
@@ -64,7 +64,7 @@ pub(crate) fn resolve<'a>(
         causes: Vec::new(),
     };
     let collected = parse(cx, text, Scalars::Verbatim).and_then(|map| given.collect(cx, "", &map));
-    collected.map_err(|message| vec![invalid(FIELD, message)])?;
+    collected.map_err(|message| vec![Cause::invalid(FIELD, message)])?;
     let mut arguments = Vec::new();
     for parameter in parameters {
         let field = field_of(&parameter.variable);
@@ -73,16 +73,13 @@ pub(crate) fn resolve<'a>(
             Some(Value::List(_) | Value::Map(_)) => {
                 given
                     .causes
-                    .push(invalid(field, "must be a single value, not a list or mapping"));
+                    .push(Cause::invalid(field, "must be a single value, not a list or mapping"));
                 continue;
             }
             _ => parameter.default_value.as_str(),
         };
         if text.is_empty() && parameter.required {
-            given.causes.push(Cause {
-                reason: "FieldValueRequired".into(),
-                ..invalid(field, "a value is required")
-            });
+            given.causes.push(Cause::required(field, "a value is required"));
             continue;
         }
         match convert(cx, parameter, text) {
@@ -91,7 +88,7 @@ pub(crate) fn resolve<'a>(
                 value,
                 is_set: !text.is_empty(),
             }),
-            Err(message) => given.causes.push(invalid(field, message)),
+            Err(message) => given.causes.push(Cause::invalid(field, message)),
         }
     }
     if given.causes.is_empty() {
@@ -118,7 +115,7 @@ impl Given<'_> {
             let path = format!("{prefix}{}", key.real());
             if self.parameters.iter().any(|parameter| parameter.variable == path) {
                 if self.values.insert(path.clone(), value).is_some() {
-                    self.causes.push(invalid(field_of(&path), "is set twice"));
+                    self.causes.push(Cause::invalid(field_of(&path), "is set twice"));
                 }
             } else if matches!(value, Value::Map(_) | Value::Nil)
                 && self
@@ -135,7 +132,7 @@ impl Given<'_> {
                     names.join(", ")
                 };
                 let message = format!("unknown parameter; the template has {known}");
-                self.causes.push(invalid(field_of(&path), message));
+                self.causes.push(Cause::invalid(field_of(&path), message));
             }
         }
         Ok(())

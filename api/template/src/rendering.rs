@@ -2,7 +2,7 @@
 
 use crate::budget::{Result, check_size};
 use crate::definition::{Source, for_each_source};
-use crate::error::{MAX_CAUSES, PARAMETER_ERROR, RENDER_ERROR, TemplateError, invalid};
+use crate::error::{MAX_CAUSES, PARAMETER_ERROR, RENDER_ERROR, TemplateError};
 use crate::evaluator;
 use crate::parameters::{self, Argument, BUILT_INS, field_of};
 use crate::program::Program;
@@ -10,9 +10,10 @@ use crate::text::Text;
 use crate::value::{Context, Value};
 use crate::versions::Selected;
 use crate::yaml::{self, Scalars};
+use hanse_api::Cause;
 use hanse_api::intent::Runtime;
 use hanse_api::name::project_of_namespace;
-use hanse_api::resources::{Cluster, InstanceKind, Parameter, VirtualClusterInstance};
+use hanse_api::resources::{Cluster, Definition, InstanceKind, Parameter, VirtualClusterInstance};
 use hanse_api::tenant_config::helm::HelmSettings;
 use hanse_api::tenant_config::{TenantConfig, admission};
 use serde_json::Value as Json;
@@ -48,7 +49,7 @@ impl<'a> BuiltIns<'a> {
     fn of(tenant: &'a VirtualClusterInstance, cluster: Option<&'a Cluster>) -> Self {
         let reference = &tenant.spec.cluster_ref;
         let helm = tenant.status.helm.as_ref();
-        let owner = tenant.spec.other.get("owner");
+        let owner = tenant.spec.owner.as_ref();
         let namespace = tenant.metadata.namespace.as_deref();
         Self {
             name: &tenant.metadata.name,
@@ -58,8 +59,8 @@ impl<'a> BuiltIns<'a> {
             }),
             namespace: helm.map_or(&reference.namespace, |helm| &helm.namespace),
             name_on_host: helm.map_or(&reference.virtual_cluster, |helm| &helm.release),
-            user: owner.and_then(|owner| owner["user"].as_str()).unwrap_or_default(),
-            team: owner.and_then(|owner| owner["team"].as_str()).unwrap_or_default(),
+            user: owner.map_or("", |owner| &owner.user),
+            team: owner.map_or("", |owner| &owner.team),
             cluster_annotations: cluster.map(|host| &host.metadata.annotations),
         }
     }
@@ -121,7 +122,7 @@ fn injection(field: String, path: &str) -> TemplateError {
         "a value would change the structure of the YAML in {path}; remove its special characters, or change the \
          template to use quote or toYaml"
     );
-    TemplateError::new(PARAMETER_ERROR, vec![invalid(field, message)])
+    TemplateError::new(PARAMETER_ERROR, vec![Cause::invalid(field, message)])
 }
 
 fn check_yaml(cx: &mut Context, text: &Text) -> Result<bool> {
@@ -205,7 +206,7 @@ impl Renderer<'_> {
     /// Returns the field of a privileged setting in `rendered` that depends on free text from a user.
     ///
     /// It renders the release again without that text. Whatever is the same in both results is the author's choice.
-    fn privileged_by_free_text(&mut self, definition: &Json, rendered: &HelmSettings) -> Option<String> {
+    fn privileged_by_free_text(&mut self, definition: &Definition, rendered: &HelmSettings) -> Option<String> {
         let mut field = rendered.privileged_beyond(&HelmSettings::default())?;
         let (given, built_ins) = (
             Vec::from_iter(self.arguments.iter().map(|a| a.value.clone())),
@@ -227,17 +228,22 @@ impl Renderer<'_> {
                 placeholder
             };
             self.rendered_bytes = 0;
-            let mut reference = serde_json::json!({ "helmRelease": definition["helmRelease"] });
-            let result = for_each_source::<TemplateError>(&mut reference, &mut |source| self.render(source));
+            let result = self.render_all(serde_json::json!({ "helmRelease": definition.helm_release }));
             // Errors need the real values, to redact passwords.
             for (argument, value) in self.arguments.iter_mut().zip(&given) {
                 argument.value = value.clone();
             }
-            if result.is_ok() {
+            if let Ok(reference) = result {
                 field = rendered.privileged_beyond(&TenantConfig::parse(&reference).helm)?;
             }
         }
         Some(field)
+    }
+
+    /// Renders each string of a definition.
+    fn render_all(&mut self, mut document: Json) -> std::result::Result<Definition, TemplateError> {
+        for_each_source::<TemplateError>(&mut document, &mut |source| self.render(source))?;
+        hanse_api::json::decode(&document).map_err(|error| self.error([(error.path.as_str(), error.message.as_str())]))
     }
 
     /// Returns the error for messages about paths of the definition, without the values of passwords.
@@ -258,7 +264,7 @@ impl Renderer<'_> {
             for password in &passwords {
                 message = message.replace(password.as_str(), "*");
             }
-            invalid("spec.templateRef", message)
+            Cause::invalid("spec.templateRef", message)
         });
         TemplateError::new(RENDER_ERROR, causes.take(MAX_CAUSES).collect())
     }
@@ -274,7 +280,7 @@ pub fn render(
     selected: Selected<'_>,
     tenant: &VirtualClusterInstance,
     cluster: Option<&Cluster>,
-) -> std::result::Result<Json, TemplateError> {
+) -> std::result::Result<Definition, TemplateError> {
     let mut cx = Context::new();
     let arguments = parameters::resolve(&mut cx, selected.parameters, &tenant.spec.parameters);
     let mut renderer = Renderer {
@@ -283,8 +289,7 @@ pub fn render(
         built_ins: BuiltIns::of(tenant, cluster),
         rendered_bytes: 0,
     };
-    let mut definition = selected.definition.clone();
-    for_each_source::<TemplateError>(&mut definition, &mut |source| renderer.render(source))?;
+    let definition = renderer.render_all(selected.definition.to_value())?;
     let mut config = TenantConfig::parse(&definition);
     let mut errors = std::mem::take(&mut config.errors);
     if errors.is_empty() && InstanceKind::of(tenant) == InstanceKind::Space {
@@ -297,7 +302,7 @@ pub fn render(
         let message = "it can affect the host cluster, so it must not depend on a free-text parameter; use the \
                        default, or ask an administrator to give the parameter options or a validation";
         let field = renderer.privileged_by_free_text(selected.definition, &config.helm);
-        errors.extend(field.map(|field| invalid(field, message)));
+        errors.extend(field.map(|field| Cause::invalid(field, message)));
     }
     if !errors.is_empty() {
         return Err(renderer.error(
@@ -359,8 +364,8 @@ pub(crate) fn render_values(
 pub fn preview(source: &str, parameters: &str, built_ins: BuiltIns<'_>) -> std::result::Result<String, TemplateError> {
     let mut cx = Context::new();
     let values = parameters::parse(&mut cx, parameters, Scalars::Typed)
-        .map_err(|message| TemplateError::new(PARAMETER_ERROR, vec![invalid(parameters::FIELD, message)]))?;
-    let failed = |message: String| TemplateError::new(RENDER_ERROR, vec![invalid("spec.values", message)]);
+        .map_err(|message| TemplateError::new(PARAMETER_ERROR, vec![Cause::invalid(parameters::FIELD, message)]))?;
+    let failed = |message: String| TemplateError::new(RENDER_ERROR, vec![Cause::invalid("spec.values", message)]);
     let program = Program::parse(source).map_err(failed)?;
     let data = built_ins.data(&mut cx, values).map_err(failed)?;
     let output = evaluator::run(&mut cx, &program, &data).map_err(failed)?;

@@ -5,10 +5,10 @@ use crate::{Selected, TemplateError, render, select};
 use data_encoding::HEXLOWER;
 use hanse_api::Cause;
 use hanse_api::name::{label_value_errors, qualified_name_errors};
-use hanse_api::resources::instance_metadata::{self, entries};
+use hanse_api::resources::instance_metadata;
 use hanse_api::resources::template::RenderInputs;
 use hanse_api::resources::virtual_cluster_instance::{replace_rendered, validate};
-use hanse_api::resources::{AppliedTemplate, Cluster, TemplateRef, TemplateSpec, VirtualClusterInstance};
+use hanse_api::resources::{AppliedTemplate, Cluster, Definition, TemplateRef, TemplateSpec, VirtualClusterInstance};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -106,7 +106,7 @@ impl<'a> Target<'a> {
         RenderInputs {
             template: self.digest.clone(),
             request: digest(&json!([spec.template_ref, spec.parameters])),
-            context: digest(&json!([spec.cluster_ref, spec.other.get("owner"), annotations])),
+            context: digest(&json!([spec.cluster_ref, spec.owner, annotations])),
         }
     }
 
@@ -160,7 +160,7 @@ impl<'a> Target<'a> {
     ) -> Result<VirtualClusterInstance, TemplateError> {
         let definition = render(self.selected, tenant, cluster)?;
         let mut updated = tenant.clone();
-        let previous = replace_rendered(&mut updated, Value::Null);
+        let previous = replace_rendered(&mut updated, Definition::default());
         instance_metadata::apply(&mut updated.metadata, &previous, &definition);
         check_metadata(tenant, &updated, &definition)?;
         let reference = self.settled(tenant.spec.template_ref.clone().unwrap_or_default());
@@ -192,18 +192,19 @@ impl<'a> Target<'a> {
 fn check_metadata(
     before: &VirtualClusterInstance,
     after: &VirtualClusterInstance,
-    definition: &Value,
+    definition: &Definition,
 ) -> Result<(), TemplateError> {
     let existing: Vec<Cause> = validate(before);
     let added = validate(after).into_iter().filter(|error| !existing.contains(error));
     let mut problems: Vec<String> = added.map(|e| format!("{}: {}", e.field, e.message)).collect();
-    for (key, value) in entries(definition, "labels") {
+    let defined = instance_metadata::of(definition);
+    for (key, value) in defined.labels {
         let errors = qualified_name_errors(&key)
             .into_iter()
             .chain(label_value_errors(&value));
         problems.extend(errors.map(|error| format!("label {key:?}: {error}")));
     }
-    for key in entries(definition, "annotations").into_keys() {
+    for key in defined.annotations.into_keys() {
         let errors = qualified_name_errors(&key.to_lowercase());
         problems.extend(errors.into_iter().map(|error| format!("annotation {key:?}: {error}")));
     }
@@ -300,7 +301,7 @@ mod tests {
     fn new_parameters_skip_the_rollout_but_a_new_owner_does_not() {
         let (before, after) = (unversioned(json!({ "a": "1" })), unversioned(json!({ "a": "2" })));
         let mut tenant = apply(&before, &tenant("x.x.x"));
-        tenant.spec.other.insert("owner".into(), json!({ "user": "kim" }));
+        tenant.spec.owner = Some(hanse_api::access::Owner::user("kim"));
         assert_eq!(action(&before, &tenant), Action::Apply);
         assert_eq!(action(&after, &tenant), Action::AwaitRollout);
         tenant.spec.parameters = "{}".into();

@@ -2,14 +2,13 @@
 
 use crate::budget::{Budget, RENDER_BUDGET};
 use crate::definition::{Source, for_each_source};
-use crate::error::{MAX_CAUSES, bounded, invalid};
+use crate::error::{MAX_CAUSES, bounded};
 use crate::parameters::{BUILT_INS, convert, is_below};
 use crate::program::Program;
 use crate::value::Context;
 use crate::versions::parse_version;
 use hanse_api::Cause;
-use hanse_api::resources::{Parameter, TemplateSpec};
-use serde_json::Value;
+use hanse_api::resources::{Definition, Parameter, TemplateSpec};
 use std::collections::BTreeSet;
 
 /// Maximum number of versions of a template.
@@ -27,7 +26,7 @@ const MAX_VARIABLE_PARTS: usize = 8;
 pub fn validate(spec: &TemplateSpec) -> Vec<Cause> {
     if spec.versions.len() > MAX_VERSIONS {
         let message = format!("must have at most {MAX_VERSIONS} items; remove versions that are no longer used");
-        return vec![invalid("spec.versions", message)];
+        return vec![Cause::invalid("spec.versions", message)];
     }
     let mut cx = Context::new();
     // All versions share one budget for their regular expressions.
@@ -41,8 +40,8 @@ pub fn validate(spec: &TemplateSpec) -> Vec<Cause> {
         let path = format!("spec.versions[{index}]");
         let field = format!("{path}.version");
         match parse_version(&version.version).map(|numbers| seen.insert(numbers)) {
-            None => causes.push(invalid(field, "must be three numbers, such as 1.2.0")),
-            Some(false) => causes.push(invalid(field, "duplicates an earlier version")),
+            None => causes.push(Cause::invalid(field, "must be three numbers, such as 1.2.0")),
+            Some(false) => causes.push(Cause::invalid(field, "duplicates an earlier version")),
             Some(true) => {}
         }
         causes.extend(check_version(&mut cx, &path, &version.template, &version.parameters));
@@ -50,32 +49,30 @@ pub fn validate(spec: &TemplateSpec) -> Vec<Cause> {
     bounded(causes)
 }
 
-fn check_version(cx: &mut Context, path: &str, definition: &Value, parameters: &[Parameter]) -> Vec<Cause> {
+fn check_version(cx: &mut Context, path: &str, definition: &Definition, parameters: &[Parameter]) -> Vec<Cause> {
     if parameters.len() > MAX_PARAMETERS {
         let message = format!("must have at most {MAX_PARAMETERS} items");
-        return vec![invalid(format!("{path}.parameters"), message)];
+        return vec![Cause::invalid(format!("{path}.parameters"), message)];
     }
     let mut causes = Vec::new();
     for (index, parameter) in parameters.iter().enumerate() {
         let checked = check_variable(&parameter.variable, &parameters[..index]);
         if let Err((name, message)) = checked.and_then(|()| check_rules(cx, parameter)) {
-            causes.push(invalid(format!("{path}.parameters[{index}].{name}"), message));
+            causes.push(Cause::invalid(format!("{path}.parameters[{index}].{name}"), message));
         }
-    }
-    if !(definition.is_object() || definition.is_null()) {
-        causes.push(invalid(format!("{path}.template"), "must be an object"));
-        return causes;
     }
     let mut parse = |source: Source<'_>| match Program::parse(source.text) {
         // A template's rules have no grantor, so users must not be able to choose whom they name.
-        Ok(_) if source.path.starts_with("access.rules") && !source.path.ends_with(".clusterRole") => Err(invalid(
-            format!("{path}.template.{}", source.path),
-            "must be a fixed name; use defaultClusterRole for the owner, who can add others in spec.extraAccessRules",
-        )),
+        Ok(_) if source.path.starts_with("access.rules") && !source.path.ends_with(".clusterRole") => {
+            Err(Cause::invalid(
+                format!("{path}.template.{}", source.path),
+                "must be a fixed name; use defaultClusterRole for the owner, who can add others in spec.extraAccessRules",
+            ))
+        }
         Ok(_) => Ok(()),
-        Err(message) => Err(invalid(format!("{path}.template.{}", source.path), message)),
+        Err(message) => Err(Cause::invalid(format!("{path}.template.{}", source.path), message)),
     };
-    causes.extend(for_each_source(&mut definition.clone(), &mut parse).err());
+    causes.extend(for_each_source(&mut definition.to_value(), &mut parse).err());
     causes
 }
 

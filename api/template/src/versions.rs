@@ -1,9 +1,10 @@
 //! Versions of a template, and the patterns that select them.
 
-use crate::error::{TemplateError, invalid};
+use crate::error::TemplateError;
 use data_encoding::HEXLOWER;
-use hanse_api::resources::{Parameter, TemplateSpec};
-use serde_json::{Value, json};
+use hanse_api::Cause;
+use hanse_api::resources::{Definition, Parameter, TemplateSpec};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 const FIELD: &str = "spec.templateRef.version";
@@ -14,7 +15,7 @@ pub struct Selected<'a> {
     /// The version. Empty if the template is unversioned.
     pub version: &'a str,
     /// Its definition, not yet rendered.
-    pub definition: &'a Value,
+    pub definition: &'a Definition,
     /// Its parameters.
     pub parameters: &'a [Parameter],
 }
@@ -53,7 +54,8 @@ pub(crate) fn parse_version(text: &str) -> Option<[u64; 3]> {
 ///
 /// Returns an error if the pattern is invalid or matches no version.
 pub fn select<'a>(spec: &'a TemplateSpec, pattern: &str) -> Result<Selected<'a>, TemplateError> {
-    let error = |reason: &'static str, message: String| TemplateError::new(reason, vec![invalid(FIELD, message)]);
+    let error =
+        |reason: &'static str, message: String| TemplateError::new(reason, vec![Cause::invalid(FIELD, message)]);
     let Some(wanted) = parse_pattern(if pattern.is_empty() { "x.x.x" } else { pattern }) else {
         let message = format!("{pattern:?} is not a version; use three numbers or wildcards, such as 1.2.0 or 1.x.x");
         return Err(error("VersionError", message));

@@ -69,10 +69,7 @@ impl DefinitionArgs {
         if args.template.is_none() && args.values.is_none() {
             let stored: Option<Project> = management.get(&PROJECTS, None, project).await?;
             let policy = stored.unwrap_or_default().spec;
-            let is_optional = policy
-                .other
-                .get("requireTemplate")
-                .is_some_and(|r| r["disabled"] == true);
+            let is_optional = policy.require_template.disabled;
             if args.uses_template() || !is_optional {
                 args.template = policy.default_template(kind).map(str::to_owned);
             }

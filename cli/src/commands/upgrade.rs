@@ -174,7 +174,7 @@ async fn request(management: &ManagementClient, args: &UpgradeArgs, values: Opti
 
 /// Returns the Kubernetes version that a `vcluster.yaml` sets.
 fn version_in(values: &str) -> Option<String> {
-    TenantConfig::parse(&json!({ "helmRelease": { "values": values } })).kubernetes_version
+    TenantConfig::parse(&hanse_api::resources::Definition::with_values(values)).kubernetes_version
 }
 
 /// Returns `values` with `version` in place of the version that they set. Comments and layout are preserved.

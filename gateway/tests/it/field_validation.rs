@@ -161,6 +161,34 @@ async fn ignored_fields_produce_a_warning() {
     }
 }
 
+#[tokio::test]
+async fn misspelled_field_of_a_definition_fails_strict_validation() {
+    let fixture = Fixture::start().await;
+    let admin = fixture.admin();
+    for (collection, field, typo, value) in [
+        (
+            "namespaces/p-default/virtualclusterinstances",
+            "helmRelease",
+            "helmRelese",
+            json!({ "values": "{}" }),
+        ),
+        (
+            "virtualclustertemplates",
+            "helmRelease",
+            "helmRelese",
+            json!({ "values": "a: {{ .Values.loft.name }}" }),
+        ),
+        ("spacetemplates", "objects", "object", json!("")),
+    ] {
+        let path = format!("{API}/{collection}?fieldValidation=Strict&dryRun=All");
+        let with = |field: &str| json!({ "metadata": { "name": "t" }, "spec": { "template": { field: value } } });
+        admin.post(&path, &with(field)).await.ok();
+        let status = admin.post(&path, &with(typo)).await.json();
+        let expected = format!("unknown field \"spec.template.{typo}\"");
+        assert!(status["message"].as_str().unwrap().contains(&expected), "{status}");
+    }
+}
+
 fn names(list: &Value) -> Vec<&str> {
     list["items"]
         .as_array()

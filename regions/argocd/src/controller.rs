@@ -7,10 +7,9 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::PROJECTS;
 use hanse_api::meta::{Condition, set_condition};
 use hanse_api::resources::Project;
-use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED, FIELD};
-use hanse_controller::{CachedObject, Plan, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_state::objects::{ObjectKey, Op};
-use serde_json::{Value, json};
+use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED};
+use hanse_api::{Conditions, Timestamp};
+use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
 
 use crate::access::{Access, ENABLE_AGAIN};
 use crate::cache::{ArgoCdCache, Tenant};
@@ -90,7 +89,7 @@ impl Reconciler for ArgoCd {
         let project = cache.projects.get_by_name(name);
         let project = project.filter(|project| project.object.metadata.deletion_timestamp.is_none());
         let desired = project.and_then(|project| {
-            let spec = ArgoCdSpec::if_enabled(project.object.spec.other.get(FIELD)?)?;
+            let spec = project.object.spec.argo_cd.if_enabled()?.clone();
             Some(desired(cache, &project.object, spec))
         });
         let current = desired.iter().flatten().next().map(|desired| desired.destination.id());

@@ -19,7 +19,7 @@ use hanse_api::nodes::report::{NodeObservation, NodesReport};
 use hanse_api::resources::node_catalog::split_type_name;
 use hanse_api::resources::node_profile::NodeProfileSpec;
 use hanse_api::resources::node_provider::SimulatedProvider;
-use hanse_api::resources::virtual_cluster_instance::definition;
+use hanse_api::resources::virtual_cluster_instance::find_definition;
 use hanse_api::resources::{
     Cluster, GpuReservation, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile,
     NodeProvider, NodeType, Project, TenantStore, VirtualClusterInstance,
@@ -89,7 +89,7 @@ pub(crate) struct Tenant {
 
 impl Tenant {
     fn new(vci: &VirtualClusterInstance, before: Option<&Self>) -> Self {
-        let digest = sha256_hex(definition(vci).to_string().as_bytes());
+        let digest = sha256_hex(serde_json::json!(find_definition(vci)).to_string().as_bytes());
         let (private_nodes, has_valid_pools) = match before.filter(|before| before.digest == digest) {
             // The open-source vCluster cannot join nodes, so none may be claimed for it.
             _ if vci.status.helm.is_some() => (None, true),
@@ -97,7 +97,7 @@ impl Tenant {
             None => {
                 let config = TenantConfig::of(vci);
                 let hides_pools = |e: &Cause| e.field == "helmRelease.values" || e.field.contains("privateNodes");
-                let is_valid = !definition(vci).is_null() && !config.errors.iter().any(hides_pools);
+                let is_valid = find_definition(vci).is_some() && !config.errors.iter().any(hides_pools);
                 (config.private_nodes, is_valid)
             }
         };

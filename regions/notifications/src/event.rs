@@ -1,5 +1,6 @@
 //! The events, and which changes of an object cause them.
 
+use hanse_api::access::Owner;
 use hanse_api::json::from_slice;
 use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::meta::Condition;
@@ -92,15 +93,14 @@ fn of_tenant(before: &VciStatus, tenant: &VirtualClusterInstance) -> Vec<Event> 
     events
 }
 
-/// Returns only the owner's name, because a member can put other data of any size into that field.
+/// Returns the owner with truncated names, because a member can put text of any size into that field.
 fn owner_of(tenant: &VirtualClusterInstance) -> Value {
-    let mut owner = Value::Null;
-    for field in ["user", "team"] {
-        if let Some(name) = tenant.spec.other.get("owner").and_then(|owner| owner[field].as_str()) {
-            owner[field] = truncated(name).into();
-        }
-    }
-    owner
+    let owner = tenant.spec.owner.as_ref().filter(|owner| **owner != Owner::default());
+    let owner = owner.map(|owner| Owner {
+        user: truncated(&owner.user).to_owned(),
+        team: truncated(&owner.team).to_owned(),
+    });
+    json!(owner)
 }
 
 fn truncated(text: &str) -> &str {

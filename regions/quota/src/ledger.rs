@@ -1,6 +1,6 @@
 //! Reads quotas, tenant clusters and accounts from the local replica of the management group.
 
-use hanse_api::access::{ObjectAccess, Owner};
+use hanse_api::access::Owner;
 use hanse_api::kinds::{KindName, PROJECTS, QUOTA_ACCOUNTS, SPACE_INSTANCES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::name::project_of_namespace;
 use hanse_api::quota::host::HostShare;
@@ -13,8 +13,7 @@ use hanse_api::tenant_config::TenantConfig;
 use hanse_api::{Reason, Status};
 use hanse_state::objects::{ObjectError, ObjectKey, Objects, Op, StoredObject};
 use hanse_state::{Access, keys, pb};
-use serde::Deserialize;
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Page size for tenant clusters. Each may be about a megabyte.
@@ -91,7 +90,7 @@ struct InstanceFields {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct InstanceSpecFields {
-    owner: Value,
+    owner: Option<Owner>,
     template_ref: Option<TemplateRef>,
     cluster_ref: ClusterRef,
 }
@@ -140,7 +139,7 @@ impl Instance {
             template.filter(|name| !name.is_empty()),
         ));
         let holding = Holding {
-            owner: ObjectAccess::from_fields(|field| (field == "owner").then_some(&spec.owner)).owner,
+            owner: spec.owner.unwrap_or_default(),
             amounts,
         };
         let cluster = placed.unwrap_or(spec.cluster_ref.cluster);

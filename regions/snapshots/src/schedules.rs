@@ -115,7 +115,8 @@ impl Reconciler for Schedules {
                     &tenant,
                     step.bucket.clone(),
                     SnapshotTrigger::Schedule,
-                    (now, ctx.rng.uuid()),
+                    now,
+                    ctx.rng.uuid(),
                 );
                 let (key, value) = (key_of(&snapshot), encode(&snapshot)?);
                 ops.push(Op::Create { key, value });

@@ -5,6 +5,7 @@ use crate::schedules::condition;
 use crate::{Schedules, SnapshotCache, SnapshotMetrics, SnapshotRetention};
 use hanse_api::Timestamp;
 use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::resources::Definition;
 use hanse_api::tenant_config::TenantConfig;
 use hanse_controller::{Cache, ObjectRef, RawObject, Reconciler};
 use hanse_runtime::metrics::Registry;
@@ -16,8 +17,8 @@ fn day(number: i64) -> Timestamp {
     Timestamp::from_millis((20_000 + number) * 86_400_000)
 }
 
-fn definition(auto: &str) -> Value {
-    json!({ "helmRelease": { "values": format!("snapshots: {{auto: {{{auto}}}}}") } })
+fn definition(auto: &str) -> Definition {
+    Definition::with_values(format!("snapshots: {{auto: {{{auto}}}}}"))
 }
 
 struct Fixture {
@@ -88,7 +89,7 @@ fn settings_change_neither_the_control_plane_nor_the_chart() {
     let storage = "storage: {type: s3, s3: {url: 's3://bucket/a', credential: {secretName: s3}}}";
     let mut config = TenantConfig::parse(&definition(&format!("{DAILY}, timezone: Asia/Tokyo, {storage}")));
     let settings = std::mem::take(&mut config.snapshots);
-    assert_eq!(config, TenantConfig::parse(&Value::Null));
+    assert_eq!(config, TenantConfig::parse(Definition::empty()));
     assert_eq!(settings.schedule.unwrap().0.to_string(), "0 0 * * * (Asia/Tokyo)");
     assert_eq!(settings.bucket.unwrap().secret_name, "s3");
 }
@@ -195,5 +196,5 @@ fn snapshots_follow_the_uid_and_an_owner_with_full_control() {
 fn padding_in_the_owner_is_not_copied_to_snapshots() {
     let owner = json!({ "user": "ann", "team": "x".repeat(1000), "padding": "x" });
     let tenant = serde_json::from_value(json!({ "spec": { "owner": owner } })).unwrap();
-    assert_eq!(hanse_api::snapshots::owner_of(&tenant), json!({ "user": "ann" }));
+    assert_eq!(json!(hanse_api::snapshots::owner_of(&tenant)), json!({ "user": "ann" }));
 }

@@ -291,7 +291,7 @@ fn role_definitions(
         }
         let role = all.iter().find(|role| role.metadata.name == *name)?;
         Some(TenantRole {
-            labels: role.spec.cluster_role_template.labels(),
+            labels: role.spec.cluster_role_template.metadata.labels.clone(),
             rules: role.spec.effective_rules(&all),
         })
     };
@@ -543,7 +543,7 @@ mod tests {
             { "users": ["cat"], "clusterRole": "auditor" },
             { "users": ["dan"], "clusterRole": "sum" },
         ]);
-        shared.spec.other.insert("extraAccessRules".into(), rules);
+        shared.spec.extra_access_rules = serde_json::from_value(rules).unwrap();
         fixture
             .tenant(&shared)
             .store("a", "eu")

@@ -25,7 +25,6 @@ use hanse_controller::{CachedObject, ObjectRef, Plan, Reconciler, Scope, StepCtx
 use hanse_nodes::Inspector;
 use hanse_state::objects::Op;
 use hanse_template::update::{Action, pattern};
-use serde_json::Value;
 
 use crate::audit::with_change_reason;
 use crate::cache::{Change, ManagementCache};
@@ -220,7 +219,7 @@ fn plan_report(
 fn plan_detachment(key: &ObjectRef, cached: &CachedObject<VirtualClusterInstance>) -> Plan<Step> {
     let mut tenant = Box::new(cached.object.as_ref().clone());
     let status = &mut tenant.status;
-    (status.virtual_cluster, status.applied_template, status.failed_render) = (Value::Null, None, None);
+    (status.virtual_cluster, status.applied_template, status.failed_render) = (None, None, None);
     conditions::clear(&mut status.conditions, TEMPLATE_RESOLVED);
     conditions::clear(&mut status.conditions, TEMPLATE_SYNCED);
     let step = Step::Report {

@@ -2,8 +2,7 @@
 
 use crate::calendar::seconds;
 use crate::meter::{Activity, Machine, Requests};
-use hanse_api::Condition;
-use hanse_api::access::ObjectAccess;
+use hanse_api::Conditions;
 use hanse_api::external::is_external;
 use hanse_api::intent::Runtime;
 use hanse_api::resources::node_claim::{LAUNCHED, REGISTERED};
@@ -45,7 +44,7 @@ pub(crate) fn activity(vci: &VirtualClusterInstance) -> (Activity, Option<i64>) 
 
 /// Returns the owner as `user:NAME` or `team:NAME`, or an empty string.
 pub(crate) fn owner(vci: &VirtualClusterInstance) -> String {
-    let owner = ObjectAccess::from_fields(|field| vci.spec.other.get(field).filter(|_| field == "owner")).owner;
+    let owner = vci.spec.owner.clone().unwrap_or_default();
     match owner.kind_and_name() {
         (_, "") => String::new(),
         (kind, name) => {
@@ -58,7 +57,7 @@ pub(crate) fn owner(vci: &VirtualClusterInstance) -> String {
 /// Returns true if the tenant cluster's pods run on nodes of its own. A vCluster always uses those of its host.
 pub(crate) fn has_private_nodes(vci: &VirtualClusterInstance) -> bool {
     let definition = definition(vci);
-    let values = definition["helmRelease"]["values"].as_str().unwrap_or_default();
+    let values = &definition.helm_release.values;
     // The search for the word avoids parsing YAML at each status update of all other tenant clusters.
     vci.status.runtime != Some(Runtime::Helm)
         && values.contains("privateNodes")

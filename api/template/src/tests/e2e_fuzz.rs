@@ -75,7 +75,7 @@ fn quantities_and_other_fields() {
 #[test]
 fn vcluster_yaml() {
     Fuzzer::DOCUMENT.text(&examples(false), |text| {
-        TenantConfig::parse(&json!({ "helmRelease": { "values": text } }))
+        TenantConfig::parse(&serde_json::from_value(json!({ "helmRelease": { "values": text } })).unwrap())
             .errors
             .is_empty()
     });
@@ -86,8 +86,11 @@ fn objects_and_apps_of_definitions() {
     Fuzzer::DOCUMENT.text(&examples(true), |text| {
         let copies = (Fuzzer::DOCUMENT.input_bytes / text.len().max(1)).min(16);
         let apps = Vec::from_iter((0..copies).map(|n| json!({ "name": format!("a{n}"), "parameters": text })));
-        hanse_api::space::validate_definition(&json!({ "objects": text }), "ns").is_empty()
-            | TenantConfig::parse(&json!({ "apps": apps })).errors.is_empty()
+        hanse_api::space::validate_definition(&serde_json::from_value(json!({ "objects": text })).unwrap(), "ns")
+            .is_empty()
+            | TenantConfig::parse(&serde_json::from_value(json!({ "apps": apps })).unwrap())
+                .errors
+                .is_empty()
     });
 }
 

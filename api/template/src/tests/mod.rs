@@ -30,7 +30,10 @@ fn render_text(definitions: Value, text: &str, parameters: &str) -> Result<Strin
     let template = spec(json!({ "parameters": definitions, "template": { "spaceTemplate": { "objects": text } } }));
     assert_eq!(validate(&template), [], "{text}");
     let definition = render(select(&template, "").unwrap(), &tenant(parameters), None)?;
-    Ok(definition["spaceTemplate"]["objects"].as_str().unwrap().to_owned())
+    Ok(definition.other["spaceTemplate"]["objects"]
+        .as_str()
+        .unwrap()
+        .to_owned())
 }
 
 fn fields(error: &TemplateError) -> Vec<&str> {

@@ -123,9 +123,9 @@ fn every_string_of_a_definition_is_rendered_with_the_built_ins() {
     let selected = select(&template, "").unwrap();
     let placed = render(selected, &tenant(""), Some(&cluster)).unwrap();
     let expected = json!({ "a": "blue: ann", "b": "dev dev ns true", "c": "eu/z1" });
-    assert_eq!(placed["metadata"]["annotations"], expected);
+    assert_eq!(json!(placed.metadata.annotations), expected);
     let provisional = render(selected, &tenant(""), None).unwrap();
-    assert_eq!(provisional["metadata"]["annotations"]["c"], "/");
+    assert_eq!(provisional.metadata.annotations["c"], "/");
 }
 
 #[test]
@@ -179,7 +179,6 @@ fn invalid_template_is_rejected_with_its_field() {
     let (versions, parameters) = (vec![version; 101], vec![Value::Object(serde_json::Map::new()); 101]);
     assert_field(json!({ "versions": versions }), "spec.versions");
     assert_field(json!({ "parameters": parameters }), "spec.parameters");
-    assert_field(json!({ "template": "text" }), "spec.template");
     let unclosed = json!({ "version": "1.0.0", "template": { "objects": "{{ if 1 }}" } });
     assert_field(json!({ "versions": [unclosed] }), "spec.versions[0].template.objects");
 }

@@ -211,17 +211,16 @@ fn describe(name: &str, spec: &TemplateSpec, pattern: &str, paint: Painter) -> R
             document::yaml(part)
         }
     };
-    let metadata = |part: &str| {
-        let entries = instance_metadata::entries(definition, part);
+    let metadata = |entries: std::collections::BTreeMap<String, String>| {
         let lines: Vec<String> = entries.iter().map(|(key, value)| format!("{key}: {value}")).collect();
         lines.join("\n")
     };
     for (title, text) in [
-        ("Labels", metadata("labels")),
-        ("Annotations", metadata("annotations")),
-        ("Access", yaml(&definition["access"])?),
-        ("vcluster.yaml", template::helm_values(definition).to_owned()),
-        ("Objects", template::objects(definition).to_owned()),
+        ("Labels", metadata(instance_metadata::of(definition).labels)),
+        ("Annotations", metadata(instance_metadata::of(definition).annotations)),
+        ("Access", yaml(&definition.to_value()["access"])?),
+        ("vcluster.yaml", definition.helm_release.values.clone()),
+        ("Objects", definition.objects.clone()),
     ] {
         if !text.is_empty() {
             out.push_str(&format!("\n{title}:\n"));

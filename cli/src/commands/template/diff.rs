@@ -14,8 +14,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use clap::Args;
 use hanse_api::kinds::{CLUSTERS, VIRTUAL_CLUSTER_TEMPLATES};
 use hanse_api::name::check_subdomain;
+use hanse_api::resources::Definition;
 use hanse_api::resources::rollout::validate_annotations;
-use hanse_api::resources::template::{helm_values, objects};
 use hanse_api::resources::virtual_cluster_instance;
 use hanse_api::resources::{Cluster, Parameter, TemplateSpec, VirtualClusterInstance, VirtualClusterTemplate};
 use hanse_template::update::{Action, Digests, Target, pattern};
@@ -149,7 +149,14 @@ fn compare(
             .find(|c| c.metadata.name == virtual_cluster_instance::host(tenant));
         let passwords = passwords(&secret_parameters, tenant);
         let (effect, detail) = match next_definition(&template.spec, &digests, tenant, host) {
-            Ok(Some((effect, new))) => (effect, unified(&tenant.status.virtual_cluster, &new, &passwords)?),
+            Ok(Some((effect, new))) => (
+                effect,
+                unified(
+                    tenant.status.virtual_cluster.as_deref().unwrap_or(Definition::empty()),
+                    &new,
+                    &passwords,
+                )?,
+            ),
             Ok(None) => (Effect::Rollout, String::new()),
             Err(error) => (Effect::Error, mask(&error.message, &passwords)),
         };
@@ -181,7 +188,7 @@ fn next_definition(
     digests: &Digests,
     tenant: &VirtualClusterInstance,
     host: Option<&Cluster>,
-) -> std::result::Result<Option<(Effect, Value)>, hanse_template::TemplateError> {
+) -> std::result::Result<Option<(Effect, Box<Definition>)>, hanse_template::TemplateError> {
     let target = Target::find(spec, digests, pattern(tenant))?;
     let effect = match target.action(tenant, &target.inputs(tenant, host)) {
         Action::Keep => return Ok(None),
@@ -189,11 +196,14 @@ fn next_definition(
         Action::AwaitRollout => Effect::Rollout,
         Action::AwaitSync => Effect::OnRequest,
     };
-    Ok(Some((effect, target.apply(tenant, host)?.status.virtual_cluster)))
+    Ok(Some((
+        effect,
+        target.apply(tenant, host)?.status.virtual_cluster.unwrap_or_default(),
+    )))
 }
 
 /// Returns the unified diff of two definitions, with one part for each of their YAML texts and one for the rest.
-fn unified(old: &Value, new: &Value, passwords: &[String]) -> Result<String> {
+fn unified(old: &Definition, new: &Definition, passwords: &[String]) -> Result<String> {
     let mut text = String::new();
     for ((name, old), (_, new)) in parts(old)?.into_iter().zip(parts(new)?) {
         let [old, new] = [old, new].map(|part| mask(&part, passwords));
@@ -205,28 +215,21 @@ fn unified(old: &Value, new: &Value, passwords: &[String]) -> Result<String> {
     Ok(text)
 }
 
-fn parts(definition: &Value) -> Result<[(&'static str, String); 3]> {
-    let mut rest = definition.as_object().cloned().unwrap_or_default();
-    rest.remove("objects");
-    if let Some(Value::Object(mut release)) = rest.remove("helmRelease") {
-        release.remove("values");
-        if let Some(password) = release.get_mut("chart").and_then(|chart| chart.get_mut("password")) {
-            *password = MASK.into();
-        }
-        if !release.is_empty() {
-            rest.insert("helmRelease".into(), release.into());
-        }
+fn parts(definition: &Definition) -> Result<[(&'static str, String); 3]> {
+    let mut rest = definition.clone();
+    let (values, objects) = (
+        std::mem::take(&mut rest.helm_release.values),
+        std::mem::take(&mut rest.objects),
+    );
+    if !rest.helm_release.chart.password.is_empty() {
+        rest.helm_release.chart.password = MASK.into();
     }
     let rest = if rest.is_empty() {
         String::new()
     } else {
-        document::yaml(&rest)?
+        document::yaml(&rest.to_value())?
     };
-    Ok([
-        ("vcluster.yaml", helm_values(definition).to_owned()),
-        ("objects", objects(definition).to_owned()),
-        ("definition", rest),
-    ])
+    Ok([("vcluster.yaml", values), ("objects", objects), ("definition", rest)])
 }
 
 fn password_parameters(spec: &TemplateSpec) -> impl Iterator<Item = &Parameter> {

@@ -309,7 +309,6 @@ mod tests {
     #[test]
     fn status_that_the_controller_has_not_updated_yet_counts_as_progressing() {
         let mut template = VirtualClusterTemplate::default();
-        template.spec.template = json!({ "objects": "" });
         assert_eq!(phase(&template, &[]), RolloutPhase::Complete);
         template.status.rollout = Some(RolloutStatus {
             revision: Digests::of(&template.spec).revision,
@@ -322,7 +321,7 @@ mod tests {
         let annotations = &mut resumed.metadata.annotations;
         annotations.insert(ANNOTATION_RESUME.into(), "1".into());
         assert_eq!(phase(&resumed, &[]), RolloutPhase::Progressing);
-        template.spec.template = json!({ "objects": "# corrected" });
+        template.spec.template.objects = "# corrected".into();
         assert_eq!(phase(&template, &[]), RolloutPhase::Progressing);
     }
 }

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hanse_api::ObjectMeta;
 use hanse_api::kinds::OIDC_CLIENTS;
+use hanse_api::ownership::OwnerReference;
 use hanse_api::resources::{OidcClient, OidcGrantSpec};
 use hanse_api::status::ApiResult;
 use hanse_apiserver::backend::Backend;
@@ -66,11 +67,13 @@ pub(super) async fn client_exists(backend: &Backend, grant: &OidcGrantSpec) -> A
 
 /// Makes `client` the owner of an object, so that the object is deleted with it.
 pub(super) fn owned_by(client: &OidcClient, mut meta: ObjectMeta) -> ObjectMeta {
-    let owner = json!({
-        "apiVersion": OIDC_CLIENTS.api_version(), "kind": OIDC_CLIENTS.kind, "name": client.metadata.name,
-        "uid": client.metadata.uid,
-    });
-    meta.other.insert("ownerReferences".into(), json!([owner]));
+    meta.owner_references = vec![OwnerReference {
+        api_version: OIDC_CLIENTS.api_version(),
+        kind: OIDC_CLIENTS.kind.to_owned(),
+        name: client.metadata.name.clone(),
+        uid: client.metadata.uid.clone(),
+        ..OwnerReference::default()
+    }];
     meta
 }
 

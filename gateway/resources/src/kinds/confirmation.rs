@@ -72,7 +72,7 @@ pub(super) async fn admit_update(
         // An undecodable stored object must remain repairable.
         return Ok(());
     }
-    annotations::apply_commands(
+    hanse_api::sleep::apply_commands(
         &before.metadata.annotations,
         after,
         Client::default(),

@@ -68,7 +68,7 @@ fn check_creator(tenant: &VirtualClusterInstance, caller: &Principal) -> ApiResu
     let mut own = json!({ "spec": {} });
     default_owner(&mut own, caller);
     let was_transferred = tenant.metadata.annotations.contains_key(ANNOTATION_FIRST_OWNER);
-    if tenant.spec.other.get("owner") == own["spec"].get("owner") && !was_transferred {
+    if serde_json::json!(tenant.spec.owner) == own["spec"]["owner"] && !was_transferred {
         return Ok(());
     }
     let reason = "only its first owner can register a vCluster as this external tenant cluster; delete it, or choose \

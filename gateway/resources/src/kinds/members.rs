@@ -21,10 +21,11 @@ struct Members {
 }
 
 impl Members {
-    fn add_owner(&mut self, owner: Option<&Value>) {
-        let name = |kind: &str| owner.and_then(|o| o[kind].as_str()).filter(|n| !n.is_empty());
-        self.users.extend(name("user").map(str::to_owned));
-        self.teams.extend(name("team").map(str::to_owned));
+    fn add_owner(&mut self, owner: Option<&hanse_api::access::Owner>) {
+        self.users
+            .extend(owner.map(|owner| owner.user.clone()).filter(|name| !name.is_empty()));
+        self.teams
+            .extend(owner.map(|owner| owner.team.clone()).filter(|name| !name.is_empty()));
     }
 
     /// Adds a project's members and its owner.
@@ -36,7 +37,7 @@ impl Members {
             };
             names.insert(member.name.clone());
         }
-        self.add_owner(project.spec.other.get("owner"));
+        self.add_owner(project.spec.owner.as_ref());
     }
 
     /// Converts the members into the API response.
@@ -73,8 +74,8 @@ pub(crate) async fn of_project(context: &Context, name: &str) -> ApiResult<Value
 pub(crate) async fn of_cluster(context: &Context, name: &str) -> ApiResult<Value> {
     let cluster: Cluster = get_typed(&context.backend, &CLUSTERS, name).await?;
     let mut members = Members::default();
-    members.add_owner(cluster.spec.other.get("owner"));
-    let (users, teams) = ObjectAccess::listed_subjects(cluster.spec.other.get("access"));
+    members.add_owner(cluster.spec.owner.as_ref());
+    let (users, teams) = ObjectAccess::listed_subjects(&cluster.spec.access);
     members.users.extend(users);
     members.teams.extend(teams);
     let mut pages = context.backend.objects.pager(&PROJECTS, None);

@@ -72,8 +72,8 @@ async fn status(
             "name": user.metadata.name, "username": user.spec.username, "displayName": user.spec.display_name,
             "email": user.spec.email, "teams": teams,
         });
-        if let Some(icon) = user.spec.other.get("icon") {
-            status["user"]["icon"] = icon.clone();
+        if !user.spec.icon.is_empty() {
+            status["user"]["icon"] = user.spec.icon.as_str().into();
         }
     }
     Ok(status)

@@ -173,7 +173,7 @@ impl KindHooks for Snapshots {
                 "spec.tenantUID",
                 requested.tenant_uid.is_empty() || requested.tenant_uid == spec.tenant_uid,
             ),
-            ("spec.owner", requested.owner.is_null() || requested.owner == spec.owner),
+            ("spec.owner", requested.owner.is_none() || requested.owner == spec.owner),
         ] {
             if !is_valid {
                 return Err(invalid(

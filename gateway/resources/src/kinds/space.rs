@@ -237,12 +237,17 @@ fn retain_fields(schema: &mut Value, fields: &[&str]) {
     object::member_mut(schema, "properties").retain(|name, _| fields.contains(&name.as_str()));
 }
 
-/// Rewrites the descriptions of schemas that were generated for tenant clusters.
+/// Rewrites the descriptions and definitions in schemas that were generated for tenant clusters.
 fn for_spaces(mut schemas: KindSchemas) -> KindSchemas {
     fn rewrite(value: &mut Value) {
         match value {
             Value::String(text) => *text = text.replace("tenant cluster", "space"),
-            Value::Object(fields) => fields.values_mut().for_each(rewrite),
+            Value::Object(fields) => {
+                if fields.contains_key("helmRelease") {
+                    fields.retain(|name, _| space::DEFINITION_FIELDS.contains(&name.as_str()));
+                }
+                fields.values_mut().for_each(rewrite);
+            }
             _ => {}
         }
     }

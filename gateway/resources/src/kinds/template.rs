@@ -107,7 +107,7 @@ pub(super) async fn admit_template(
     let change = TypedChange::<VirtualClusterTemplate>::decode(old, new)?;
     let annotations = |spec: &TemplateSpec| -> BTreeSet<_> {
         let all = spec.definitions();
-        all.map(|definition| instance_metadata::entries(definition, "annotations"))
+        all.map(|definition| instance_metadata::of(definition).annotations)
             .collect()
     };
     let (existing, requested) = (annotations(&change.old.spec), annotations(&change.new.spec));

@@ -98,7 +98,7 @@ async fn complete(
     // Validate the tenant cluster as it will be once the controller has stored the new definition.
     let mut future = new.clone();
     if template_name(&admission.tenant).is_some() {
-        future["status"][instance_kind.rendered_field()] = definition(&admission.tenant).clone();
+        future["status"][instance_kind.rendered_field()] = definition(&admission.tenant).to_value();
     }
     if instance_kind == InstanceKind::Space {
         return reject_invalid(instance_kind, &name, validation_errors(kind, old, &future)).map(|()| Some(future));
@@ -220,7 +220,7 @@ impl Admission<'_> {
         self.context
             .templates
             .count_admission(result.as_ref().err().map(|status| &**status));
-        let shares = self.before.spec.other.get("extraAccessRules") != self.tenant.spec.other.get("extraAccessRules");
+        let shares = self.before.spec.extra_access_rules != self.tenant.spec.extra_access_rules;
         match result {
             // `vcluster platform share` always asks for a sync, and must work without the template.
             Err(status)
@@ -332,12 +332,18 @@ impl Admission<'_> {
             project_of_namespace(&self.namespace),
         );
         let (old, new) = (definition(&self.before), definition(&self.tenant));
-        Box::pin(admit_charts(authz_context, project.unwrap_or_default(), old, new)).await
+        Box::pin(admit_charts(
+            authz_context,
+            project.unwrap_or_default(),
+            &old.to_value(),
+            &new.to_value(),
+        ))
+        .await
     }
 
     /// Admits what the request does to the roles inside the tenant cluster.
     async fn check_roles(&self, is_redefined: bool) -> ApiResult<()> {
-        let access = |vci: &VirtualClusterInstance| without_empty(&definition(vci)["access"]);
+        let access = |vci: &VirtualClusterInstance| definition(vci).access.clone();
         if is_redefined && !self.is_create && access(&self.before) != access(&self.tenant) {
             let object = (self.namespace.as_str(), Some(self.tenant.metadata.name.as_str()));
             let authz_context = AuthzContext::new(self.context, self.principal);
@@ -346,7 +352,7 @@ impl Admission<'_> {
                 .await?;
         }
         let roles = |vci: &VirtualClusterInstance| {
-            let rules = vci.spec.other.get("extraAccessRules");
+            let rules = &vci.spec.extra_access_rules;
             let spec = json!({ "template": { "access": access(&self.tenant) }, "extraAccessRules": rules });
             ObjectAccess::from_spec(&spec)
         };
@@ -364,7 +370,7 @@ impl Admission<'_> {
     /// Applies the labels and annotations of the definition. Returns true if that changes the request.
     async fn apply_metadata(&mut self, is_redefined: bool) -> ApiResult<bool> {
         let (old, new) = (definition(&self.before), definition(&self.tenant));
-        let sets_none = |source: &Value| source["instanceTemplate"].is_null() && source["metadata"].is_null();
+        let sets_none = |source| hanse_api::meta::is_default(&instance_metadata::of(source));
         if sets_none(old) && sets_none(new) {
             return Ok(false);
         }
@@ -406,7 +412,7 @@ impl Admission<'_> {
         let is_applied = template_name(&self.before).is_some() && self.before.status.applied_template.is_some();
         if template_name(tenant).is_some() && !is_applied {
             let status = object::member_mut(object, "status");
-            status.insert(self.kind().rendered_field().into(), definition(tenant).clone());
+            status.insert(self.kind().rendered_field().into(), definition(tenant).to_value());
             status.remove("appliedTemplate");
         } else if template_name(tenant).is_none() && template_name(&self.before).is_some() {
             let status = object::member_mut(object, "status");
@@ -474,7 +480,7 @@ fn blocks_auto_deletion(vci: &VirtualClusterInstance) -> bool {
         return false;
     }
     let mut defined = vci.metadata.clone();
-    defined.annotations = instance_metadata::entries(definition(vci), "annotations");
+    defined.annotations = instance_metadata::of(definition(vci)).annotations;
     !defined.annotations.contains_key(ANNOTATION_NON_DELETABLE)
         && auto::limit(&defined, &TenantConfig::of(vci)).is_some()
 }
@@ -508,7 +514,7 @@ fn inputs(vci: &VirtualClusterInstance) -> ([&str; 3], Value) {
 }
 
 fn inline(vci: &VirtualClusterInstance) -> Value {
-    vci.spec.other.get("template").map(without_empty).unwrap_or_default()
+    without_empty(&json!(vci.spec.template))
 }
 
 /// Returns a value without its empty objects, which Go clients add when they write back what they have read. The

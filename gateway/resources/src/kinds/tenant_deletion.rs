@@ -2,6 +2,7 @@
 
 use crate::admission::{AuthzContext, TypedChange};
 use crate::limits;
+use hanse_api::access::ObjectAccess;
 use hanse_api::deletion::{auto, retention};
 use hanse_api::kinds::{PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::limits::UNDELETE_SECONDS;
@@ -48,7 +49,8 @@ pub(super) fn track_first_owner(old: Option<&Value>, new: &mut Value) {
     let first = old.and_then(
         |old| match old["metadata"]["annotations"][ANNOTATION_FIRST_OWNER].as_str() {
             Some(first) => Some(first.to_owned()),
-            None => Some(retention::owner_id(&old["spec"])).filter(|owner| *owner != retention::owner_id(&new["spec"])),
+            None => Some(retention::owner_id(Some(&ObjectAccess::from_spec(&old["spec"]).owner)))
+                .filter(|owner| *owner != retention::owner_id(Some(&ObjectAccess::from_spec(&new["spec"]).owner))),
         },
     );
     if let Some(first) = first {

@@ -18,7 +18,7 @@ use serde_json::Value;
 /// This only reports the error early. The controllers enforce the same rules, also if the host is chosen later.
 pub(super) async fn admit_release(backend: &Backend, old: Option<&Value>, new: &Value) -> ApiResult<()> {
     let TypedChange { old, new } = TypedChange::<VirtualClusterInstance>::decode(old, new)?;
-    let runtime = new.status.fixed_runtime();
+    let runtime = new.status.runtime;
     if runtime == Some(Runtime::Process) || is_external(&new) || check_label(host(&new)).is_err() {
         return Ok(());
     }

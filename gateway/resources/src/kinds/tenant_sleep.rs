@@ -3,7 +3,6 @@
 use hanse_api::Timestamp;
 use hanse_api::json::decode;
 use hanse_api::limits::StringMap;
-use hanse_api::resources::template::helm_values;
 use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{VciStatus, VirtualClusterInstance};
 use hanse_api::sleep::{self, Client, annotations};
@@ -27,7 +26,7 @@ pub(super) fn apply_commands(old: &Value, new: &mut Value, write: WriteInfo<'_>)
         Ok(vci) => vci,
         Err(error) => return vec![error],
     };
-    let errors = annotations::validate(&old_annotations, &before, || TenantConfig::of(&before).sleep);
+    let errors = hanse_api::sleep::validate_annotations(&old_annotations, &before, || TenantConfig::of(&before).sleep);
     if !errors.is_empty() {
         return errors;
     }
@@ -36,7 +35,7 @@ pub(super) fn apply_commands(old: &Value, new: &mut Value, write: WriteInfo<'_>)
         user_agent: write.user_agent,
     };
     let mut after = before.clone();
-    annotations::apply_commands(&old_annotations, &mut after, client, write.now);
+    hanse_api::sleep::apply_commands(&old_annotations, &mut after, client, write.now);
     if after.metadata.annotations.is_empty() {
         object::meta_mut(new).remove("annotations");
     } else {
@@ -63,7 +62,7 @@ pub(super) fn add_sleep_mode_config(object: &mut Value, now: Timestamp) {
         return;
     };
     // Lists are long, and parsing YAML costs more than everything else here.
-    let values = helm_values(definition(&vci));
+    let values = &definition(&vci).helm_release.values;
     let config = match values.contains("sleep") || values.contains("deletion") {
         true => TenantConfig::of(&vci),
         false => TenantConfig::default(),

@@ -233,8 +233,8 @@ impl Job<'_> {
         }
         let Some(snapshot) = self.snapshot(name).await? else {
             let bucket = TenantConfig::of(&self.tenant).snapshots.bucket;
-            let origin = (self.ctx.clock.wall(), id.clone());
-            let mut snapshot = snapshots::request(&self.tenant, bucket, SnapshotTrigger::Restore, origin);
+            let now = self.ctx.clock.wall();
+            let mut snapshot = snapshots::request(&self.tenant, bucket, SnapshotTrigger::Restore, now, id.clone());
             snapshot.metadata.name.clone_from(name);
             snapshot.spec.description = format!("before restoring {}", self.restore.snapshot);
             let (key, value) = (

@@ -53,9 +53,7 @@ impl<'a> Destination<'a> {
             .get_by_name(cluster)
             .is_some_and(|c| c.object.status.online);
         let availability = match instance {
-            Some(instance) if instance.spec.other.get("external").is_some_and(|flag| *flag == true) => {
-                Availability::Unsupported
-            }
+            Some(instance) if instance.spec.external => Availability::Unsupported,
             _ if !is_online || metadata.deletion_timestamp.is_some() => Availability::NotReady,
             Some(instance) if instance.status.is_asleep() => Availability::Asleep,
             Some(instance) if instance.status.phase != Phase::Ready => Availability::NotReady,

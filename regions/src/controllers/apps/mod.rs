@@ -230,7 +230,7 @@ fn keys_of(cache: &ManagementCache, destination: DestinationKey) -> Vec<Key> {
     let defined = Destination::find(cache, &destination)
         .and_then(|found| found.instance)
         .map(definition);
-    if !keys.is_empty() || defined.is_some_and(|defined| defined["charts"].is_array() || defined["apps"].is_array()) {
+    if !keys.is_empty() || defined.is_some_and(|defined| !defined.charts.is_empty() || !defined.apps.is_empty()) {
         keys.push(Key::Definition(destination));
     }
     keys
@@ -330,13 +330,7 @@ fn plan_definition(cache: &ManagementCache, key: &DestinationKey, now: Timestamp
     let config = Some(TenantConfig::shared(definition(parent))).filter(|config| !config.has_invalid_apps)?;
     let mut wanted = config.apps.instances(key.0, &key.1.name);
     for spec in wanted.values_mut() {
-        spec.other.extend(
-            parent
-                .spec
-                .other
-                .get("owner")
-                .map(|owner| ("owner".to_owned(), owner.clone())),
-        );
+        spec.owner.clone_from(&parent.spec.owner);
     }
     let write = |instance, revision, warning| Step::Write {
         instance: Box::new(instance),
@@ -395,10 +389,7 @@ fn follow_entry(
         instance.metadata.deletion_timestamp = Some(now);
     } else {
         // A former owner must not be able to uninstall it.
-        match parent.spec.other.get("owner") {
-            Some(owner) => instance.spec.other.insert("owner".to_owned(), owner.clone()),
-            None => instance.spec.other.remove("owner"),
-        };
+        instance.spec.owner.clone_from(&parent.spec.owner);
         if !is_retained(old) {
             let message = format!(
                 "no longer in the definition of {}, but kept because it may hold data; remove it with `hanse app \

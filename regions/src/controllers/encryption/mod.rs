@@ -167,7 +167,7 @@ fn is_supported_by(cache: &ManagementCache, cluster: &str) -> bool {
 
 /// Returns true if `tenant` can get its first key on `cluster`.
 pub(crate) fn can_encrypt(cache: &ManagementCache, tenant: &VirtualClusterInstance, cluster: &str) -> bool {
-    let values = definition(tenant)["helmRelease"]["values"].as_str().unwrap_or_default();
+    let values = &definition(tenant).helm_release.values;
     let has_own = tenant.status.helm.is_some() && values.contains(PROVIDER_CONFIG_FLAG);
     is_supported_by(cache, cluster) && !is_external(tenant) && !tenant.status.has_state_in_cluster() && !has_own
 }

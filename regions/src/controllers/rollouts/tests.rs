@@ -6,7 +6,6 @@ use hanse_api::kinds::{EVENTS, KindName, PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INS
 use hanse_api::resources::rollout::{
     ANNOTATION_BATCH_SIZE, ANNOTATION_PAUSED, ANNOTATION_RESUME, RolloutPhase, RolloutStatus,
 };
-use hanse_api::resources::template::objects;
 use hanse_api::resources::{Phase, VirtualClusterInstance};
 use hanse_controller::{ObjectRef, Scope};
 use hanse_state::objects::Op;
@@ -107,7 +106,11 @@ async fn sizes(sim: &Simulation, names: &[&str]) -> Vec<String> {
     let mut sizes = Vec::new();
     for name in names {
         let tenant = sim.vci(name).await.unwrap();
-        let last_word = objects(&tenant.status.virtual_cluster).split_whitespace().last();
+        let last_word = tenant
+            .status
+            .virtual_cluster
+            .as_ref()
+            .and_then(|rendered| rendered.objects.split_whitespace().last());
         sizes.push(last_word.unwrap_or_default().to_owned());
     }
     sizes

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use hanse_api::kinds::{EVENTS, PROJECTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::{Phase, VirtualClusterInstance};
-use hanse_api::sleep::annotations::{FORCE, SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE, apply_commands};
+use hanse_api::sleep::annotations::{FORCE, SLEEP_AFTER, SLEEP_SCHEDULE, WAKEUP_SCHEDULE};
+use hanse_api::sleep::apply_commands;
 use hanse_api::sleep::{AUTO_SLEEP_BLOCKED, Client, SleepTransition, SleepType, WakeCause};
 use hanse_controller::encode;
 use hanse_runtime::clock::Clock as _;

@@ -58,16 +58,12 @@ export function moveBlocker(tenant: Tenant): string | false {
   return terminatingReason(tenant) || (!hostOf(tenant) && 'This tenant cluster has no host yet.');
 }
 
-/** The fields of a tenant cluster's definition that the page reads. The OpenAPI document leaves them open. */
-export interface Definition {
-  helmRelease?: { chart?: { version?: string }; values?: string };
-  objects?: string;
-  access?: { defaultClusterRole?: string; rules?: { clusterRole?: string; users?: string[]; teams?: string[] }[] };
-}
+/** The definition of a tenant cluster. */
+export type Definition = NonNullable<NonNullable<Tenant['spec']>['template']>;
 
 /** Returns the definition that is in effect: the rendered template, or the inline one. */
 export function definitionOf({ spec, status }: Tenant & Space): Definition {
-  return (status?.virtualCluster ?? status?.space ?? spec?.template ?? {}) as Definition;
+  return status?.virtualCluster ?? status?.space ?? spec?.template ?? {};
 }
 
 /** Returns the path of an annotation, for an `Editor`. */

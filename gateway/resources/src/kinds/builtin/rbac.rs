@@ -328,7 +328,7 @@ async fn cluster_bindings(objects: &Objects) -> ApiResult<Vec<Value>> {
 /// Returns one binding for each role that a project grants.
 fn project_bindings(project: &Project) -> Vec<Value> {
     let mut by_role: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    let owner = ObjectAccess::from_spec(&json!({ "owner": project.spec.other.get("owner") })).owner;
+    let owner = project.spec.owner.clone().unwrap_or_default();
     let owners = [(owner.user.as_str(), false), (owner.team.as_str(), true)];
     for (name, is_team) in owners.into_iter().filter(|(name, _)| !name.is_empty()) {
         let owner = if is_team { team(name) } else { subject("User", name) };

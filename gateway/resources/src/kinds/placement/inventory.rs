@@ -105,7 +105,7 @@ impl Inventory {
                 draining: self.drained_regions.iter().any(|name| name == region_of(cluster)),
                 revoked: self.revoked_clusters.contains(&cluster.metadata.name),
                 version,
-                runtime_problem: placement::runtime_problem(cluster, (tenant, &config), project, &rules),
+                runtime_problem: placement::runtime_problem(cluster, tenant, &config, project, &rules),
                 tenants,
                 capacity,
             };

@@ -20,7 +20,10 @@ pub(super) async fn admit_project(
     if old.is_some_and(|old| old["spec"][FIELD] == new["spec"][FIELD]) {
         return Ok(());
     }
-    let Some(spec) = ArgoCdSpec::if_enabled(&new["spec"][FIELD]) else {
+    let Some(spec) = hanse_api::json::decode::<ArgoCdSpec>(&new["spec"][FIELD])
+        .ok()
+        .filter(|spec| spec.enabled)
+    else {
         if let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) {
             status.remove(FIELD);
         }

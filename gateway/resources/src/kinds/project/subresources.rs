@@ -53,15 +53,11 @@ async fn allowed_templates(backend: &Backend, project: &Project, kind: InstanceK
 /// annotations may hold a copy of the whole manifest.
 fn member_view(template: VirtualClusterTemplate) -> Value {
     let (meta, mut spec) = (template.metadata, template.spec);
+    (spec.owner, spec.access) = (None, Vec::new());
     spec.other.clear();
     let versioned = spec.versions.iter_mut().map(|version| &mut version.template);
     for definition in versioned.chain([&mut spec.template]) {
-        if let Some(chart) = definition
-            .pointer_mut("/helmRelease/chart")
-            .and_then(Value::as_object_mut)
-        {
-            chart.remove("password");
-        }
+        definition.helm_release.chart.password.clear();
     }
     json!({
         "apiVersion": VIRTUAL_CLUSTER_TEMPLATES.api_version(), "kind": template.kind,

@@ -203,7 +203,7 @@ async fn memberships(context: &Context, principal: &Principal) -> ApiResult<Vec<
                 .membership(principal, &stored.name, &project.spec)
                 .await;
             if membership.is_member() {
-                let owner = json!({ "owner": project.spec.other.get("owner") });
+                let owner = json!({ "owner": project.spec.owner });
                 projects.push(ProjectMembership {
                     membership,
                     is_owner: ObjectAccess::from_spec(&owner).owner.is(principal),

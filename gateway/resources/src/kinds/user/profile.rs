@@ -31,8 +31,8 @@ pub(crate) async fn profile(backend: &Backend, name: &str) -> ApiResult<Value> {
         "kind": "UserProfile", "apiVersion": "management.loft.sh/v1", "metadata": { "name": name },
         "displayName": user.spec.display_name, "username": user.spec.username, "email": user.spec.email,
     });
-    if let Some(icon) = user.spec.other.get("icon") {
-        profile["icon"] = icon.clone();
+    if !user.spec.icon.is_empty() {
+        profile["icon"] = user.spec.icon.as_str().into();
     }
     if let Some(custom) = user.metadata.annotations.get(CUSTOM_DATA_ANNOTATION) {
         profile["custom"] = custom.as_str().into();
