@@ -68,30 +68,6 @@ pub fn respell(kind: &KindName, written: &Value, new: &Value) -> Result<Value, E
     codec(kind).map_or_else(|| Ok(new.clone()), |codec| (codec.respell)(written, new))
 }
 
-/// Returns the `spec` of `object` as a controller stores it when it updates the status: without most empty values, and
-/// with defaults. Returns `None` if controllers do not encode objects of `kind`, or if the object is undecodable.
-pub fn reencoded_spec(kind: &KindName, object: &Value) -> Option<Value> {
-    fn reencode<T: DeserializeOwned + Serialize>(object: &Value) -> Option<Value> {
-        let mut encoded = serde_json::to_value(json::decode::<T>(object).ok()?).ok()?;
-        encoded.get_mut("spec").map(Value::take)
-    }
-    match *kind {
-        kinds::APP_INSTANCES => reencode::<resources::AppInstance>(object),
-        kinds::CLUSTERS => reencode::<resources::Cluster>(object),
-        kinds::GPU_RESERVATIONS => reencode::<resources::GpuReservation>(object),
-        kinds::NODE_CLAIMS => reencode::<resources::NodeClaim>(object),
-        kinds::NODE_PROVIDERS => reencode::<resources::NodeProvider>(object),
-        kinds::REGIONS => reencode::<resources::Region>(object),
-        kinds::VIRTUAL_CLUSTER_INSTANCES | kinds::SPACE_INSTANCES => {
-            reencode::<resources::VirtualClusterInstance>(object)
-        }
-        kinds::VIRTUAL_CLUSTER_TEMPLATES | kinds::SPACE_TEMPLATES => {
-            reencode::<resources::VirtualClusterTemplate>(object)
-        }
-        _ => None,
-    }
-}
-
 /// Checks that `object` can be decoded as the type of `kind`, which is the kind that it is stored as.
 ///
 /// # Errors

@@ -4,6 +4,7 @@
 //! is a pure function of the cache, so it suits table-driven tests. `step` performs one idempotent effect and requires
 //! the revisions that the plan was based on, so a stale plan has no effect and is made again.
 
+use serde_json::Value;
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
-use hanse_api::Timestamp;
 use hanse_api::meta::Object;
+use hanse_api::{Timestamp, json, stored};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
@@ -210,6 +211,21 @@ impl StepCtx {
         failure.map_or(Ok(latest.map_or(StepOutcome::Converged, StepOutcome::Committed)), Err)
     }
 
+    /// Restores the user's spelling of the `spec` in an update. Encoding a Rust type drops zero values and adds
+    /// defaults, which Argo CD and OpenTofu would report as drift.
+    async fn keep_spec_as_written(&self, op: &mut Op) -> Result<(), ObjectError> {
+        // With another revision, the commit fails anyway.
+        if let Op::Update { key, value, expected } = op
+            && stored::is_user_written(&key.kind)
+            && let Some(old) = self.objects.get_local(key).await?
+            && old.revision == *expected
+            && let Some(object) = respell_spec(key, &old.value, value)
+        {
+            *value = object.to_string().into();
+        }
+        Ok(())
+    }
+
     /// Commits `ops` atomically, provided that this coordinator still holds its lease and all expected revisions match.
     ///
     /// # Errors
@@ -223,8 +239,14 @@ impl StepCtx {
             key: self.fence.scope.lease_key(),
             revision: self.fence.token,
         }];
-        fenced.extend(ops);
-        match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, self.objects.commit(fenced)).await {
+        let commit = async {
+            for mut op in ops {
+                self.keep_spec_as_written(&mut op).await?;
+                fenced.push(op);
+            }
+            self.objects.commit(fenced).await
+        };
+        match timeout(self.clock.as_ref(), COMMIT_TIMEOUT, Box::pin(commit)).await {
             Ok(Ok(revision)) => Ok(StepOutcome::Committed(Commit { revision, keys })),
             Ok(Err(ObjectError::PreconditionFailed { index: 0, .. })) => {
                 Err(StepError::Fenced(self.fence.scope.clone()))
@@ -262,4 +284,17 @@ where
             what: format!("{} {}", object.kind, object.metadata.name),
             source,
         })
+}
+
+/// Returns `new` with its `spec` spelled as in `old`, or `None` if it already is, or if either cannot be decoded.
+fn respell_spec(key: &ObjectKey, old: &[u8], new: &[u8]) -> Option<Value> {
+    let (old, mut new) = (json::parse_stored(old).ok()?, json::parse_stored(new).ok()?);
+    let written = old.get("spec")?;
+    let spec = new.get_mut("spec").filter(|spec| **spec != *written)?;
+    let alone = |spec: &Value| serde_json::json!({ "spec": spec });
+    *spec = stored::respell(&key.kind, &alone(written), &alone(spec))
+        .ok()?
+        .get_mut("spec")?
+        .take();
+    Some(new)
 }

@@ -97,11 +97,6 @@ impl Change {
                     object::meta_mut(&mut new).remove("resourceVersion");
                 }
                 drop_nulls(&mut new);
-                // Restoring a `false` that a controller has omitted would make every apply a change.
-                let reencoded = hanse_api::stored::reencoded_spec(call.kind.stored_as(), &new);
-                if let Some(spec) = reencoded.filter(|spec| *spec == current["spec"]) {
-                    new["spec"] = spec;
-                }
                 Ok((new, Some(managed)))
             }
             Self::Patch(patch) => {

@@ -295,3 +295,23 @@ async fn render_failure_pauses_the_rollout_and_a_revert_ends_it() {
         assert_eq!(reason(&sim.vci(name).await.unwrap(), TEMPLATE_SYNCED), "UpToDate");
     }
 }
+
+#[tokio::test]
+async fn controllers_keep_a_spec_as_it_was_written() {
+    let sim = installation(&[]).await;
+    let written = json!({
+        "templateRef": { "name": TEMPLATE, "version": "x.x.x", "syncOnce": false },
+        "displayName": "", "external": false, "access": [{ "users": ["ann"], "teams": [] }],
+    });
+    edit_tenant(&sim, "eu-a", |tenant| {
+        *tenant = json!(vci("eu-a"));
+        tenant["spec"] = written.clone();
+    })
+    .await;
+    sim.run_until_quiet().await;
+    let key = tenant_ref("eu-a").key(VIRTUAL_CLUSTER_INSTANCES);
+    let mut stored: Value = serde_json::from_slice(&sim.objects.get(&key).await.unwrap().unwrap().value).unwrap();
+    assert_eq!(stored["status"]["phase"], "Ready");
+    stored["spec"].as_object_mut().unwrap().remove("clusterRef");
+    assert_eq!(stored["spec"], written);
+}
