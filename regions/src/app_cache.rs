@@ -1,14 +1,13 @@
 //! The cached apps and their instances, with indexes by destination and by the cluster that has work to do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use hanse_api::Timestamp;
 use hanse_api::apps::protocol::MAX_TASKS;
 use hanse_api::intent::AppTask;
-use hanse_api::kinds::APP_INSTANCES;
 use hanse_api::resources::app_instance::DestinationKind;
 use hanse_api::resources::{App, AppInstance};
-use hanse_controller::{KindCache, ObjectRef, RawObject};
+use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 
 /// Maximum number of one project's tasks in an intent, so that its slow charts do not block other projects.
 const MAX_TASKS_PER_PROJECT: usize = MAX_TASKS - 1;
@@ -49,9 +48,9 @@ pub struct AppCache {
     pub catalog: KindCache<App>,
     /// The instances.
     pub instances: KindCache<AppInstance>,
-    by_destination: BTreeSet<(DestinationKey, ObjectRef)>,
+    by_destination: Index<DestinationKey>,
     /// The operations, ordered by cluster and by the time of their request.
-    operations: BTreeMap<(String, Timestamp, ObjectRef), (String, DestinationKey)>,
+    operations: Index<(String, Timestamp)>,
 }
 
 /// Returns the destination of `instance`.
@@ -66,59 +65,36 @@ pub fn destination_key(instance: &AppInstance) -> Option<DestinationKey> {
 }
 
 impl AppCache {
-    /// Stores the instance `key`, or removes it if `raw` is `None`.
-    pub(crate) fn set_instance(&mut self, key: &ObjectRef, raw: Option<&RawObject>) -> AppChange {
-        let mut clusters = Vec::new();
-        let before = self.index(key, false, &mut clusters);
-        match raw {
-            Some(raw) => self.instances.put(APP_INSTANCES, raw),
-            None => self.instances.delete(key),
-        }
-        let destination = self.index(key, true, &mut clusters).or(before);
+    /// Applies the delta of an instance.
+    pub(crate) fn apply(&mut self, delta: &Delta) -> AppChange {
+        self.instances.apply(delta);
+        let (key, instance) = (&delta.key, self.instances.object(&delta.key));
+        let operation = instance.and_then(|instance| instance.status.operation.as_ref());
+        let position = operation.map(|operation| (operation.cluster.clone(), operation.request_time));
+        let positions = self.operations.set(key, position);
         AppChange::Instance {
             key: key.clone(),
-            destination,
-            clusters,
+            destination: self.by_destination.set(key, instance.and_then(destination_key)).pop(),
+            clusters: positions.into_iter().map(|(cluster, _)| cluster).collect(),
         }
-    }
-
-    /// Adds an instance to the indexes or removes it, and returns its destination.
-    fn index(&mut self, key: &ObjectRef, add: bool, clusters: &mut Vec<String>) -> Option<DestinationKey> {
-        let instance = &self.instances.get(key)?.object;
-        let destination = destination_key(instance)?;
-        let entry = (destination.clone(), key.clone());
-        match add {
-            true => self.by_destination.insert(entry),
-            false => self.by_destination.remove(&entry),
-        };
-        if let Some(operation) = &instance.status.operation {
-            clusters.push(operation.cluster.clone());
-            let position = (operation.cluster.clone(), operation.request_time, key.clone());
-            match add {
-                true => self
-                    .operations
-                    .insert(position, (operation.id.clone(), destination.clone())),
-                false => self.operations.remove(&position),
-            };
-        }
-        Some(destination)
     }
 
     /// Iterates over the instances that have this destination.
     pub fn installed_in<'a>(&'a self, destination: &'a DestinationKey) -> impl Iterator<Item = &'a ObjectRef> {
-        let following = self.by_destination.range((destination.clone(), ObjectRef::default())..);
-        following
-            .take_while(move |(other, _)| other == destination)
-            .map(|(_, key)| key)
+        self.by_destination.get(destination).iter()
     }
 
     /// Returns the tasks that the agent of `cluster` is to run now: the oldest ones, and only one per destination, so
     /// that two helm processes never work on one release.
     pub fn tasks(&self, cluster: &str) -> Vec<AppTask> {
-        let first = (cluster.to_owned(), Timestamp::default(), ObjectRef::default());
+        let keys = self.operations.starting_at((cluster.to_owned(), Timestamp::default()));
+        let operations = keys.filter_map(|key| {
+            let instance = self.instances.object(key)?;
+            Some((key, instance.status.operation.as_ref()?, destination_key(instance)?))
+        });
         let (mut tasks, mut busy) = (Vec::<AppTask>::new(), BTreeSet::new());
-        for ((host, _, key), (id, destination)) in self.operations.range(first..) {
-            if host != cluster || tasks.len() == MAX_TASKS {
+        for (key, operation, destination) in operations {
+            if operation.cluster != cluster || tasks.len() == MAX_TASKS {
                 break;
             }
             let in_project = tasks.iter().filter(|task| task.namespace == key.namespace).count();
@@ -126,7 +102,7 @@ impl AppCache {
                 tasks.push(AppTask {
                     namespace: key.namespace.clone(),
                     name: key.name.clone(),
-                    id: id.clone(),
+                    id: operation.id.clone(),
                 });
             }
         }

@@ -11,47 +11,22 @@ use std::sync::LazyLock;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
     AGENT_KEYS, ANNOTATION_REGION, APP_INSTANCES, APPS, CLUSTER_ACCESSES, CLUSTER_ROLE_TEMPLATES, CLUSTERS,
-    INTENT_RECORDS, INTENTS, KindName, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
+    INTENT_RECORDS, INTENTS, PLACEMENT_POLICIES, PROJECTS, REGION_LEASES, REGIONS, REVOKED_KEYS, SERVERS,
     SPACE_INSTANCES, SPACE_TEMPLATES, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES, VIRTUAL_CLUSTER_TEMPLATES,
 };
 use hanse_api::limits::{CLUSTER_TENANTS, LimitScope, LimitValues, StringMap};
-use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{
     AgentKey, Cluster, ClusterAccess, ClusterRoleTemplate, PlacementPolicy, Project, Region, RegionLease, RevokedKey,
     Server, TenantStore, VirtualClusterInstance,
 };
 use hanse_api::tenant_config::{SharedConfig, TenantConfig};
-use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject, Scope};
+use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Scope};
 
 use crate::app_cache::{AppCache, AppChange};
 use crate::intent_records::IntentCache;
 use crate::observation::{MAX_TENANTS, OBSERVATIONS, Observation};
 use crate::space_cache::SpaceCache;
 use crate::template_cache::TemplateCache;
-
-/// All kinds that are cached.
-const CACHED_KINDS: [KindName; 20] = [
-    PROJECTS,
-    CLUSTERS,
-    VIRTUAL_CLUSTER_INSTANCES,
-    VIRTUAL_CLUSTER_TEMPLATES,
-    REGIONS,
-    SERVERS,
-    TENANT_STORES,
-    INTENT_RECORDS,
-    INTENTS,
-    REGION_LEASES,
-    OBSERVATIONS,
-    AGENT_KEYS,
-    CLUSTER_ROLE_TEMPLATES,
-    CLUSTER_ACCESSES,
-    REVOKED_KEYS,
-    PLACEMENT_POLICIES,
-    SPACE_INSTANCES,
-    SPACE_TEMPLATES,
-    APPS,
-    APP_INSTANCES,
-];
 
 /// Session state of an agent on this server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +87,7 @@ pub enum Change {
 /// One server's cache of management objects.
 #[derive(Debug, Default)]
 pub struct ManagementCache {
-    /// Projects. Untyped metadata is dropped, so they must not be written back.
+    /// Projects.
     pub projects: KindCache<Project>,
     /// Connected clusters.
     pub clusters: KindCache<Cluster>,
@@ -148,10 +123,10 @@ pub struct ManagementCache {
     pub policies: KindCache<PlacementPolicy>,
     /// Parsed definitions of the tenant clusters, so that no plan has to parse YAML.
     configs: BTreeMap<ObjectRef, SharedConfig>,
-    by_tenant: BTreeMap<String, ObjectRef>,
-    by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
+    by_tenant: Index<String>,
+    by_cluster: Index<String>,
     /// The part of `by_cluster` that is not fast asleep. A host may have many thousands of sleeping tenants.
-    active_by_cluster: BTreeMap<String, BTreeSet<ObjectRef>>,
+    active_by_cluster: Index<String>,
     sessions: BTreeMap<String, SessionState>,
     started: Timestamp,
     /// Time before which this server's view of the agents was in doubt.
@@ -168,76 +143,34 @@ impl ManagementCache {
         }
     }
 
-    /// Inserts or updates an object, and returns the change.
-    pub fn put(&mut self, kind: KindName, raw: &RawObject) -> Option<Change> {
-        let name = || raw.object_ref.name.clone();
-        match kind.plural {
-            // Drop `managedFields`: parsed, they are several times larger than the rest, and no controller writes
-            // projects back.
-            p if p == PROJECTS.plural => self
-                .projects
-                .put_with(kind, raw, |project| project.metadata.other = BTreeMap::new()),
-            p if p == CLUSTERS.plural => self.clusters.put(kind, raw),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.put_tenant(kind, raw),
-            p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => {
-                let all = self.templates.put(kind, raw);
-                return Some(Change::Template { name: name(), all });
-            }
-            p if p == SPACE_INSTANCES.plural => {
-                let (key, cluster) = (raw.object_ref.clone(), self.spaces.put(raw));
-                return Some(Change::Space { key, cluster });
-            }
-            p if p == SPACE_TEMPLATES.plural => {
-                self.spaces.templates.put(kind, raw);
-            }
-            p if p == APPS.plural => self.apps.catalog.put(kind, raw),
-            p if p == APP_INSTANCES.plural => {
-                return Some(Change::App(self.apps.set_instance(&raw.object_ref, Some(raw))));
-            }
-            p if p == REGIONS.plural => self.regions.put(kind, raw),
-            p if p == SERVERS.plural => self.servers.put(kind, raw),
-            p if p == INTENTS.plural => self.intents.put(raw),
-            p if p == INTENT_RECORDS.plural => {
-                return self.intents.set_record(&raw.object_ref, Some(raw)).map(Change::Intent);
-            }
-            p if p == REGION_LEASES.plural => self.leases.put(kind, raw),
-            p if p == OBSERVATIONS.plural => self.observations.put(kind, raw),
-            p if p == AGENT_KEYS.plural => self.agent_keys.put(kind, raw),
-            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.put(kind, raw),
-            p if p == CLUSTER_ACCESSES.plural => self.accesses.put(kind, raw),
-            p if p == REVOKED_KEYS.plural => self.revoked_keys.put(kind, raw),
-            p if p == PLACEMENT_POLICIES.plural => self.policies.put(kind, raw),
-            p if p == TENANT_STORES.plural => {
-                let mut clusters = self.unindex(&raw.object_ref);
-                self.stores.put(kind, raw);
-                clusters.extend(self.index(&raw.object_ref));
-                clusters.dedup();
-                return Some(Change::Store(raw.object_ref.clone(), clusters));
-            }
-            _ => return None,
-        }
-        change(kind, &raw.object_ref, name())
+    fn apply_tenant(&mut self, delta: &Delta) -> [Change; 1] {
+        self.tenants.apply(delta);
+        let (key, tenant) = (&delta.key, self.tenants.object(&delta.key));
+        self.templates.index(key, tenant);
+        match tenant {
+            Some(_) => self.configs.insert(key.clone(), delta.config()),
+            None => self.configs.remove(key),
+        };
+        self.index_activity(key);
+        [Change::Tenant(key.clone())]
     }
 
-    fn put_tenant(&mut self, kind: KindName, raw: &RawObject) {
-        let before = self.tenants.get(&raw.object_ref).map(|tenant| tenant.object.clone());
-        self.tenants.put(kind, raw);
-        let tenant = self.tenants.get(&raw.object_ref).map(|t| t.object.as_ref());
-        self.templates.index(&raw.object_ref, tenant);
-        self.index_activity(&raw.object_ref);
-        match self.tenants.get(&raw.object_ref) {
-            Some(tenant)
-                if before
-                    .as_ref()
-                    .is_some_and(|old| definition(old) == definition(&tenant.object)) =>
-            {
-                None
-            }
-            Some(tenant) => self
-                .configs
-                .insert(raw.object_ref.clone(), TenantConfig::shared(definition(&tenant.object))),
-            None => self.configs.remove(&raw.object_ref),
-        };
+    fn apply_store(&mut self, delta: &Delta) -> [Change; 1] {
+        self.stores.apply(delta);
+        let (key, store) = (&delta.key, self.stores.object(&delta.key));
+        self.by_tenant.set(key, store.map(|store| store.spec.tenant.clone()));
+        let clusters = self.by_cluster.set(key, store.map(|store| store.spec.cluster.clone()));
+        self.index_activity(key);
+        [Change::Store(key.clone(), clusters)]
+    }
+
+    fn index_activity(&mut self, key: &ObjectRef) {
+        let is_fast_asleep = self
+            .placed(key)
+            .is_some_and(|(tenant, _)| tenant.object.status.sleep.is_stopped());
+        let store = self.stores.object(key).filter(|_| !is_fast_asleep);
+        self.active_by_cluster
+            .set(key, store.map(|store| store.spec.cluster.clone()));
     }
 
     /// Returns the parsed definition of a tenant cluster, or the defaults if the tenant cluster is not cached.
@@ -246,87 +179,6 @@ impl ManagementCache {
         self.configs
             .get(object_ref)
             .map_or(&*DEFAULT, |config| LazyLock::force(config))
-    }
-
-    /// Removes an object, and returns the change.
-    pub fn delete(&mut self, kind: KindName, object_ref: &ObjectRef) -> Option<Change> {
-        match kind.plural {
-            p if p == PROJECTS.plural => self.projects.delete(object_ref),
-            p if p == CLUSTERS.plural => self.clusters.delete(object_ref),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => {
-                self.tenants.delete(object_ref);
-                self.templates.index(object_ref, None);
-                self.configs.remove(object_ref);
-                self.index_activity(object_ref);
-            }
-            p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.delete(object_ref),
-            p if p == SPACE_INSTANCES.plural => {
-                let (key, cluster) = (object_ref.clone(), self.spaces.delete(object_ref));
-                return Some(Change::Space { key, cluster });
-            }
-            p if p == SPACE_TEMPLATES.plural => self.spaces.templates.delete(object_ref),
-            p if p == APPS.plural => self.apps.catalog.delete(object_ref),
-            p if p == APP_INSTANCES.plural => return Some(Change::App(self.apps.set_instance(object_ref, None))),
-            p if p == REGIONS.plural => self.regions.delete(object_ref),
-            p if p == SERVERS.plural => self.servers.delete(object_ref),
-            p if p == INTENTS.plural => self.intents.delete(object_ref),
-            p if p == INTENT_RECORDS.plural => return self.intents.set_record(object_ref, None).map(Change::Intent),
-            p if p == REGION_LEASES.plural => self.leases.delete(object_ref),
-            p if p == OBSERVATIONS.plural => self.observations.delete(object_ref),
-            p if p == AGENT_KEYS.plural => self.agent_keys.delete(object_ref),
-            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.delete(object_ref),
-            p if p == CLUSTER_ACCESSES.plural => self.accesses.delete(object_ref),
-            p if p == REVOKED_KEYS.plural => self.revoked_keys.delete(object_ref),
-            p if p == PLACEMENT_POLICIES.plural => self.policies.delete(object_ref),
-            p if p == TENANT_STORES.plural => {
-                let clusters = self.unindex(object_ref);
-                self.stores.delete(object_ref);
-                return Some(Change::Store(object_ref.clone(), clusters));
-            }
-            _ => return None,
-        }
-        change(kind, object_ref, object_ref.name.clone())
-    }
-
-    /// Returns the cached objects that are missing from a new list, because they were deleted while no watch was
-    /// running.
-    fn absent_from(&self, listed: &[(KindName, RawObject)]) -> Vec<(KindName, ObjectRef)> {
-        let present: BTreeSet<(&str, &ObjectRef)> = listed.iter().map(|(k, raw)| (k.plural, &raw.object_ref)).collect();
-        CACHED_KINDS
-            .into_iter()
-            .flat_map(|kind| {
-                self.object_refs(kind)
-                    .into_iter()
-                    .map(move |object_ref| (kind, object_ref))
-            })
-            .filter(|(kind, object_ref)| !present.contains(&(kind.plural, object_ref)))
-            .collect()
-    }
-
-    fn object_refs(&self, kind: KindName) -> Vec<ObjectRef> {
-        match kind.plural {
-            p if p == PROJECTS.plural => self.projects.object_refs(),
-            p if p == CLUSTERS.plural => self.clusters.object_refs(),
-            p if p == VIRTUAL_CLUSTER_INSTANCES.plural => self.tenants.object_refs(),
-            p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => self.templates.object_refs(),
-            p if p == SPACE_INSTANCES.plural => self.spaces.instances.object_refs(),
-            p if p == SPACE_TEMPLATES.plural => self.spaces.templates.object_refs(),
-            p if p == APPS.plural => self.apps.catalog.object_refs(),
-            p if p == APP_INSTANCES.plural => self.apps.instances.object_refs(),
-            p if p == REGIONS.plural => self.regions.object_refs(),
-            p if p == SERVERS.plural => self.servers.object_refs(),
-            p if p == INTENTS.plural => self.intents.object_refs(),
-            p if p == INTENT_RECORDS.plural => self.intents.record_refs(),
-            p if p == REGION_LEASES.plural => self.leases.object_refs(),
-            p if p == OBSERVATIONS.plural => self.observations.object_refs(),
-            p if p == AGENT_KEYS.plural => self.agent_keys.object_refs(),
-            p if p == CLUSTER_ROLE_TEMPLATES.plural => self.roles.object_refs(),
-            p if p == CLUSTER_ACCESSES.plural => self.accesses.object_refs(),
-            p if p == REVOKED_KEYS.plural => self.revoked_keys.object_refs(),
-            p if p == PLACEMENT_POLICIES.plural => self.policies.object_refs(),
-            p if p == TENANT_STORES.plural => self.stores.object_refs(),
-            _ => Vec::new(),
-        }
     }
 
     /// Returns true if the agent of `cluster` was revoked and no new one has enrolled.
@@ -457,14 +309,13 @@ impl ManagementCache {
     pub fn hosted_by(&self, cluster: &str) -> impl Iterator<Item = (&ObjectRef, &CachedObject<TenantStore>)> {
         self.by_cluster
             .get(cluster)
-            .into_iter()
-            .flatten()
+            .iter()
             .filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
     }
 
     /// Iterates over the tenants that `cluster` hosts, except those that are asleep and have stopped.
     pub fn active_on(&self, cluster: &str) -> impl Iterator<Item = (&ObjectRef, &CachedObject<TenantStore>)> {
-        let active = self.active_by_cluster.get(cluster).into_iter().flatten();
+        let active = self.active_by_cluster.get(cluster).iter();
         active.filter_map(|object_ref| self.stores.get(object_ref).map(|store| (object_ref, store)))
     }
 
@@ -479,19 +330,17 @@ impl ManagementCache {
 
     /// Returns the number of tenants that `cluster` hosts.
     pub fn tenants_on(&self, cluster: &str) -> usize {
-        self.by_cluster.get(cluster).map_or(0, BTreeSet::len)
+        self.by_cluster.get(cluster).len()
     }
 
     /// Returns the `TenantStore` of the tenant with the key space `tenant`.
     pub fn host_of(&self, tenant: &str) -> Option<&CachedObject<TenantStore>> {
-        self.by_tenant
-            .get(tenant)
-            .and_then(|object_ref| self.stores.get(object_ref))
+        self.stores.get(self.tenant_ref(tenant)?)
     }
 
     /// Returns the namespace and name of the placed tenant cluster with the UID `tenant`.
     pub fn tenant_ref(&self, tenant: &str) -> Option<&ObjectRef> {
-        self.by_tenant.get(tenant)
+        self.by_tenant.get(tenant).first()
     }
 
     /// Returns a tenant cluster and its `TenantStore`, if it has a host and is not being deleted.
@@ -516,98 +365,60 @@ impl ManagementCache {
     pub fn region_of_server(&self, server: &str) -> Option<&str> {
         self.servers.get_by_name(server).map(|s| s.object.spec.region.as_str())
     }
-
-    fn index(&mut self, object_ref: &ObjectRef) -> Option<String> {
-        let spec = self.stores.get(object_ref).map(|s| s.object.spec.clone())?;
-        self.by_tenant.insert(spec.tenant, object_ref.clone());
-        self.by_cluster
-            .entry(spec.cluster.clone())
-            .or_default()
-            .insert(object_ref.clone());
-        self.index_activity(object_ref);
-        Some(spec.cluster)
-    }
-
-    fn index_activity(&mut self, object_ref: &ObjectRef) {
-        let Some(store) = self.stores.get(object_ref) else {
-            return;
-        };
-        let is_fast_asleep = self.tenants.get(object_ref).is_some_and(|tenant| {
-            let (meta, status) = (&tenant.object.metadata, &tenant.object.status);
-            meta.uid == store.object.spec.tenant && meta.deletion_timestamp.is_none() && status.sleep.is_stopped()
-        });
-        let active = self.active_by_cluster.entry(store.object.spec.cluster.clone());
-        if is_fast_asleep {
-            active.or_default().remove(object_ref);
-        } else {
-            active.or_default().insert(object_ref.clone());
-        }
-    }
-
-    fn unindex(&mut self, object_ref: &ObjectRef) -> Vec<String> {
-        let Some(spec) = self.stores.get(object_ref).map(|s| s.object.spec.clone()) else {
-            return Vec::new();
-        };
-        self.by_tenant.remove(&spec.tenant);
-        if let Some(hosted) = self.by_cluster.get_mut(&spec.cluster) {
-            hosted.remove(object_ref);
-            if hosted.is_empty() {
-                self.by_cluster.remove(&spec.cluster);
-                self.active_by_cluster.remove(&spec.cluster);
-            }
-        }
-        if let Some(active) = self.active_by_cluster.get_mut(&spec.cluster) {
-            active.remove(object_ref);
-        }
-        vec![spec.cluster]
-    }
 }
 
 impl Cache for ManagementCache {
     type Change = Change;
 
-    fn kinds(&self) -> Vec<KindName> {
-        CACHED_KINDS.to_vec()
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .store(PROJECTS, |c| &mut c.projects, |key| Change::Project(key.name))
+            .store(CLUSTERS, |c| &mut c.clusters, |key| Change::Cluster(key.name))
+            .store(AGENT_KEYS, |c| &mut c.agent_keys, |key| Change::Cluster(key.name))
+            .store(REGIONS, |c| &mut c.regions, |key| Change::Region(key.name))
+            .store(SERVERS, |c| &mut c.servers, |key| Change::Server(key.name))
+            .store(REVOKED_KEYS, |c| &mut c.revoked_keys, |key| Change::Server(key.name))
+            .store(REGION_LEASES, |c| &mut c.leases, |key| Change::Lease(key.name))
+            .store(
+                OBSERVATIONS,
+                |c| &mut c.observations,
+                |key| Change::Observation(key.name),
+            )
+            .store(CLUSTER_ROLE_TEMPLATES, |c| &mut c.roles, |key| Change::Role(key.name))
+            .store(CLUSTER_ACCESSES, |c| &mut c.accesses, |key| Change::Role(key.name))
+            .store(PLACEMENT_POLICIES, |c| &mut c.policies, |key| Change::Policy(key.name))
+            .store(
+                APPS,
+                |c| &mut c.apps.catalog,
+                |key| Change::App(AppChange::Catalog(key.name)),
+            )
+            .on(APP_INSTANCES, |c, delta| [Change::App(c.apps.apply(delta))])
+            .on(VIRTUAL_CLUSTER_INSTANCES, Self::apply_tenant)
+            .on(TENANT_STORES, Self::apply_store)
+            .on(VIRTUAL_CLUSTER_TEMPLATES, |c, delta| {
+                let (name, all) = (delta.key.name.clone(), c.templates.apply(delta));
+                [Change::Template { name, all }]
+            })
+            .on(SPACE_INSTANCES, |c, delta| {
+                let (key, cluster) = (delta.key.clone(), c.spaces.apply(delta));
+                [Change::Space { key, cluster }]
+            })
+            .on(SPACE_TEMPLATES, |c, delta| {
+                c.spaces.templates.apply(delta);
+                [Change::SpaceTemplate(delta.key.name.clone())]
+            })
+            // Records are listed before their indexes, so that each intent is checked only once.
+            .on(INTENT_RECORDS, |c, delta| {
+                c.intents.apply_record(delta).map(Change::Intent)
+            })
+            .on(INTENTS, |c, delta| [Change::Intent(c.intents.apply_index(delta))])
     }
 
-    /// Replaces all cached objects. Session state is preserved.
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<Change> {
-        let mut changes = Vec::new();
-        for (kind, object_ref) in self.absent_from(objects) {
-            changes.extend(self.delete(kind, &object_ref));
-        }
-        for (kind, raw) in objects {
-            changes.extend(self.put(*kind, raw));
-        }
-        changes
+    fn inherit(&mut self, old: &mut Self) {
+        (self.started, self.observing_since) = (old.started, old.observing_since);
+        self.sessions = std::mem::take(&mut old.sessions);
+        self.intents.inherit(&old.intents);
     }
-
-    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<Change> {
-        self.put(kind, object).into_iter().collect()
-    }
-
-    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<Change> {
-        self.delete(kind, &object.object_ref).into_iter().collect()
-    }
-}
-
-fn change(kind: KindName, object_ref: &ObjectRef, name: String) -> Option<Change> {
-    Some(match kind.plural {
-        p if p == PROJECTS.plural => Change::Project(name),
-        p if p == CLUSTERS.plural || p == AGENT_KEYS.plural => Change::Cluster(name),
-        p if p == VIRTUAL_CLUSTER_INSTANCES.plural => Change::Tenant(object_ref.clone()),
-        p if p == VIRTUAL_CLUSTER_TEMPLATES.plural => Change::Template { name, all: true },
-        p if p == SPACE_TEMPLATES.plural => Change::SpaceTemplate(name),
-        p if p == APPS.plural => Change::App(AppChange::Catalog(name)),
-        p if p == REGIONS.plural => Change::Region(name),
-        p if p == SERVERS.plural || p == REVOKED_KEYS.plural => Change::Server(name),
-        p if p == INTENTS.plural => Change::Intent(name),
-        p if p == REGION_LEASES.plural => Change::Lease(name),
-        p if p == CLUSTER_ROLE_TEMPLATES.plural || p == CLUSTER_ACCESSES.plural => Change::Role(name),
-        p if p == OBSERVATIONS.plural => Change::Observation(name),
-        p if p == PLACEMENT_POLICIES.plural => Change::Policy(name),
-        _ => return None,
-    })
 }
 
 #[cfg(test)]
@@ -627,26 +438,10 @@ mod tests {
         fixture.store("a", "us");
         assert_eq!((fixture.cache.tenants_on("eu"), fixture.cache.tenants_on("us")), (0, 1));
         assert_eq!(fixture.cache.host_of("uid-a").unwrap().object.spec.cluster, "us");
-        let change = fixture.cache.delete(TENANT_STORES, &tenant_ref("a"));
+        let change = fixture.delete(TENANT_STORES, &tenant_ref("a"));
         assert_eq!(change, Some(Change::Store(tenant_ref("a"), vec!["us".into()])));
         assert!(fixture.cache.host_of("uid-a").is_none());
         assert_eq!(fixture.cache.scope_of_tenant(&tenant_ref("a")), Scope::Fleet);
-    }
-
-    #[test]
-    fn managed_fields_are_dropped_for_projects_only() {
-        let mut cache = ManagementCache::new(START);
-        let raw = |object_ref| RawObject {
-            object_ref,
-            value: r#"{"metadata":{"uid":"u","managedFields":[{"manager":"kubectl"}]},"spec":{}}"#.into(),
-            revision: 2,
-        };
-        cache.put(PROJECTS, &raw(ObjectRef::cluster_scoped("a")));
-        cache.put(VIRTUAL_CLUSTER_INSTANCES, &raw(tenant_ref("a")));
-        let project = &cache.projects.get_by_name("a").unwrap().object.metadata;
-        assert_eq!((project.uid.as_str(), project.other.len()), ("u", 0));
-        let tenant = &cache.tenants.get(&tenant_ref("a")).unwrap().object.metadata;
-        assert!(tenant.other.contains_key("managedFields"));
     }
 
     #[test]
@@ -662,15 +457,11 @@ mod tests {
             .as_ref()
             .clone();
         store.spec.cluster = "us".into();
-        let value = serde_json::to_vec(&store).unwrap().into();
-        let change = fixture.cache.put(
-            TENANT_STORES,
-            &RawObject {
-                object_ref: tenant_ref("a"),
-                value,
-                revision: 900,
-            },
-        );
+        let value = serde_json::to_vec(&store).unwrap();
+        let change = fixture
+            .cache
+            .apply(&Delta::put(TENANT_STORES, tenant_ref("a"), value, 900))
+            .pop();
         assert_eq!(
             change,
             Some(Change::Store(tenant_ref("a"), vec!["eu".into(), "us".into()]))
@@ -691,12 +482,7 @@ mod tests {
     fn undecodable_object_is_marked_unreadable() {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a"));
-        let broken = RawObject {
-            object_ref: tenant_ref("a"),
-            value: "{".into(),
-            revision: 900,
-        };
-        fixture.cache.put(VIRTUAL_CLUSTER_INSTANCES, &broken);
+        fixture.corrupt(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("a"));
         assert!(
             fixture.cache.tenants.get(&tenant_ref("a")).is_none()
                 && fixture.cache.tenants.is_unreadable(&tenant_ref("a"))
@@ -737,17 +523,14 @@ mod tests {
     }
 
     #[test]
-    fn relist_finds_objects_deleted_without_a_watch() {
-        let mut fixture = Fixture::new();
-        fixture.tenant(&vci("a")).tenant(&vci("b"));
-        let remaining = RawObject {
-            object_ref: tenant_ref("b"),
-            value: bytes::Bytes::new(),
-            revision: 1,
-        };
-        let absent = fixture.cache.absent_from(&[(VIRTUAL_CLUSTER_INSTANCES, remaining)]);
-        assert!(absent.contains(&(VIRTUAL_CLUSTER_INSTANCES, tenant_ref("a"))));
-        assert!(!absent.contains(&(VIRTUAL_CLUSTER_INSTANCES, tenant_ref("b"))));
-        assert!(absent.contains(&(PROJECTS, ObjectRef::cluster_scoped("default"))));
+    fn sessions_and_complete_intents_survive_a_relist() {
+        let (mut old, mut new) = (Fixture::new(), ManagementCache::default());
+        old.intent("eu", &[]);
+        old.intent("us", &[]);
+        old.cache.set_sessions(&BTreeSet::from(["eu".to_owned()]), START);
+        new.apply(&Delta::put(INTENTS, ObjectRef::cluster_scoped("eu"), "{", 900));
+        new.inherit(&mut old.cache);
+        assert!(new.session_state("eu").connected && new.observing_since() == START);
+        assert!(new.intents.get_by_name("eu").is_some() && new.intents.get_by_name("us").is_none());
     }
 }

@@ -8,20 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hanse_controller::{
-    Controller, ControllerStats, ExitReason, Fence, NoCache, Reconciler, Scope, SharedCache, SharedStats, StepCtx,
-    StepError,
-};
-use hanse_nodes::{Inspector, Nodes, NodesCache};
-use hanse_notifications::{Dispatcher, QuotaAlertCache, QuotaAlerts, with_outbox};
+use hanse_controller::{ControllerStats, Controllers, Fence, Scope, SharedCache, StepCtx, StepError, Tenure};
 use hanse_runtime::clock::timeout;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
-use hanse_snapshots::{Schedules, SnapshotCache, SnapshotRetention, Snapshots, Transfers};
+use hanse_runtime::supervisor::Supervisor;
 use hanse_state::Store;
 use hanse_state::objects::Objects;
-use hanse_usage::{UsageController, UsageMetrics};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use hanse_runtime::clock::SharedClock;
@@ -29,17 +21,6 @@ use hanse_runtime::rng::SharedRng;
 use hanse_runtime::seal::Sealer;
 
 use crate::cache::ManagementCache;
-use crate::controllers::agent_upgrades::AgentUpgrades;
-use crate::controllers::apps::Apps;
-use crate::controllers::encryption::Encryption;
-use crate::controllers::sleep::Sleep;
-use crate::controllers::spaces::Spaces;
-use crate::controllers::{
-    AgentHealth, ApiServer, Expiry, GarbageCollector, IntentCompiler, KeyRotation, Placement, Rollouts, Templates,
-    TenantLifecycle,
-};
-use crate::controllers::{AutoDeletion, DeletionMetrics, Failover, FailoverMetrics, Retention, RetentionCache};
-use crate::metrics::LifecycleMetrics;
 use hanse_controller::lease::{
     HeldLease, LeaseAction, LeasePreference, LeaseWatcher, LeaseWriter, STEP_DOWN_AFTER, decide,
 };
@@ -52,7 +33,6 @@ const MAX_SCOPES: usize = 256;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Dependencies of [`Coordinators`].
-#[derive(Clone)]
 pub struct CoordinatorDeps {
     /// Name of this server.
     pub server: String,
@@ -62,26 +42,10 @@ pub struct CoordinatorDeps {
     pub tenants: Arc<dyn Store>,
     /// Cache of management objects.
     pub cache: Arc<SharedCache<ManagementCache>>,
-    /// Provides the controllers of node pools.
-    pub nodes: Nodes,
-    /// Tells what an operation would lose.
-    pub inspector: Inspector,
-    /// Registers tenant clusters with Argo CD. It needs a gateway, which simulations lack.
-    pub argocd: Option<hanse_argocd::ArgoCd>,
-    /// Delivers events to webhooks. It also needs a gateway.
-    pub webhooks: Option<Dispatcher>,
-    /// Dependencies of the controllers of snapshots. Without them, those do not run.
-    pub snapshots: Option<Snapshots>,
-    /// Admits the deletions of the garbage collector.
-    pub api_server: Arc<dyn ApiServer>,
-    /// Metrics of the controllers that delete and purge tenant clusters.
-    pub deletion_metrics: DeletionMetrics,
-    /// Metrics of the controller that moves tenant clusters.
-    pub failover_metrics: FailoverMetrics,
-    /// Metrics of the controller that records usage.
-    pub usage_metrics: UsageMetrics,
-    /// Durations of wakes and failovers.
-    pub lifecycle_metrics: LifecycleMetrics,
+    /// The controllers to run.
+    pub controllers: Controllers,
+    /// The object store through which controllers commit.
+    pub step_objects: Objects,
     /// Seals the tenants' private keys.
     pub sealer: Sealer,
     /// Source of time.
@@ -105,34 +69,21 @@ pub struct ControllerStatus {
     pub stats: ControllerStats,
 }
 
-/// Fencing token, name and counters of a running controller.
-pub type RunningController = (i64, &'static str, SharedStats);
-
-/// The controllers that run on this server, by scope.
-pub type SharedTenures = Arc<Mutex<BTreeMap<Scope, Vec<RunningController>>>>;
-
-/// The period for which this server holds one lease and runs its controllers.
-struct Tenure {
-    held: HeldLease,
-    cancel: CancellationToken,
-    /// Number of this tenure's controllers that are still running.
-    running_controllers: watch::Receiver<usize>,
-    /// Cancelled by a controller that finds the lease lost.
-    lost: CancellationToken,
-}
+/// The tenures of this server, by scope.
+pub type SharedTenures = Arc<Mutex<BTreeMap<Scope, Tenure>>>;
 
 /// Acquires and renews leases, and runs the controllers of each held lease.
 pub struct Coordinators {
     deps: CoordinatorDeps,
     writer: LeaseWriter,
     watchers: BTreeMap<Scope, LeaseWatcher>,
-    tenures: BTreeMap<Scope, Tenure>,
-    shared: SharedTenures,
+    held: BTreeMap<Scope, HeldLease>,
+    tenures: SharedTenures,
 }
 
 impl Coordinators {
-    /// Creates the coordinators of a server. They publish their running controllers to `shared`.
-    pub fn new(deps: CoordinatorDeps, shared: SharedTenures) -> Self {
+    /// Creates the coordinators of a server. They publish their running controllers to `tenures`.
+    pub fn new(deps: CoordinatorDeps, tenures: SharedTenures) -> Self {
         let writer = LeaseWriter {
             objects: deps.objects.clone(),
             clock: Arc::clone(&deps.clock),
@@ -143,40 +94,32 @@ impl Coordinators {
             deps,
             writer,
             watchers: BTreeMap::new(),
-            tenures: BTreeMap::new(),
-            shared,
+            held: BTreeMap::new(),
+            tenures,
         }
     }
 
     /// Runs until `cancel` is cancelled, then stops the controllers and releases all leases.
     pub async fn run(mut self, cancel: CancellationToken) {
         loop {
-            self.tick(&cancel).await;
+            self.tick().await;
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => break,
                 () = self.deps.clock.sleep(TICK) => {}
             }
         }
-        let scopes: Vec<Scope> = self.tenures.keys().cloned().collect();
-        let ended: Vec<(Scope, Tenure)> = scopes
-            .into_iter()
-            .filter_map(|s| self.end_tenure(&s).map(|t| (s, t)))
-            .collect();
+        let leases = self.held.clone().into_iter();
+        let ended = Vec::from_iter(leases.filter_map(|(scope, held)| Some((self.end_tenure(&scope)?, scope, held))));
         let (writer, clock, objects) = (&self.writer, &self.deps.clock, &self.deps.objects);
-        join_all(ended.into_iter().map(|(scope, mut tenure)| async move {
-            let ended = async {
-                tenure
-                    .running_controllers
-                    .wait_for(|running| *running == 0)
-                    .await
-                    .is_ok()
-            };
+        join_all(ended.into_iter().map(|(tenure, scope, held)| async move {
+            let mut running = tenure.running.subscribe();
+            let ended = async { running.wait_for(|running| *running == 0).await.is_ok() };
             if timeout(clock.as_ref(), SHUTDOWN_TIMEOUT, ended).await.is_err() {
                 tracing::warn!(%scope, "controllers did not stop in time; fencing rejects their late writes");
             }
             let released = if objects.store().has_leader() {
-                writer.release(&scope, tenure.held).await
+                writer.release(&scope, held).await
             } else {
                 Err(StepError::Timeout("waiting for a leader of the management group"))
             };
@@ -188,10 +131,11 @@ impl Coordinators {
     }
 
     /// Checks every lease once: decides for all, writes concurrently, and then starts or stops controllers.
-    async fn tick(&mut self, cancel: &CancellationToken) {
+    async fn tick(&mut self) {
         let now = self.deps.clock.mono();
         let lost: Vec<Scope> = self
             .tenures
+            .lock()
             .iter()
             .filter(|(_, t)| t.lost.is_cancelled())
             .map(|(s, _)| s.clone())
@@ -202,7 +146,7 @@ impl Coordinators {
         }
         let mut work = Vec::new();
         for scope in self.scopes() {
-            let held = self.tenures.get(&scope).map(|t| t.held);
+            let held = self.held.get(&scope).copied();
             let watcher = self
                 .watchers
                 .entry(scope.clone())
@@ -237,13 +181,13 @@ impl Coordinators {
         }))
         .await;
         for (scope, held, written) in written {
-            self.handle_lease_write(scope, held, written, cancel);
+            self.handle_lease_write(scope, held, written);
         }
     }
 
     /// Returns the fleet scope, every region, and any scope that this server still holds after its region was deleted.
     fn scopes(&self) -> Vec<Scope> {
-        let mut scopes: Vec<Scope> = self.tenures.keys().cloned().collect();
+        let mut scopes: Vec<Scope> = self.held.keys().cloned().collect();
         let regions = self.deps.cache.read(|cache| {
             cache
                 .regions
@@ -259,24 +203,17 @@ impl Coordinators {
         scopes
     }
 
-    fn handle_lease_write(
-        &mut self,
-        scope: Scope,
-        before: Option<HeldLease>,
-        written: Result<HeldLease, StepError>,
-        cancel: &CancellationToken,
-    ) {
+    fn handle_lease_write(&mut self, scope: Scope, before: Option<HeldLease>, written: Result<HeldLease, StepError>) {
         match (before, written) {
             (Some(_), Ok(held)) => {
-                if let Some(tenure) = self.tenures.get_mut(&scope) {
-                    tenure.held = held;
+                if let Some(current) = self.held.get_mut(&scope) {
+                    *current = held;
                 }
             }
             (None, Ok(held)) => {
                 tracing::info!(%scope, fencing_token = held.token, "lease acquired; starting its controllers");
                 self.end_tenure(&scope);
-                let tenure = self.start_tenure(&scope, held, cancel);
-                self.tenures.insert(scope, tenure);
+                self.start_tenure(scope, held);
             }
             (Some(_), Err(StepError::Fenced(_))) => {
                 tracing::warn!(%scope, "another server took over the lease");
@@ -294,60 +231,28 @@ impl Coordinators {
     }
 
     fn end_tenure(&mut self, scope: &Scope) -> Option<Tenure> {
-        let tenure = self.tenures.remove(scope)?;
+        self.held.remove(scope);
+        let tenure = self.tenures.lock().remove(scope)?;
         tenure.cancel.cancel();
-        self.shared.lock().remove(scope);
         Some(tenure)
     }
 
-    fn start_tenure(&self, scope: &Scope, held: HeldLease, cancel: &CancellationToken) -> Tenure {
-        let (running, running_controllers) = watch::channel(0);
-        let tenure = Tenure {
-            held,
-            cancel: cancel.child_token(),
-            running_controllers,
-            lost: CancellationToken::new(),
-        };
-        let running = Arc::new(running);
-        let spawner = ControllerSpawner {
-            deps: &self.deps,
-            scope,
-            tenure: &tenure,
-            running: &running,
-        };
-        let health = AgentHealth {
-            scope: scope.clone(),
-            server: self.deps.server.clone(),
-            token: held.token,
-        };
-        let mut statuses = vec![
-            spawner.spawn(IntentCompiler { scope: scope.clone() }),
-            spawner.spawn(TenantLifecycle {
+    fn start_tenure(&mut self, scope: Scope, held: HeldLease) {
+        let deps = &self.deps;
+        let ctx = StepCtx {
+            objects: deps.step_objects.clone(),
+            tenants: Arc::clone(&deps.tenants),
+            sealer: deps.sealer.clone(),
+            fence: Fence {
                 scope: scope.clone(),
-                metrics: self.deps.lifecycle_metrics.clone(),
-            }),
-            spawner.spawn(Templates {
-                inspector: self.deps.inspector.clone(),
-                scope: scope.clone(),
-                server: self.deps.server.clone(),
-            }),
-            spawner.spawn(health),
-            spawner.spawn(Sleep {
-                inspector: self.deps.inspector.clone(),
-                scope: scope.clone(),
-                server: self.deps.server.clone(),
-            }),
-        ];
-        if *scope == Scope::Fleet {
-            statuses.extend(spawner.spawn_fleet());
-        }
-        statuses.extend(spawner.spawn_deletion());
-        statuses.extend(spawner.spawn_nodes());
-        statuses.extend(spawner.spawn_notifications());
-        statuses.extend(spawner.spawn_snapshots());
-        statuses.extend(spawner.spawn_argocd());
-        self.shared.lock().insert(scope.clone(), statuses);
-        tenure
+                token: held.token,
+            },
+            clock: Arc::clone(&deps.clock),
+            rng: Arc::clone(&deps.rng),
+        };
+        let tenure = deps.controllers.start(ctx, &deps.supervisor);
+        self.tenures.lock().insert(scope.clone(), tenure);
+        self.held.insert(scope, held);
     }
 }
 
@@ -381,188 +286,4 @@ fn is_drained(cache: &ManagementCache, server: &str) -> bool {
         .region_of_server(server)
         .and_then(|name| cache.regions.get_by_name(name));
     region.is_some_and(|region| region.object.spec.drain)
-}
-
-/// Starts the controllers of one tenure.
-struct ControllerSpawner<'a> {
-    deps: &'a CoordinatorDeps,
-    scope: &'a Scope,
-    tenure: &'a Tenure,
-    running: &'a Arc<watch::Sender<usize>>,
-}
-
-impl ControllerSpawner<'_> {
-    /// Starts a controller that plans from the server's management cache.
-    fn spawn<R: Reconciler<Cache = ManagementCache>>(&self, reconciler: R) -> RunningController {
-        let cache = Arc::clone(&self.deps.cache);
-        self.start(|ctx, stats| Controller::new(reconciler, cache, ctx, stats))
-    }
-
-    /// Starts the controllers that run only under the lease of the fleet.
-    fn spawn_fleet(&self) -> Vec<RunningController> {
-        let collector = GarbageCollector::new(Arc::clone(&self.deps.api_server));
-        let graph = collector.new_graph();
-        vec![
-            self.spawn(Placement),
-            self.spawn(Failover {
-                inspector: self.deps.inspector.clone(),
-                server: self.deps.server.clone(),
-                metrics: self.deps.failover_metrics.clone(),
-            }),
-            self.spawn(Rollouts),
-            self.spawn(Apps {
-                server: self.deps.server.clone(),
-            }),
-            self.spawn(Spaces {
-                inspector: self.deps.inspector.clone(),
-                server: self.deps.server.clone(),
-            }),
-            self.spawn(AgentUpgrades),
-            self.spawn(KeyRotation),
-            self.spawn(Encryption),
-            self.spawn_quota(),
-            self.spawn_with_own_cache(UsageController::new(self.deps.usage_metrics.clone()), NoCache),
-            self.spawn_with_own_cache(collector, graph),
-            self.spawn_with_own_cache(Expiry, NoCache),
-        ]
-    }
-
-    /// Starts the controllers that delete inactive tenant clusters and purge deleted ones.
-    fn spawn_deletion(&self) -> Vec<RunningController> {
-        let (server, metrics) = (self.deps.server.clone(), self.deps.deletion_metrics.clone());
-        let mut running = vec![self.spawn(AutoDeletion {
-            inspector: self.deps.inspector.clone(),
-            scope: self.scope.clone(),
-            server: server.clone(),
-            deletions: metrics.auto_deletions.clone(),
-        })];
-        if *self.scope == Scope::Fleet {
-            let cache = RetentionCache::new(&metrics);
-            running.push(self.spawn_with_own_cache(Retention { server, metrics }, cache));
-        }
-        running
-    }
-
-    /// Starts the controller that counts the usage of compute quotas, and the watches that fill its cache.
-    fn spawn_quota(&self) -> RunningController {
-        let cache = Arc::new(SharedCache::new(hanse_quota::QuotaCache::default()));
-        let (deps, followed, cancel) = (self.deps.clone(), Arc::clone(&cache), self.tenure.cancel.clone());
-        self.deps
-            .supervisor
-            .spawn(TaskKind::Controller, "quota cache", async move {
-                let follow =
-                    hanse_quota::follow(&followed, &deps.objects, deps.tenants.as_ref(), &deps.clock, &deps.rng);
-                cancel.run_until_cancelled(follow).await;
-                Ok(())
-            });
-        self.start(|ctx, stats| Controller::new(hanse_quota::QuotaController, cache, ctx, stats))
-    }
-
-    /// Starts the Argo CD controller if this is the fleet lease.
-    fn spawn_argocd(&self) -> Option<RunningController> {
-        let argocd = self.deps.argocd.clone().filter(|_| *self.scope == Scope::Fleet)?;
-        Some(self.spawn_with_own_cache(argocd, hanse_argocd::ArgoCdCache::default()))
-    }
-
-    /// Starts the controllers of snapshots, and the reflector of their cache.
-    fn spawn_snapshots(&self) -> Vec<RunningController> {
-        let (Scope::Fleet, Some(snapshots)) = (self.scope, &self.deps.snapshots) else {
-            return Vec::new();
-        };
-        let cache = Arc::new(SharedCache::new(SnapshotCache::new(&snapshots.metrics)));
-        let (ctx, reflected, cancel) = (self.step_context(), Arc::clone(&cache), self.tenure.cancel.clone());
-        self.deps
-            .supervisor
-            .spawn(TaskKind::Controller, "snapshot cache", async move {
-                let reflector = hanse_controller::reflector::run(&reflected, &ctx.objects, &ctx.clock, &ctx.rng);
-                cancel.run_until_cancelled(reflector).await;
-                Ok(())
-            });
-        let transfers = Transfers::new(snapshots.files.clone(), snapshots.metrics.clone(), Arc::clone(&cache));
-        vec![
-            self.spawn_with_own_cache(snapshots.restores.clone(), snapshots.restores.cache()),
-            self.start(|ctx, stats| Controller::new(transfers, Arc::clone(&cache), ctx, stats)),
-            self.start(|ctx, stats| Controller::new(Schedules, Arc::clone(&cache), ctx, stats)),
-            self.start(|ctx, stats| Controller::new(SnapshotRetention, Arc::clone(&cache), ctx, stats)),
-        ]
-    }
-
-    /// Starts the controllers of webhooks if this is the fleet lease.
-    fn spawn_notifications(&self) -> Vec<RunningController> {
-        match &self.deps.webhooks {
-            Some(dispatcher) if *self.scope == Scope::Fleet => vec![
-                self.spawn_with_own_cache(dispatcher.clone(), dispatcher.new_cache()),
-                self.spawn_with_own_cache(QuotaAlerts, QuotaAlertCache::default()),
-            ],
-            Some(_) | None => Vec::new(),
-        }
-    }
-
-    /// Starts the controllers of node pools.
-    fn spawn_nodes(&self) -> Vec<RunningController> {
-        let (nodes, cancel) = (&self.deps.nodes, self.tenure.cancel.clone());
-        let reconcilers = nodes.reconcilers(self.step_context(), cancel, Arc::clone(self.running));
-        let mut running = vec![
-            self.spawn_with_nodes_cache(reconcilers.pools),
-            self.spawn_with_nodes_cache(reconcilers.claims),
-            self.spawn_with_nodes_cache(reconcilers.environments),
-        ];
-        if let Some((catalog, reservations, sweep)) = reconcilers.fleet {
-            running.extend([
-                self.spawn_with_nodes_cache(catalog),
-                self.spawn_with_nodes_cache(reservations),
-                self.spawn_with_nodes_cache(sweep),
-            ]);
-        }
-        running
-    }
-
-    fn spawn_with_nodes_cache<R: Reconciler<Cache = NodesCache>>(&self, reconciler: R) -> RunningController {
-        let cache = Arc::clone(self.deps.nodes.cache());
-        self.start(|ctx, stats| Controller::new(reconciler, cache, ctx, stats))
-    }
-
-    /// Starts a controller whose cache exists only during this tenure.
-    fn spawn_with_own_cache<R: Reconciler>(&self, reconciler: R, cache: R::Cache) -> RunningController {
-        self.start(|ctx, stats| Controller::with_own_cache(reconciler, cache, ctx, stats))
-    }
-
-    fn step_context(&self) -> StepCtx {
-        let deps = self.deps;
-        StepCtx {
-            objects: with_outbox(&deps.objects, &deps.clock, &deps.rng),
-            tenants: Arc::clone(&deps.tenants),
-            sealer: deps.sealer.clone(),
-            fence: Fence {
-                scope: self.scope.clone(),
-                token: self.tenure.held.token,
-            },
-            clock: Arc::clone(&deps.clock),
-            rng: Arc::clone(&deps.rng),
-        }
-    }
-
-    fn start<R: Reconciler>(&self, new: impl FnOnce(StepCtx, SharedStats) -> Controller<R>) -> RunningController {
-        let (deps, token, ctx) = (self.deps, self.tenure.held.token, self.step_context());
-        let status = SharedStats::default();
-        let controller = new(ctx, Arc::clone(&status));
-        let (cancel, lost, running) = (
-            self.tenure.cancel.clone(),
-            self.tenure.lost.clone(),
-            Arc::clone(self.running),
-        );
-        running.send_modify(|n| *n += 1);
-        deps.supervisor.spawn(
-            TaskKind::Controller,
-            format!("{} of {}", R::NAME, self.scope),
-            async move {
-                if controller.run(cancel).await == ExitReason::Fenced {
-                    lost.cancel();
-                }
-                running.send_modify(|n| *n -= 1);
-                Ok(())
-            },
-        );
-        (token, R::NAME, status)
-    }
 }

@@ -15,7 +15,7 @@ use hanse_api::kinds::{INTENT_RECORDS, INTENTS};
 use hanse_api::meta::{Object, ObjectMeta};
 use hanse_api::resources::IntentObject;
 use hanse_api::resources::internal::IntentIndex;
-use hanse_controller::{CachedObject, KindCache, ObjectRef, RawObject, StepCtx, StepError, StepOutcome, encode};
+use hanse_controller::{CachedObject, Delta, KindCache, ObjectRef, StepCtx, StepError, StepOutcome, encode};
 use hanse_runtime::pki::sha256_hex;
 use hanse_state::objects::{ObjectKey, Op, StoredObject};
 use serde::{Deserialize, Serialize};
@@ -71,26 +71,29 @@ impl IntentCache {
         self.indexes.object_refs()
     }
 
-    pub(crate) fn record_refs(&self) -> Vec<ObjectRef> {
-        self.records.object_refs()
-    }
-
-    pub(crate) fn put(&mut self, raw: &RawObject) {
-        self.indexes.put(INTENTS, raw);
-        self.refresh(&raw.object_ref.name);
-    }
-
-    pub(crate) fn delete(&mut self, cluster: &ObjectRef) {
-        self.indexes.delete(cluster);
-        self.complete.remove(&cluster.name);
-    }
-
-    /// Stores a record, or removes it if `raw` is `None`. Returns its cluster if the index of that names it.
-    pub(crate) fn set_record(&mut self, key: &ObjectRef, raw: Option<&RawObject>) -> Option<String> {
-        match raw {
-            Some(raw) => self.records.put(INTENT_RECORDS, raw),
-            None => self.records.delete(key),
+    /// Keeps those intents of `old` in effect whose successors are not complete.
+    pub(crate) fn inherit(&mut self, old: &Self) {
+        for cluster in self.indexes.object_refs() {
+            if let Some(intent) = old.complete.get(&cluster.name) {
+                self.complete.entry(cluster.name).or_insert_with(|| intent.clone());
+            }
         }
+    }
+
+    /// Applies the delta of an index, and returns its cluster.
+    pub(crate) fn apply_index(&mut self, delta: &Delta) -> String {
+        self.indexes.apply(delta);
+        if delta.is_deleted {
+            self.complete.remove(&delta.key.name);
+        }
+        self.refresh(&delta.key.name);
+        delta.key.name.clone()
+    }
+
+    /// Applies the delta of a record. Returns its cluster if the index of that names it.
+    pub(crate) fn apply_record(&mut self, delta: &Delta) -> Option<String> {
+        self.records.apply(delta);
+        let key = &delta.key;
         let index = self.indexes.get_by_name(&key.namespace)?;
         index.object.spec.records.names().find(|name| **name == key.name)?;
         self.refresh(&key.namespace);

@@ -234,6 +234,7 @@ mod tests {
     use crate::testing::simulation::Agent;
     use crate::testing::{Fixture, START, objects, tenant_ref, vci};
     use hanse_api::kinds::{INTENTS, TENANT_STORES};
+    use hanse_controller::{Cache, Delta};
     use hanse_runtime::clock::SystemClock;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::rng::{SeededRng, SystemRng};
@@ -267,15 +268,13 @@ mod tests {
                 .cache
                 .read(|cache| cache.stores.get(&tenant_ref(name)).unwrap().object.as_ref().clone());
             store.spec.sealed_pki = sealed;
-            let value = serde_json::to_vec(&store).unwrap().into();
-            let raw = hanse_controller::RawObject {
-                object_ref: tenant_ref(name),
-                value,
-                revision: 900,
-            };
-            sender
-                .cache
-                .update(|cache| cache.put(TENANT_STORES, &raw).into_iter().collect());
+            let delta = Delta::put(
+                TENANT_STORES,
+                tenant_ref(name),
+                serde_json::to_vec(&store).unwrap(),
+                900,
+            );
+            sender.cache.update(|cache| cache.apply(&delta));
         };
         seal("a");
         assert!(!sender.deliver(&mut sent) && sender.audit.commit().await);

@@ -2,7 +2,7 @@
 
 use hanse_api::kinds::{INTENT_RECORDS, INTENTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::VirtualClusterInstance;
-use hanse_controller::{Fence, ObjectRef, RawObject, Reconciler, Scope, StepCtx, StepError, StepOutcome};
+use hanse_controller::{Cache, Delta, Fence, ObjectRef, Reconciler, Scope, StepCtx, StepError, StepOutcome};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
@@ -64,12 +64,10 @@ impl Host {
     async fn load(&mut self, kind: hanse_api::kinds::KindName) -> Vec<StoredObject> {
         let items = self.ctx.objects.list(&kind, None, Page::default()).await.unwrap().items;
         for item in &items {
-            let raw = RawObject {
-                object_ref: ObjectRef::new(&item.namespace, &item.name),
-                value: item.value.clone(),
-                revision: item.revision,
-            };
-            self.fixture.cache.put(kind, &raw);
+            let key = ObjectRef::new(&item.namespace, &item.name);
+            self.fixture
+                .cache
+                .apply(&Delta::put(kind, key, item.value.clone(), item.revision));
         }
         items
     }
@@ -186,7 +184,7 @@ async fn lost_or_damaged_record_removes_no_tenant_and_is_written_again() {
         host.fixture.cluster_with("eu", "eu", |_, status| {
             status.runtime = Some(hanse_api::intent::Runtime::Helm)
         });
-        host.fixture.cache.delete(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("a"));
+        host.fixture.delete(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("a"));
         assert!(host.step().await.is_none(), "a deleted vCluster keeps its volumes");
         host.fixture.cluster("eu", "eu", true);
         host.add(&vci("a"));

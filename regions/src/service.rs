@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use hanse_controller::{SharedCache, reflector};
+use hanse_controller::{Manager, NoCache, SharedCache};
 use hanse_nodes::{Inspector, Nodes};
-use hanse_notifications::Dispatcher;
 use hanse_runtime::clock::SharedClock;
 use hanse_runtime::metrics::{Registry, register_callback};
 use hanse_runtime::rng::SharedRng;
@@ -14,12 +13,15 @@ use hanse_runtime::supervisor::{Supervisor, TaskKind};
 use hanse_state::Store;
 use hanse_state::objects::Objects;
 use hanse_tunnel::AgentHub;
-use hanse_usage::UsageMetrics;
 
 use crate::agent_liveness::track_sessions;
 use crate::agent_reports::Reports;
 use crate::cache::ManagementCache;
-use crate::controllers::{self, ApiServer, DeletionMetrics, FailoverMetrics};
+use crate::controllers::{
+    self, AgentHealth, AgentUpgrades, ApiServer, Apps, AutoDeletion, DeletionMetrics, Encryption, Expiry, Failover,
+    FailoverMetrics, GarbageCollector, IntentCompiler, KeyRotation, Placement, Retention, RetentionCache, Rollouts,
+    Sleep, Spaces, Templates, TenantLifecycle,
+};
 use crate::coordinator::{ControllerStatus, CoordinatorDeps, Coordinators, SharedTenures};
 use crate::intent_sender::IntentSender;
 use crate::key_audit::KeyAudit;
@@ -36,16 +38,14 @@ pub struct RegionsDeps {
     pub tenants: Arc<dyn Store>,
     /// Tunnel hub with the agents connected to this server.
     pub hub: Arc<dyn AgentHub>,
-    /// Provides the controllers of node pools.
+    /// The node pools.
     pub nodes: Nodes,
     /// Tells what an operation would lose.
     pub inspector: Inspector,
-    /// Registers tenant clusters with Argo CD. It needs a gateway, which simulations lack.
-    pub argocd: Option<hanse_argocd::ArgoCd>,
-    /// Delivers events to webhooks. It also needs a gateway.
-    pub webhooks: Option<Dispatcher>,
-    /// Dependencies of the controllers of snapshots. Without them, those do not run.
-    pub snapshots: Option<hanse_snapshots::Snapshots>,
+    /// The object store through which controllers commit. It may add to their transactions.
+    pub step_objects: Objects,
+    /// Receives the metrics of the cached objects and of the controllers.
+    pub metrics: Registry,
     /// Admits the deletions of the garbage collector.
     pub api_server: Arc<dyn ApiServer>,
     /// Seals the tenants' private keys. All servers use the same seal key.
@@ -65,10 +65,6 @@ pub struct Regions {
     reports: Arc<Reports>,
     hosts: Hosts,
     nodes: Nodes,
-    deletion_metrics: DeletionMetrics,
-    failover_metrics: FailoverMetrics,
-    usage_metrics: UsageMetrics,
-    lifecycle_metrics: LifecycleMetrics,
     tenures: SharedTenures,
 }
 
@@ -81,72 +77,42 @@ impl std::fmt::Debug for Regions {
 }
 
 impl Regions {
-    /// Starts the reflector, the coordinators and the intent sender. They all stop when the supervisor shuts down.
-    pub fn start(deps: RegionsDeps) -> Self {
-        let RegionsDeps {
-            server,
-            objects,
-            tenants,
-            hub,
-            nodes,
-            inspector,
-            argocd,
-            webhooks,
-            snapshots,
-            api_server,
-            sealer,
-            clock,
-            rng,
-            supervisor,
-        } = deps;
-        let cache = Arc::new(SharedCache::new(ManagementCache::new(clock.wall())));
-        let reports = Arc::new(Reports::new(
-            objects.clone(),
-            Arc::clone(&cache),
-            Arc::clone(&clock),
-            Arc::clone(&rng),
-        ));
-        let tenures = SharedTenures::default();
+    /// Adds this crate's controllers to those in `manager`, and starts the reflector, the coordinators and the intent
+    /// sender. They all stop when the supervisor shuts down.
+    pub fn start(deps: RegionsDeps, mut manager: Manager) -> Self {
+        let (objects, clock, rng, supervisor) = (&deps.objects, &deps.clock, &deps.rng, &deps.supervisor);
+        let cache = manager.cache(ManagementCache::new(clock.wall()));
+        register_regional_controllers(&deps, &mut manager, &cache);
+        register_fleet_controllers(&deps, &mut manager, &cache);
+        register_deletion_controllers(&deps, &mut manager, &cache);
+        spawn_agent_tasks(&deps, &cache);
+        let reports = Reports::new(objects.clone(), Arc::clone(&cache), Arc::clone(clock), Arc::clone(rng));
         let regions = Self {
             hosts: Hosts::new(Arc::clone(&cache)),
-            nodes: nodes.clone(),
-            reports,
-            deletion_metrics: DeletionMetrics::default(),
-            failover_metrics: FailoverMetrics::default(),
-            usage_metrics: UsageMetrics::default(),
-            lifecycle_metrics: LifecycleMetrics::default(),
-            tenures: Arc::clone(&tenures),
+            nodes: deps.nodes,
+            reports: Arc::new(reports),
+            tenures: SharedTenures::default(),
             cache: Arc::clone(&cache),
         };
-        let intent_sender = IntentSender {
-            cache: Arc::clone(&cache),
-            hub: Arc::clone(&hub),
-            sealer: sealer.clone(),
-            audit: KeyAudit::new(&server, objects.clone(), Arc::clone(&clock), Arc::clone(&rng)),
-            clock: Arc::clone(&clock),
-        };
-        let deps = CoordinatorDeps {
-            server,
-            objects,
-            tenants,
+        regions.export_metrics(&deps.metrics);
+        let coordinator_deps = CoordinatorDeps {
+            controllers: manager.start(objects, clock, rng, supervisor),
             cache,
-            nodes,
-            inspector,
-            argocd,
-            webhooks,
-            snapshots,
-            api_server,
-            deletion_metrics: regions.deletion_metrics.clone(),
-            failover_metrics: regions.failover_metrics.clone(),
-            usage_metrics: regions.usage_metrics.clone(),
-            lifecycle_metrics: regions.lifecycle_metrics.clone(),
-            sealer,
-            clock,
-            rng,
-            supervisor,
+            server: deps.server,
+            objects: deps.objects,
+            step_objects: deps.step_objects,
+            tenants: deps.tenants,
+            sealer: deps.sealer,
+            clock: deps.clock,
+            rng: deps.rng,
+            supervisor: supervisor.clone(),
         };
-        spawn_reflectors(&deps, hub);
-        spawn_coordination(deps, intent_sender, tenures);
+        let coordinators = Coordinators::new(coordinator_deps, Arc::clone(&regions.tenures));
+        let stop = supervisor.shutdown_token().phase(Phase::Controllers);
+        supervisor.spawn(TaskKind::Controller, "coordinators", async move {
+            coordinators.run(stop).await;
+            Ok(())
+        });
         regions
     }
 
@@ -161,10 +127,7 @@ impl Regions {
     }
 
     /// Exports the metrics of the cached objects and of the controllers.
-    pub fn export_metrics(&self, registry: &Registry) {
-        self.deletion_metrics.register(registry);
-        self.usage_metrics.register(registry);
-        self.failover_metrics.register(registry, &self.cache);
+    fn export_metrics(&self, registry: &Registry) {
         controllers::rollouts::export_metrics(registry, &self.cache);
         controllers::spaces::export_metrics(registry, &self.cache);
         controllers::apps::export_metrics(registry, &self.cache);
@@ -174,7 +137,6 @@ impl Regions {
         let regions = self.clone();
         register_callback(registry, "regions", move || {
             let mut families = regions.cache.read(fleet_families);
-            families.extend(regions.lifecycle_metrics.families());
             for status in regions.status() {
                 families.extend(controller_families(&status.scope, status.controller, &status.stats));
             }
@@ -197,10 +159,10 @@ impl Regions {
         let tenures = self.tenures.lock();
         tenures
             .iter()
-            .flat_map(|(scope, controllers)| {
-                controllers.iter().map(|(token, controller, status)| ControllerStatus {
+            .flat_map(|(scope, tenure)| {
+                tenure.stats.iter().map(|(controller, status)| ControllerStatus {
                     scope: scope.clone(),
-                    token: *token,
+                    token: tenure.ctx.fence.token,
                     controller,
                     stats: status.lock().clone(),
                 })
@@ -209,45 +171,119 @@ impl Regions {
     }
 }
 
-/// Spawns the intent sender and the coordinators.
-fn spawn_coordination(deps: CoordinatorDeps, intent_sender: IntentSender, tenures: SharedTenures) {
-    let (supervisor, shutdown) = (deps.supervisor.clone(), deps.supervisor.shutdown_token());
-    let token = shutdown.phase(Phase::Agents);
-    supervisor.spawn(TaskKind::Session, "intent sender", async move {
-        intent_sender.run(token).await;
-        Ok(())
-    });
-    let token = shutdown.phase(Phase::Controllers);
-    let coordinators = Coordinators::new(deps, tenures);
-    supervisor.spawn(TaskKind::Controller, "coordinators", async move {
-        coordinators.run(token).await;
-        Ok(())
+/// Registers the controllers of the clusters and tenants in the scope of each lease.
+fn register_regional_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
+    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let metrics = LifecycleMetrics::default();
+    let exported = metrics.clone();
+    register_callback(&deps.metrics, "lifecycle", move || exported.families());
+    manager.on_every_lease(move |tenure| {
+        tenure.run(&cache, IntentCompiler { scope: tenure.scope() });
+        let lifecycle = TenantLifecycle {
+            scope: tenure.scope(),
+            metrics: metrics.clone(),
+        };
+        tenure.run(&cache, lifecycle);
+        let templates = Templates {
+            inspector: inspector.clone(),
+            scope: tenure.scope(),
+            server: server.clone(),
+        };
+        tenure.run(&cache, templates);
+        let health = AgentHealth {
+            scope: tenure.scope(),
+            server: server.clone(),
+            token: tenure.ctx.fence.token,
+        };
+        tenure.run(&cache, health);
+        let sleep = Sleep {
+            inspector: inspector.clone(),
+            scope: tenure.scope(),
+            server: server.clone(),
+        };
+        tenure.run(&cache, sleep);
     });
 }
 
-/// Spawns the tasks that update the cache. They stop one phase after the controllers, whose last steps wait for the
-/// cache.
-fn spawn_reflectors(deps: &CoordinatorDeps, hub: Arc<dyn AgentHub>) {
-    let token = deps.supervisor.shutdown_token().phase(Phase::Agents);
-    let (objects_deps, cancel) = (deps.clone(), token.clone());
-    deps.supervisor
-        .spawn(TaskKind::Apply, "management cache reflector", async move {
-            let CoordinatorDeps {
-                cache,
-                objects,
-                clock,
-                rng,
-                ..
-            } = &objects_deps;
-            cancel
-                .run_until_cancelled(reflector::run(cache, objects, clock, rng))
-                .await;
-            Ok(())
-        });
-    let sessions_deps = deps.clone();
-    deps.supervisor
-        .spawn(TaskKind::Apply, "agent session tracker", async move {
-            track_sessions(&sessions_deps.cache, hub.as_ref(), &sessions_deps.clock, token).await;
-            Ok(())
-        });
+/// Registers the controllers that work for the whole installation.
+fn register_fleet_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
+    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let metrics = FailoverMetrics::default();
+    metrics.register(&deps.metrics, &cache);
+    manager.on_fleet_lease(move |tenure| {
+        tenure.run(&cache, Placement);
+        let failover = Failover {
+            inspector: inspector.clone(),
+            server: server.clone(),
+            metrics: metrics.clone(),
+        };
+        tenure.run(&cache, failover);
+        tenure.run(&cache, Rollouts);
+        tenure.run(&cache, Apps { server: server.clone() });
+        let spaces = Spaces {
+            inspector: inspector.clone(),
+            server: server.clone(),
+        };
+        tenure.run(&cache, spaces);
+        tenure.run(&cache, AgentUpgrades);
+        tenure.run(&cache, KeyRotation);
+        tenure.run(&cache, Encryption);
+    });
+}
+
+/// Registers the controllers that delete inactive, ownerless and expired objects.
+fn register_deletion_controllers(deps: &RegionsDeps, manager: &mut Manager, cache: &Arc<SharedCache<ManagementCache>>) {
+    let (cache, server, inspector) = (Arc::clone(cache), deps.server.clone(), deps.inspector.clone());
+    let metrics = DeletionMetrics::default();
+    metrics.register(&deps.metrics);
+    let deletions = metrics.auto_deletions.clone();
+    manager.on_every_lease(move |tenure| {
+        let auto_deletion = AutoDeletion {
+            inspector: inspector.clone(),
+            scope: tenure.scope(),
+            server: server.clone(),
+            deletions: deletions.clone(),
+        };
+        tenure.run(&cache, auto_deletion);
+    });
+    GarbageCollector::new(Arc::clone(&deps.api_server)).register(manager);
+    let (retained, no_cache) = (manager.cache(RetentionCache::default()), manager.cache(NoCache));
+    retained.export_gauges(&deps.metrics, "retention", RetentionCache::gauges);
+    let server = deps.server.clone();
+    manager.on_fleet_lease(move |tenure| {
+        let retention = Retention {
+            server: server.clone(),
+            metrics: metrics.clone(),
+        };
+        tenure.run(&retained, retention);
+        tenure.run(&no_cache, Expiry);
+    });
+}
+
+/// Spawns the intent sender, and the task that records agents' sessions in the cache.
+fn spawn_agent_tasks(deps: &RegionsDeps, cache: &Arc<SharedCache<ManagementCache>>) {
+    let (cache, hub, clock) = (Arc::clone(cache), Arc::clone(&deps.hub), Arc::clone(&deps.clock));
+    let intent_sender = IntentSender {
+        cache: Arc::clone(&cache),
+        hub: Arc::clone(&hub),
+        sealer: deps.sealer.clone(),
+        audit: KeyAudit::new(
+            &deps.server,
+            deps.objects.clone(),
+            Arc::clone(&clock),
+            Arc::clone(&deps.rng),
+        ),
+        clock: Arc::clone(&clock),
+    };
+    let supervisor = &deps.supervisor;
+    let stop = supervisor.shutdown_token().phase(Phase::Agents);
+    let stop_tracking = stop.clone();
+    supervisor.spawn(TaskKind::Apply, "agent session tracker", async move {
+        track_sessions(&cache, hub.as_ref(), &clock, stop_tracking).await;
+        Ok(())
+    });
+    supervisor.spawn(TaskKind::Session, "intent sender", async move {
+        intent_sender.run(stop).await;
+        Ok(())
+    });
 }

@@ -1,13 +1,11 @@
 //! The cached templates, with their digests and an index from each template to its tenant clusters.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hanse_api::kinds::KindName;
 use hanse_api::resources::rollout::{RolloutStatus, is_paused};
 use hanse_api::resources::virtual_cluster_instance::template_name;
 use hanse_api::resources::{VirtualClusterInstance, VirtualClusterTemplate};
-use hanse_controller::{KindCache, ObjectRef, RawObject};
+use hanse_controller::{Delta, Index, KindCache, ObjectRef};
 use hanse_template::TemplateError;
 use hanse_template::update::{Digests, Target};
 
@@ -47,79 +45,50 @@ impl CachedTemplate {
 /// Cache of templates.
 #[derive(Debug, Default)]
 pub struct TemplateCache {
-    objects: KindCache<VirtualClusterTemplate>,
-    templates: BTreeMap<String, CachedTemplate>,
-    tenants: BTreeMap<String, BTreeSet<ObjectRef>>,
-    template_of: BTreeMap<ObjectRef, String>,
+    templates: KindCache<CachedTemplate>,
+    tenants: Index<String>,
 }
 
 impl TemplateCache {
     /// Returns the template called `name`.
     pub fn get(&self, name: &str) -> Option<&CachedTemplate> {
-        self.templates.get(name)
+        self.templates.object(&ObjectRef::cluster_scoped(name))
     }
 
     /// Iterates over all templates, ordered by name.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &CachedTemplate)> {
-        self.templates.iter()
+        self.templates.iter().map(|(key, cached)| (&key.name, &*cached.object))
     }
 
     /// Returns true if the template exists but this version cannot decode it.
     pub fn is_unreadable(&self, name: &str) -> bool {
-        self.objects.is_unreadable(&ObjectRef::cluster_scoped(name))
+        self.templates.is_unreadable(&ObjectRef::cluster_scoped(name))
     }
 
     /// Iterates over the tenant clusters that refer to the template called `name`, which need not exist.
     pub fn tenants_of(&self, name: &str) -> impl Iterator<Item = &ObjectRef> {
-        self.tenants.get(name).into_iter().flatten()
+        self.tenants.get(name).iter()
     }
 
-    pub(crate) fn object_refs(&self) -> Vec<ObjectRef> {
-        self.objects.object_refs()
-    }
-
-    /// Inserts or updates a template. Returns true if that concerns all of its tenant clusters, and not only a batch.
-    pub(crate) fn put(&mut self, kind: KindName, raw: &RawObject) -> bool {
-        let before = self.templates.remove(&raw.object_ref.name);
-        self.objects.put(kind, raw);
-        let Some(cached) = self.objects.get(&raw.object_ref) else {
-            return true;
-        };
-        let unchanged = before.filter(|before| before.object.spec == cached.object.spec);
-        let digests = unchanged.as_ref().map(|before| Arc::clone(&before.digests));
-        let template = CachedTemplate {
-            revision: cached.revision,
-            object: Arc::clone(&cached.object),
-            digests: digests.unwrap_or_else(|| Arc::new(Digests::of(&cached.object.spec))),
-        };
-        let concerns_all = unchanged.is_none_or(|before| template.is_released() && !before.is_released());
-        self.templates.insert(raw.object_ref.name.clone(), template);
-        concerns_all
-    }
-
-    pub(crate) fn delete(&mut self, object_ref: &ObjectRef) {
-        self.objects.delete(object_ref);
-        self.templates.remove(&object_ref.name);
+    /// Applies the delta of a template. Returns true if that concerns all of its tenant clusters, and not only a batch.
+    pub(crate) fn apply(&mut self, delta: &Delta) -> bool {
+        let mut unchanged = self.get(&delta.key.name).cloned();
+        self.templates.apply_with(delta, |object: Arc<VirtualClusterTemplate>| {
+            unchanged.take_if(|before| before.object.spec != object.spec);
+            let digests = unchanged.as_ref().map(|before| Arc::clone(&before.digests));
+            CachedTemplate {
+                revision: delta.revision,
+                digests: digests.unwrap_or_else(|| Arc::new(Digests::of(&object.spec))),
+                object,
+            }
+        });
+        let both = unchanged.zip(self.get(&delta.key.name));
+        both.is_none_or(|(before, after)| after.is_released() && !before.is_released())
     }
 
     /// Records the template that a tenant cluster refers to. `tenant` is `None` if it was deleted.
     pub(crate) fn index(&mut self, object_ref: &ObjectRef, tenant: Option<&VirtualClusterInstance>) {
-        let name = tenant.and_then(template_name);
-        if self.template_of.get(object_ref).map(String::as_str) == name {
-            return;
-        }
-        if let Some(old) = self.template_of.remove(object_ref)
-            && let Some(tenants) = self.tenants.get_mut(&old)
-        {
-            tenants.remove(object_ref);
-            if tenants.is_empty() {
-                self.tenants.remove(&old);
-            }
-        }
-        if let Some(name) = name {
-            self.template_of.insert(object_ref.clone(), name.to_owned());
-            let tenants = self.tenants.entry(name.to_owned()).or_default();
-            tenants.insert(object_ref.clone());
-        }
+        self.tenants
+            .set(object_ref, tenant.and_then(template_name).map(str::to_owned));
     }
 }

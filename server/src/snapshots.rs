@@ -5,35 +5,24 @@ use crate::storage::ServerStorage;
 use async_trait::async_trait;
 use hanse_api::kinds::PROJECT_SECRETS;
 use hanse_gateway::{BackupScope, Gateway};
-use hanse_runtime::metrics::Registry;
-use hanse_snapshots::{Files, MAX_CONCURRENT_SNAPSHOTS, Restores, SnapshotMetrics, Snapshots, Sources};
+use hanse_snapshots::{Files, MAX_CONCURRENT_SNAPSHOTS, Sources};
 use hanse_state::StoreError;
 use hanse_storage::ByteStream;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Returns the dependencies of the controllers, and exports their metrics.
-pub(crate) fn deps(
-    backups: &Arc<LiveBackups>,
-    storage: &ServerStorage,
-    gateway: &Gateway,
-    registry: &Registry,
-) -> Snapshots {
+/// Returns the controllers' access to the files of snapshots.
+pub(crate) fn files(backups: &Arc<LiveBackups>, storage: &ServerStorage, gateway: &Gateway) -> Files {
     let sources = LocalSources {
         backups: Arc::clone(backups),
         // The thread of a cancelled snapshot may still be running when the next one starts.
         permits: Arc::new(Semaphore::new(2 * MAX_CONCURRENT_SNAPSHOTS)),
         gateway: gateway.clone(),
     };
-    let files = Files {
+    Files {
         storages: storage.storages.clone(),
         sources: Arc::new(sources),
-    };
-    Snapshots {
-        restores: Restores::new(files.clone(), registry),
-        files,
-        metrics: SnapshotMetrics::register(registry),
     }
 }
 

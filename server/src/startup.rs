@@ -33,6 +33,7 @@ use crate::tunnel_handlers::TunnelHandlers;
 use hanse_api::kinds::WEBHOOKS;
 use hanse_api::resources::ServerSpec;
 use hanse_consensus::{Node, NodeConfig, NodeDeps, Rejoin, Settings, flow_control};
+use hanse_controller::Manager;
 use hanse_etcd::ListenerTls;
 use hanse_gateway::{
     AuditSinkFiles, AuditSinks, Gateway, GatewayDeps, Limits, LoginLimits, Oidc, OidcFiles, Rate, WebFiles,
@@ -40,7 +41,7 @@ use hanse_gateway::{
 use hanse_k8s::TunnelClusterApi;
 use hanse_nodes::credentials::Issuer;
 use hanse_nodes::{Nodes, NodesDeps};
-use hanse_notifications::{Dispatcher, Unseal};
+use hanse_notifications::{Dispatcher, QuotaAlerts, Unseal, with_outbox};
 use hanse_providers::Tofu;
 use hanse_regions::audit::server_author;
 use hanse_regions::bootstrap::{AdminSeed, ClusterSeed, Seed, TokenSeed, bootstrap};
@@ -337,24 +338,31 @@ async fn serve(
     });
     listen(context, &gateway, gateway_listener, &secrets)?;
     let clusters = cluster_api(context, &hub, &signer);
-    let regions = Regions::start(RegionsDeps {
+    let argocd = crate::argocd::controller(config, &secrets, &gateway, Arc::clone(&clusters));
+    let mut manager = register_services(
+        context,
+        &gateway,
+        argocd,
+        crate::snapshots::files(&backups, &storage, &gateway),
+    );
+    let deps = RegionsDeps {
         server: config.name.clone(),
         objects: objects.clone(),
         tenants: node.tenants(),
         hub: Arc::clone(&hub) as _,
-        nodes: start_nodes(config, context, &secrets, (&objects, &gateway), Arc::clone(&clusters))?,
+        nodes: register_nodes(&mut manager, config, context, &secrets, (&objects, &gateway), clusters)?,
         inspector: gateway.inspector(),
-        argocd: Some(crate::argocd::controller(config, &secrets, &gateway, clusters)),
-        webhooks: Some(webhook_dispatcher(context, gateway.clone())),
-        snapshots: Some(crate::snapshots::deps(&backups, &storage, &gateway, &context.metrics)),
         api_server: Arc::new(LocalApiServer(gateway.clone())),
         sealer: secrets.sealer,
         clock: Arc::clone(&context.clock),
         rng: Arc::clone(&context.rng),
         supervisor: context.supervisor.clone(),
-    });
+        step_objects: with_outbox(&objects, &context.clock, &context.rng),
+        metrics: context.metrics.clone(),
+    };
+    let regions = Regions::start(deps, manager);
     spawn_drills(config, context, (node, &objects), (hub, signer), &regions);
-    install(context, &handlers, regions, gateway);
+    install(&handlers, regions, gateway);
     crate::metrics::start(config, node, &context.metrics, &context.clock, &context.supervisor).await?;
     spawn_bootstrap(config, context, (node, &objects), &secrets.cert_pem);
     wait_for_shutdown(config, context).await
@@ -401,8 +409,9 @@ fn cluster_api(context: &ProcessContext, hub: &Arc<Hub>, signer: &Arc<Signer>) -
     })
 }
 
-/// Starts what the controllers of node pools need, and exports their metrics.
-fn start_nodes(
+/// Registers the controllers of node pools, and exports their metrics.
+fn register_nodes(
+    manager: &mut Manager,
     config: &ServerConfig,
     context: &ProcessContext,
     secrets: &Secrets,
@@ -425,12 +434,28 @@ fn start_nodes(
         build: Arc::new(hanse_providers::build),
         supervisor: context.supervisor.clone(),
     };
-    let nodes = Nodes::start(deps, objects.clone(), Arc::clone(&context.clock));
+    let nodes = Nodes::register(manager, deps, objects.clone(), Arc::clone(&context.clock));
     nodes.export_metrics(&context.metrics, Arc::clone(&context.clock));
     Ok(nodes)
 }
 
-fn webhook_dispatcher(context: &ProcessContext, gateway: Gateway) -> Dispatcher {
+/// Returns a manager with the controllers of the installation's services.
+fn register_services(
+    context: &ProcessContext,
+    gateway: &Gateway,
+    argocd: hanse_argocd::ArgoCd,
+    files: hanse_snapshots::Files,
+) -> Manager {
+    let mut manager = Manager::default();
+    hanse_quota::register(&mut manager);
+    hanse_usage::register(&mut manager, &context.metrics);
+    hanse_snapshots::register(&mut manager, files, &context.metrics);
+    hanse_argocd::register(&mut manager, argocd);
+    register_webhooks(&mut manager, context, gateway.clone());
+    manager
+}
+
+fn register_webhooks(manager: &mut Manager, context: &ProcessContext, gateway: Gateway) {
     let unseal: Unseal = Box::new(move |stored| {
         let gateway = gateway.clone();
         Box::pin(async move {
@@ -441,7 +466,8 @@ fn webhook_dispatcher(context: &ProcessContext, gateway: Gateway) -> Dispatcher 
         })
     });
     let (guard, clock) = (context.outbound.clone(), Arc::clone(&context.clock));
-    Dispatcher::new(guard, unseal, clock, &context.metrics)
+    Dispatcher::register(manager, guard, unseal, clock, &context.metrics);
+    QuotaAlerts::register(manager);
 }
 
 /// Starts this server's part in drills.
@@ -467,8 +493,7 @@ fn spawn_drills(
 }
 
 /// Exports the metrics of the regions, and lets the tunnel's handlers serve agents.
-fn install(context: &ProcessContext, handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
-    regions.export_metrics(&context.metrics);
+fn install(handlers: &TunnelHandlers, regions: Regions, gateway: Gateway) {
     let first = handlers.regions.set(regions).is_ok() && handlers.gateway.set(gateway).is_ok();
     debug_assert!(first, "both are started once");
 }

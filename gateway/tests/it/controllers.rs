@@ -4,11 +4,10 @@ use async_trait::async_trait;
 use hanse_api::ownership::{Propagation, ServedKind};
 use hanse_api::status::ApiResult;
 use hanse_controller::lease::{LeaseWriter, ObservedLease};
-use hanse_controller::{Controller, Fence, NoCache, Scope, SharedStats, StepCtx};
+use hanse_controller::{Fence, Manager, NoCache, Scope, StepCtx};
 use hanse_gateway::{Gateway, GatewayDeps, served_kinds};
 use hanse_regions::controllers::{ApiServer, Expiry, GarbageCollector};
-use hanse_runtime::shutdown::Phase;
-use hanse_runtime::supervisor::{Supervisor, TaskKind};
+use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectKey, Op};
 use std::sync::Arc;
 
@@ -56,13 +55,9 @@ pub async fn acquire_fleet_lease(deps: &GatewayDeps) -> StepCtx {
 
 /// Starts both controllers. They stop when `supervisor` shuts down.
 pub fn start(gateway: &Gateway, ctx: StepCtx, supervisor: &Supervisor) {
-    let collector = GarbageCollector::new(Arc::new(LocalApiServer(gateway.clone())));
-    let graph = collector.new_graph();
-    let collector = Controller::with_own_cache(collector, graph, ctx.clone(), SharedStats::default());
-    let expiry = Controller::with_own_cache(Expiry, NoCache, ctx, SharedStats::default());
-    let stop = supervisor.shutdown_token().phase(Phase::Controllers);
-    supervisor.spawn(TaskKind::Controller, "controllers", async move {
-        tokio::join!(collector.run(stop.clone()), expiry.run(stop));
-        Ok(())
-    });
+    let mut manager = Manager::default();
+    GarbageCollector::new(Arc::new(LocalApiServer(gateway.clone()))).register(&mut manager);
+    let no_cache = manager.cache(NoCache);
+    manager.on_fleet_lease(move |tenure| tenure.run(&no_cache, Expiry));
+    manager.start_with_lease(ctx, supervisor);
 }

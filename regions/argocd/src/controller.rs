@@ -7,9 +7,10 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::PROJECTS;
 use hanse_api::meta::{Condition, set_condition};
 use hanse_api::resources::Project;
-use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED};
-use hanse_api::{Conditions, Timestamp};
-use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome, key_of};
+use hanse_api::resources::argocd::{ArgoCdSpec, CONDITION_SYNCED, FIELD};
+use hanse_controller::{CachedObject, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_state::objects::{ObjectKey, Op};
+use serde_json::{Value, json};
 
 use crate::access::{Access, ENABLE_AGAIN};
 use crate::cache::{ArgoCdCache, Tenant};
@@ -40,8 +41,8 @@ fn locate<'a>(cache: &'a ArgoCdCache, project: &str, spec: &ArgoCdSpec) -> Optio
     if spec.virtual_cluster_instance.is_empty() {
         return Some((&cache.clusters.get_by_name(&spec.cluster)?.object.metadata.uid, None));
     }
-    let tenant = cache.tenants.get(project)?.get(&spec.virtual_cluster_instance)?;
-    Some((&tenant.uid, Some(tenant.as_ref())))
+    let tenant = cache.tenant(project, &spec.virtual_cluster_instance)?;
+    Some((&tenant.uid, Some(tenant)))
 }
 
 fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<Desired, Problem> {
@@ -51,8 +52,6 @@ fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<D
     let status = status.ok_or_else(|| problem("Forbidden", message))?;
     let message = "the cluster that spec.argoCD names does not exist; create it, or correct the name";
     let (uid, tenant) = locate(cache, name, &spec).ok_or_else(|| problem("DestinationNotFound", message))?;
-    let mut tenants = cache.tenants.get(name).cloned().unwrap_or_default();
-    tenants.retain(|_, tenant| tenant.is_imported);
     Ok(Desired {
         destination: Destination {
             project: name.clone(),
@@ -63,8 +62,14 @@ fn desired(cache: &ArgoCdCache, project: &Project, spec: ArgoCdSpec) -> Result<D
         enabled_by: status.enabled_by.clone(),
         is_ready: tenant.is_none_or(|tenant| tenant.is_ready),
         readers: tenant.map(|tenant| tenant.subjects.clone()).unwrap_or_default(),
-        tenants,
+        tenants: cache.imported(name),
     })
+}
+
+/// Registers the controller.
+pub fn register(manager: &mut Manager, argocd: ArgoCd) {
+    let cache = manager.cache(ArgoCdCache::default());
+    manager.on_fleet_lease(move |tenure| tenure.run(&cache, argocd.clone()));
 }
 
 #[async_trait]

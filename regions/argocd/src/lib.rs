@@ -17,5 +17,5 @@ mod registration;
 mod secret;
 mod sync;
 
-pub use cache::ArgoCdCache;
+pub use controller::register;
 pub use deps::ArgoCd;

@@ -1,76 +1,121 @@
-//! The state that reconcilers plan from: the [`Cache`] trait, the [`SharedCache`] that publishes its changes, and the
-//! [`KindCache`] as a building block for typed caches.
+//! The state that reconcilers plan from: the [`Cache`] trait, and the [`SharedCache`] that publishes its changes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use bytes::Bytes;
 use hanse_api::kinds::KindName;
 use hanse_api::meta::Object;
+use hanse_runtime::metrics::{MetricFamily, Registry, register_callback};
 use hanse_state::objects::ObjectKey;
 use parking_lot::RwLock;
 use serde::de::DeserializeOwned;
 use tokio::sync::{broadcast, watch};
 
+use crate::delta::Delta;
+use crate::kind_cache::KindCache;
 use crate::object_ref::ObjectRef;
 
 /// Number of changes that a controller may lag behind before it has to resync all keys.
 const CHANGE_BUFFER: usize = 4096;
 
-/// In-memory state that the [reflector](crate::reflector) derives from stored objects.
+/// One feature's view of the objects that the server's [reflector](crate::reflector) watches. It consists of
+/// [`KindCache`]s, which share their objects with all other caches, and of [indexes](crate::Index) over them.
 ///
-/// The events of each kind arrive in order, but different kinds may be a few events apart. The `on_` methods return the
-/// changes that controllers are notified of.
-pub trait Cache: Send + Sync + 'static {
+/// The deltas of each kind arrive in order, but different kinds may be a few deltas apart. Each list fills a new cache,
+/// which then replaces the old one.
+pub trait Cache: Default + Send + Sync + 'static {
     /// Notification of a change. Reconcilers map it to the keys that it affects.
     type Change: Clone + Send + 'static;
 
-    /// Returns the kinds to list and watch.
-    fn kinds(&self) -> Vec<KindName>;
-    /// Replaces the contents with a list of all kinds at one revision.
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<Self::Change>;
-    /// Records a created or updated object.
-    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<Self::Change>;
-    /// Records a deleted object, given its last state.
-    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<Self::Change>;
+    /// True if the cache needs calls of [`Self::on_synced`].
+    const NEEDS_SYNC: bool = false;
 
-    /// Returns false for an object that [`Self::on_list`] would ignore, so that it is not held in memory while listing.
-    fn is_relevant(_object: &RawObject) -> bool {
-        true
-    }
-    /// Records the revision of the list or event that is applied next.
+    /// Returns the kinds to watch, each with its handler.
+    fn handlers(&self) -> Handlers<Self>;
+
+    /// Takes over from the cache that this one replaces whatever a list cannot restore.
+    fn inherit(&mut self, _old: &mut Self) {}
+    /// Records the revision of the list or delta that becomes visible next.
     fn on_revision(&mut self, _revision: i64) {}
-    /// Returns true while the cache needs calls of [`Self::on_synced`].
-    fn awaits_sync(&self) -> bool {
-        false
-    }
-    /// Records that the events of all kinds up to `revision` have been applied.
+    /// Records that the deltas of all kinds up to `revision` have been applied.
     fn on_synced(&mut self, _revision: i64) {}
+
+    /// Applies a delta without a reflector, as tests do, and returns the changes.
+    fn apply(&mut self, delta: &Delta) -> Vec<Self::Change> {
+        self.handlers().apply(self, delta)
+    }
+}
+
+type Handler<C> = Box<dyn Fn(&mut C, &Delta) -> Vec<<C as Cache>::Change> + Send + Sync>;
+
+/// The kinds that a cache watches, each with the function that applies a delta and returns the changes to publish.
+#[derive(Default)]
+pub struct Handlers<C: Cache>(Vec<(KindName, Handler<C>)>);
+
+impl<C: Cache> Handlers<C> {
+    /// Calls `handle` with each delta of `kind`. It runs under the cache's lock, so it must be quick.
+    #[must_use]
+    pub fn on<I: IntoIterator<Item = C::Change>>(
+        mut self,
+        kind: KindName,
+        handle: impl Fn(&mut C, &Delta) -> I + Send + Sync + 'static,
+    ) -> Self {
+        self.0
+            .push((kind, Box::new(move |cache, delta| Vec::from_iter(handle(cache, delta)))));
+        self
+    }
+
+    /// Keeps the objects of `kind` in `field`, and publishes `change` for each delta.
+    #[must_use]
+    pub fn store<Spec: 'static, Stat: 'static>(
+        self,
+        kind: KindName,
+        field: fn(&mut C) -> &mut KindCache<Object<Spec, Stat>>,
+        change: fn(ObjectRef) -> C::Change,
+    ) -> Self
+    where
+        Object<Spec, Stat>: DeserializeOwned + Send + Sync,
+    {
+        self.on(kind, move |cache, delta| {
+            field(cache).apply(delta);
+            [change(delta.key.clone())]
+        })
+    }
+
+    pub(crate) fn kinds(&self) -> Vec<KindName> {
+        self.0.iter().map(|(kind, _)| *kind).collect()
+    }
+
+    pub(crate) fn apply(&self, cache: &mut C, delta: &Delta) -> Vec<C::Change> {
+        let handler = self.0.iter().find(|(kind, _)| *kind == delta.kind);
+        handler.map_or_else(Vec::new, |(_, handle)| handle(cache, delta))
+    }
 }
 
 /// The cache of a reconciler that watches nothing and runs only at each resync.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct NoCache;
 
 impl Cache for NoCache {
     type Change = ();
 
-    fn kinds(&self) -> Vec<KindName> {
-        Vec::new()
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::default()
     }
+}
 
-    fn on_list(&mut self, _objects: &[(KindName, RawObject)]) -> Vec<()> {
-        Vec::new()
-    }
+/// A subscription to the changes of a cache.
+pub struct Changes<C: Cache> {
+    receiver: broadcast::Receiver<Option<C::Change>>,
+    /// Keeps the channel open.
+    _cache: Arc<SharedCache<C>>,
+}
 
-    fn on_put(&mut self, _kind: KindName, _object: &RawObject) -> Vec<()> {
-        Vec::new()
-    }
-
-    fn on_delete(&mut self, _kind: KindName, _object: &RawObject) -> Vec<()> {
-        Vec::new()
+impl<C: Cache> Changes<C> {
+    /// Returns the next change, or `None` if anything may have changed, because the cache was listed again or the
+    /// subscriber has fallen behind. This method is cancel safe.
+    pub async fn recv(&mut self) -> Option<C::Change> {
+        self.receiver.recv().await.ok().flatten()
     }
 }
 
@@ -79,7 +124,7 @@ pub struct SharedCache<C: Cache> {
     cache: RwLock<C>,
     /// The watched kinds, each with the highest revision that has been applied.
     applied: Vec<(KindName, AtomicI64)>,
-    changes: broadcast::Sender<C::Change>,
+    changes: broadcast::Sender<Option<C::Change>>,
     version: watch::Sender<u64>,
     live: watch::Sender<bool>,
 }
@@ -95,7 +140,11 @@ impl<C: Cache> std::fmt::Debug for SharedCache<C> {
 impl<C: Cache> SharedCache<C> {
     /// Wraps `cache`. It is not live until the reflector has synced it.
     pub fn new(cache: C) -> Self {
-        let applied = cache.kinds().into_iter().map(|kind| (kind, AtomicI64::new(0)));
+        let applied = cache
+            .handlers()
+            .kinds()
+            .into_iter()
+            .map(|kind| (kind, AtomicI64::new(0)));
         Self {
             applied: applied.collect(),
             cache: RwLock::new(cache),
@@ -105,20 +154,39 @@ impl<C: Cache> SharedCache<C> {
         }
     }
 
-    /// Returns the number of change subscribers.
-    #[cfg(test)]
-    pub(crate) fn subscriber_count(&self) -> usize {
-        self.changes.receiver_count()
+    /// Returns true while the cache has a subscriber, such as a running controller.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.changes.receiver_count() > 0
     }
 
-    /// Calls `read` with a consistent state of the cache. It must be quick, because it blocks the reflector.
+    /// Exports gauges that `measure` computes at each scrape. It is given an empty cache unless a controller on this
+    /// server uses this one, so that only the holder of the lease counts. `name` must be unique and is not exported.
+    pub fn export_gauges(
+        self: &Arc<Self>,
+        registry: &Registry,
+        name: &'static str,
+        measure: fn(&C) -> Vec<MetricFamily>,
+    ) {
+        let cache = Arc::downgrade(self);
+        register_callback(registry, name, move || {
+            match cache.upgrade().filter(|cache| cache.is_in_use()) {
+                Some(cache) => cache.read(measure),
+                None => measure(&C::default()),
+            }
+        });
+    }
+
+    /// Calls `read` with a consistent state of the cache. It must be quick, because it blocks updates.
     pub fn read<T>(&self, read: impl FnOnce(&C) -> T) -> T {
         read(&self.cache.read())
     }
 
     /// Subscribes to all future changes.
-    pub fn subscribe(&self) -> broadcast::Receiver<C::Change> {
-        self.changes.subscribe()
+    pub fn subscribe(self: &Arc<Self>) -> Changes<C> {
+        Changes {
+            receiver: self.changes.subscribe(),
+            _cache: Arc::clone(self),
+        }
     }
 
     /// Returns a counter that increases with every update.
@@ -161,7 +229,7 @@ impl<C: Cache> SharedCache<C> {
         let changes = update(&mut self.cache.write());
         for change in changes {
             // Sending fails if no controller is running, which is fine.
-            self.changes.send(change).ok();
+            self.changes.send(Some(change)).ok();
         }
         self.version.send_modify(|n| *n += 1);
     }
@@ -177,140 +245,23 @@ impl<C: Cache> SharedCache<C> {
         });
     }
 
+    /// Replaces the contents with `listed`, which has all `kinds` at `revision`, and makes the cache live.
+    pub(crate) fn replace(&self, kinds: &[KindName], revision: i64, mut listed: C) {
+        listed.on_revision(revision);
+        listed.on_synced(revision);
+        self.update_to(kinds, revision, |cache| {
+            listed.inherit(cache);
+            // The old contents are freed after the lock is released.
+            std::mem::swap(cache, &mut listed);
+            Vec::new()
+        });
+        self.set_live(true);
+        self.changes.send(None).ok();
+    }
+
     /// Records whether the watches are running.
     pub(crate) fn set_live(&self, live: bool) {
         self.live.send_replace(live);
         self.version.send_modify(|n| *n += 1);
-    }
-}
-
-/// A cached object and its mod revision.
-#[derive(Debug)]
-pub struct CachedObject<T> {
-    /// Revision of the object's last change.
-    pub revision: i64,
-    /// The object.
-    pub object: Arc<T>,
-}
-
-impl<T> Clone for CachedObject<T> {
-    fn clone(&self) -> Self {
-        Self {
-            revision: self.revision,
-            object: Arc::clone(&self.object),
-        }
-    }
-}
-
-/// An undecoded object from a list or a watch.
-#[derive(Clone, Debug)]
-pub struct RawObject {
-    /// Namespace and name of the object.
-    pub object_ref: ObjectRef,
-    /// The object as JSON.
-    pub value: Bytes,
-    /// Revision of the object's last change.
-    pub revision: i64,
-}
-
-/// Cached objects of one kind.
-#[derive(Debug)]
-pub struct KindCache<T> {
-    items: BTreeMap<ObjectRef, CachedObject<T>>,
-    unreadable: BTreeSet<ObjectRef>,
-}
-
-impl<T> Default for KindCache<T> {
-    fn default() -> Self {
-        Self {
-            items: BTreeMap::new(),
-            unreadable: BTreeSet::new(),
-        }
-    }
-}
-
-impl<T> KindCache<T> {
-    /// Returns the object that `object_ref` refers to.
-    pub fn get(&self, object_ref: &ObjectRef) -> Option<&CachedObject<T>> {
-        self.items.get(object_ref)
-    }
-
-    /// Returns the cluster-scoped object called `name`.
-    pub fn get_by_name(&self, name: &str) -> Option<&CachedObject<T>> {
-        self.items.get(&ObjectRef::cluster_scoped(name))
-    }
-
-    /// Iterates over all objects, ordered by namespace and name.
-    pub fn iter(&self) -> impl Iterator<Item = (&ObjectRef, &CachedObject<T>)> {
-        self.items.iter()
-    }
-
-    /// Iterates over the objects in `namespace`, ordered by name.
-    pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a CachedObject<T>> + use<'a, T> {
-        let range = ObjectRef::new(namespace, "")..ObjectRef::new(format!("{namespace}\0"), "");
-        self.items.range(range).map(|(_, cached)| cached)
-    }
-
-    /// Returns true if the object exists but this version cannot decode it. Callers must not treat it as absent.
-    pub fn is_unreadable(&self, object_ref: &ObjectRef) -> bool {
-        self.unreadable.contains(object_ref)
-    }
-
-    /// Returns true if this version cannot decode some object of this kind.
-    pub fn has_unreadable(&self) -> bool {
-        !self.unreadable.is_empty()
-    }
-
-    /// Returns references to all objects, including the undecodable ones.
-    pub fn object_refs(&self) -> Vec<ObjectRef> {
-        self.items.keys().chain(&self.unreadable).cloned().collect()
-    }
-
-    /// Removes an object.
-    pub fn delete(&mut self, object_ref: &ObjectRef) {
-        self.items.remove(object_ref);
-        self.unreadable.remove(object_ref);
-    }
-}
-
-impl<Spec, Stat> KindCache<Object<Spec, Stat>>
-where
-    Object<Spec, Stat>: DeserializeOwned,
-{
-    /// Decodes and inserts an object. One that cannot be decoded is marked as unreadable.
-    pub fn put(&mut self, kind: KindName, raw: &RawObject) {
-        self.put_with(kind, raw, |_| {});
-    }
-
-    /// Inserts an object like [`Self::put`], after `transform` has changed it.
-    pub fn put_with(&mut self, kind: KindName, raw: &RawObject, transform: impl FnOnce(&mut Object<Spec, Stat>)) {
-        let decode = || {
-            let mut object: Object<Spec, Stat> =
-                hanse_api::json::from_slice(&raw.value).map_err(|error| error.to_string())?;
-            object.metadata.name.clone_from(&raw.object_ref.name);
-            object.metadata.namespace = Some(raw.object_ref.namespace.clone()).filter(|n| !n.is_empty());
-            transform(&mut object);
-            Ok(object)
-        };
-        match catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_| Err("panicked".to_owned())) {
-            Ok(object) => {
-                self.unreadable.remove(&raw.object_ref);
-                self.items.insert(
-                    raw.object_ref.clone(),
-                    CachedObject {
-                        revision: raw.revision,
-                        object: Arc::new(object),
-                    },
-                );
-            }
-            Err(error) => {
-                tracing::error!(
-                    kind = kind.kind, object = %raw.object_ref, revision = raw.revision, %error,
-                    "cannot decode a stored object; ignoring it until it is repaired"
-                );
-                self.items.remove(&raw.object_ref);
-                self.unreadable.insert(raw.object_ref.clone());
-            }
-        }
     }
 }

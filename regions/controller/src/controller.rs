@@ -20,13 +20,11 @@ use hanse_runtime::backoff::Backoff;
 use hanse_runtime::clock::timeout;
 use hanse_runtime::work_queue::{HOT_LOOP_THRESHOLD, WorkQueue};
 use parking_lot::Mutex;
-use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::SharedCache;
 use crate::error::{StepError, chain};
 use crate::reconciler::{Commit, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome};
-use crate::reflector;
 
 /// Consecutive failures after which the failure is reported in a condition. The key is still retried, with the maximum
 /// backoff.
@@ -95,8 +93,6 @@ type Run<K> = BoxFuture<'static, (K, RunOutcome)>;
 pub struct Controller<R: Reconciler> {
     reconciler: Arc<R>,
     cache: Arc<SharedCache<R::Cache>>,
-    /// True if this controller runs the reflector of its cache.
-    owns_cache: bool,
     ctx: StepCtx,
     stats: SharedStats,
     queue: WorkQueue<R::Key>,
@@ -106,13 +102,11 @@ pub struct Controller<R: Reconciler> {
 }
 
 impl<R: Reconciler> Controller<R> {
-    /// Creates a controller that shares `cache` with others. The caller runs its reflector. All writes use the fence in
-    /// `ctx`.
+    /// Creates a controller that plans from `cache`. All writes use the fence in `ctx`.
     pub fn new(reconciler: R, cache: Arc<SharedCache<R::Cache>>, ctx: StepCtx, stats: SharedStats) -> Self {
         Self {
             reconciler: Arc::new(reconciler),
             cache,
-            owns_cache: false,
             ctx,
             stats,
             queue: WorkQueue::new(R::CONCURRENCY),
@@ -122,27 +116,8 @@ impl<R: Reconciler> Controller<R> {
         }
     }
 
-    /// Creates a controller with a cache of its own, which is kept current only while the controller runs.
-    pub fn with_own_cache(reconciler: R, cache: R::Cache, ctx: StepCtx, stats: SharedStats) -> Self {
-        Self {
-            owns_cache: true,
-            ..Self::new(reconciler, Arc::new(SharedCache::new(cache)), ctx, stats)
-        }
-    }
-
     /// Runs until `cancel` is cancelled or the lease is lost.
-    pub async fn run(self, cancel: CancellationToken) -> ExitReason {
-        if !self.owns_cache {
-            return self.run_loop(cancel).await;
-        }
-        let (cache, ctx) = (Arc::clone(&self.cache), self.ctx.clone());
-        tokio::select! {
-            exit = self.run_loop(cancel) => exit,
-            never = reflector::run(&cache, &ctx.objects, &ctx.clock, &ctx.rng) => match never {},
-        }
-    }
-
-    async fn run_loop(mut self, cancel: CancellationToken) -> ExitReason {
+    pub async fn run(mut self, cancel: CancellationToken) -> ExitReason {
         let mut changes = self.cache.subscribe();
         let mut runs: FuturesUnordered<Run<R::Key>> = FuturesUnordered::new();
         loop {
@@ -150,24 +125,22 @@ impl<R: Reconciler> Controller<R> {
             self.publish();
             let wait = self.time_until_next_wake();
             tokio::select! {
-                biased;
-                () = cancel.cancelled() => {
-                    self.drain(runs).await;
-                    return ExitReason::Cancelled;
-                }
-                Some((key, outcome)) = runs.next(), if !runs.is_empty() => {
-                    if self.finish(&key, outcome, &mut runs) == Some(ExitReason::Fenced) {
-                        return ExitReason::Fenced;
-                    }
-                }
-                change = changes.recv() => match change {
-                    Ok(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
-                    // Changes were dropped from the channel, so resync all keys.
-                    Err(RecvError::Lagged(_)) => self.resync_at = Duration::ZERO,
-                    Err(RecvError::Closed) => return ExitReason::Cancelled,
-                },
-                () = self.ctx.clock.sleep(wait) => {}
-            }
+                            biased;
+                            () = cancel.cancelled() => {
+                                self.drain(runs).await;
+                                return ExitReason::Cancelled;
+                            }
+                            Some((key, outcome)) = runs.next(), if !runs.is_empty() => {
+                                if self.finish(&key, outcome, &mut runs) == Some(ExitReason::Fenced) {
+                                    return ExitReason::Fenced;
+                                }
+                            }
+                            change = changes.recv() => match change {
+                                Some(change) => self.wake(|reconciler, cache| reconciler.affected_keys(cache, &change)),
+            None => self.resync_at = Duration::ZERO,
+                            },
+                            () = self.ctx.clock.sleep(wait) => {}
+                        }
         }
     }
 
@@ -374,11 +347,10 @@ async fn execute_steps<R: Reconciler>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cache::{Cache, RawObject};
+    use crate::cache::{Cache, Handlers};
     use crate::reconciler::Fence;
     use crate::scope::Scope;
     use async_trait::async_trait;
-    use hanse_api::kinds::KindName;
     use hanse_runtime::clock::testing::ManualClock;
     use hanse_runtime::clock::{Clock, SystemClock};
     use hanse_runtime::rng::SeededRng;
@@ -389,25 +361,14 @@ mod tests {
     use hanse_state::{GroupId, LocalStore, LocalStoreDeps};
 
     /// Test cache without contents. Its changes are the affected keys.
+    #[derive(Default)]
     struct Keys;
 
     impl Cache for Keys {
         type Change = String;
 
-        fn kinds(&self) -> Vec<KindName> {
-            Vec::new()
-        }
-
-        fn on_list(&mut self, _objects: &[(KindName, RawObject)]) -> Vec<String> {
-            Vec::new()
-        }
-
-        fn on_put(&mut self, _kind: KindName, _object: &RawObject) -> Vec<String> {
-            Vec::new()
-        }
-
-        fn on_delete(&mut self, _kind: KindName, _object: &RawObject) -> Vec<String> {
-            Vec::new()
+        fn handlers(&self) -> Handlers<Self> {
+            Handlers::default()
         }
     }
 
@@ -632,7 +593,7 @@ mod tests {
         let watch = async {
             // Publish the change only after the controller has subscribed.
             harness
-                .until(|_| harness.stats.lock().waiting == 0 && harness.cache.subscriber_count() > 0)
+                .until(|_| harness.stats.lock().waiting == 0 && harness.cache.is_in_use())
                 .await;
             harness.cache.update(|_| vec!["a".into()]);
             harness.until(|log| log.done.contains("a")).await;

@@ -18,8 +18,8 @@ use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::rng::SharedRng;
 use hanse_state::objects::{ObjectError, Objects, Op};
 
-use crate::cache::KindCache;
 use crate::error::StepError;
+use crate::kind_cache::KindCache;
 use crate::reconciler::encode;
 use crate::scope::Scope;
 

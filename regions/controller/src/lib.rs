@@ -1,10 +1,12 @@
 //! The machinery that every controller uses, in the style of client-go and kube-rs. It contains no controller itself.
 //!
-//! To write a controller, implement [`Reconciler`] and run it with a [`Controller`].
+//! To write a controller, implement [`Reconciler`] and register it with the server's [`Manager`].
 //!
 //! - [`reconciler`]: the trait, with a pure `plan` and an effectful `step`, and the fenced commit.
 //! - [`controller`]: the loop that runs a reconciler, with a work queue, backoff and resync.
-//! - [`cache`]: the state that reconcilers plan from. [`reflector`] keeps it current by list and watch.
+//! - [`manager`]: collects the caches and controllers of all features.
+//! - [`cache`]: the state that reconcilers plan from, made of the parts in [`kind_cache`].
+//! - [`reflector`]: watches each kind once, and hands every [`delta`] to all caches.
 //! - [`lease`]: leader election. The holder of the lease of a [`scope`] runs that scope's controllers.
 //! - [`limits`]: reads the limits of a project.
 //! - [`object_ref`], [`error`]: references to objects, and the error of a step.
@@ -12,9 +14,12 @@
 
 pub mod cache;
 pub mod controller;
+pub mod delta;
 pub mod error;
+pub mod kind_cache;
 pub mod lease;
 pub mod limits;
+pub mod manager;
 pub mod object_ref;
 pub mod reconciler;
 pub mod reflector;
@@ -22,9 +27,12 @@ pub mod scope;
 pub mod secret_cipher;
 pub mod tenant_pki;
 
-pub use cache::{Cache, CachedObject, KindCache, NoCache, RawObject, SharedCache};
-pub use controller::{Controller, ControllerStats, ExitReason, SharedStats};
+pub use cache::{Cache, Changes, Handlers, NoCache, SharedCache};
+pub use controller::ControllerStats;
+pub use delta::Delta;
 pub use error::StepError;
+pub use kind_cache::{CachedObject, Index, KindCache};
+pub use manager::{Controllers, Manager, Tenure};
 pub use object_ref::ObjectRef;
 pub use reconciler::{COMMIT_TIMEOUT, Commit, Fence, Plan, PlannedStep, Reconciler, StepCtx, StepOutcome, encode};
 pub use scope::Scope;

@@ -10,13 +10,12 @@ use hanse_api::kinds::{NODE_OBSERVATIONS, TENANT_STORES};
 use hanse_api::nodes::intent::NodesIntent;
 use hanse_api::nodes::pool::MAX_NODES;
 use hanse_api::nodes::report::{MAX_REPORT_BYTES, MAX_SHAPES, NodeObservation, NodesReport};
-use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, SharedCache};
+use hanse_controller::{COMMIT_TIMEOUT, Changes, ObjectRef, SharedCache};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::seal::Sealer;
 use hanse_state::objects::{ObjectError, Objects, Op};
 use parking_lot::Mutex;
 use serde_json::json;
-use tokio::sync::broadcast::{self, error::RecvError};
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::{Change, NodesCache};
@@ -207,7 +206,7 @@ fn decode(caller: &Caller, body: &[u8]) -> Result<NodesReport, CallError> {
 
 struct Subscription {
     calls: Arc<AgentCalls>,
-    changes: broadcast::Receiver<Change>,
+    changes: Changes<NodesCache>,
     caller: Caller,
     /// The latest intent that was sent, without its revision.
     sent: Option<NodesIntent>,
@@ -228,7 +227,7 @@ impl Subscription {
                 self.wait_for_change(&key).await?;
                 calls.clock.sleep(DEBOUNCE).await;
                 // The intent that is derived next includes all changes so far.
-                self.changes = self.changes.resubscribe();
+                self.changes = calls.cache.subscribe();
             }
             let mut derived = None;
             let deriving = calls.cache.wait_until(|cache| {
@@ -257,10 +256,9 @@ impl Subscription {
             let changed = async {
                 loop {
                     match self.changes.recv().await {
-                        Ok(Change::Tenant(other) | Change::Pools(other)) if other == *key => return Some(()),
-                        Ok(Change::All | Change::Provider(_)) | Err(RecvError::Lagged(_)) => return Some(()),
-                        Ok(_) => {}
-                        Err(RecvError::Closed) => return None,
+                        Some(Change::Tenant(other) | Change::Pools(other)) if other == *key => return Some(()),
+                        Some(Change::All | Change::Provider(_)) | None => return Some(()),
+                        Some(_) => {}
                     }
                 }
             };

@@ -4,15 +4,14 @@
 //! it is [settled](NodesCache::is_settled). A plan that has seen a revision of the ledger has therefore also seen all
 //! claims that were allocated with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hanse_api::kinds::{
-    ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, KindName, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS,
-    NODE_LEDGERS, NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PROJECTS, REGIONS,
-    TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES,
+    ANNOTATION_REGION, CLUSTERS, GPU_RESERVATIONS, NODE_CLAIMS, NODE_CREDENTIALS, NODE_ENVIRONMENTS, NODE_LEDGERS,
+    NODE_OBSERVATIONS, NODE_POOL_SETS, NODE_PROFILES, NODE_PROVIDERS, NODE_TYPES, PROJECTS, REGIONS, TENANT_STORES,
+    VIRTUAL_CLUSTER_INSTANCES,
 };
-use hanse_api::meta::Object;
 use hanse_api::name::project_of_namespace;
 use hanse_api::nodes::pool::PrivateNodes;
 use hanse_api::nodes::report::{NodeObservation, NodesReport};
@@ -22,32 +21,12 @@ use hanse_api::resources::node_provider::SimulatedProvider;
 use hanse_api::resources::virtual_cluster_instance::find_definition;
 use hanse_api::resources::{
     Cluster, GpuReservation, NodeClaim, NodeCredential, NodeEnvironment, NodeLedger, NodePoolSet, NodeProfile,
-    NodeProvider, NodeType, Project, TenantStore, VirtualClusterInstance,
+    NodeProvider, NodeType, Project, Region, TenantStore, VirtualClusterInstance,
 };
 use hanse_api::tenant_config::TenantConfig;
 use hanse_api::{Cause, Timestamp};
 use hanse_autoscaler::Ledger;
-use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, Plan, RawObject, Scope};
-use hanse_runtime::pki::sha256_hex;
-use serde::de::DeserializeOwned;
-
-const CACHED_KINDS: [KindName; 15] = [
-    PROJECTS,
-    REGIONS,
-    CLUSTERS,
-    VIRTUAL_CLUSTER_INSTANCES,
-    TENANT_STORES,
-    NODE_PROVIDERS,
-    NODE_TYPES,
-    NODE_PROFILES,
-    NODE_CLAIMS,
-    NODE_CREDENTIALS,
-    NODE_ENVIRONMENTS,
-    NODE_POOL_SETS,
-    NODE_OBSERVATIONS,
-    NODE_LEDGERS,
-    GPU_RESERVATIONS,
-];
+use hanse_controller::{Cache, CachedObject, Delta, Handlers, Index, KindCache, ObjectRef, Plan, Scope};
 
 /// Time after which a plan is tried again if the cache was not settled.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(10);
@@ -83,32 +62,21 @@ pub(crate) struct Tenant {
     pub(crate) private_nodes: Option<PrivateNodes>,
     /// False if pools may be missing from `private_nodes`, because the definition is invalid or not rendered yet.
     pub(crate) has_valid_pools: bool,
-    /// Digest of the definition, which is parsed only when it changes.
-    digest: String,
 }
 
 impl Tenant {
-    fn new(vci: &VirtualClusterInstance, before: Option<&Self>) -> Self {
-        let digest = sha256_hex(serde_json::json!(find_definition(vci)).to_string().as_bytes());
-        let (private_nodes, has_valid_pools) = match before.filter(|before| before.digest == digest) {
-            // The open-source vCluster cannot join nodes, so none may be claimed for it.
-            _ if vci.status.helm.is_some() => (None, true),
-            Some(before) => (before.private_nodes.clone(), before.has_valid_pools),
-            None => {
-                let config = TenantConfig::of(vci);
-                let hides_pools = |e: &Cause| e.field == "helmRelease.values" || e.field.contains("privateNodes");
-                let is_valid = find_definition(vci).is_some() && !config.errors.iter().any(hides_pools);
-                (config.private_nodes, is_valid)
-            }
-        };
+    fn new(vci: &VirtualClusterInstance, config: &TenantConfig) -> Self {
+        let hides_pools = |e: &Cause| e.field == "helmRelease.values" || e.field.contains("privateNodes");
+        let is_valid = find_definition(vci).is_some() && !config.errors.iter().any(hides_pools);
+        // The open-source vCluster cannot join nodes, so none may be claimed for it.
+        let is_helm = vci.status.helm.is_some();
         Self {
             uid: vci.metadata.uid.clone(),
             is_deleted: vci.metadata.deletion_timestamp.is_some(),
             is_asleep: vci.status.sleep.sleeping_since.is_some(),
             is_online: vci.status.online,
-            private_nodes,
-            has_valid_pools,
-            digest,
+            private_nodes: config.private_nodes.clone().filter(|_| !is_helm),
+            has_valid_pools: is_valid || is_helm,
         }
     }
 }
@@ -146,15 +114,12 @@ pub struct NodesCache {
     revision: i64,
     /// Revision up to which the events of all kinds have been applied.
     synced: i64,
-    regions: BTreeSet<String>,
+    regions: KindCache<()>,
     /// The region that each connected cluster names.
-    cluster_regions: BTreeMap<String, String>,
+    cluster_regions: KindCache<Option<String>>,
     projects: KindCache<Project>,
-    /// `None` for a tenant cluster that cannot be decoded.
-    tenants: BTreeMap<ObjectRef, Option<Tenant>>,
-    /// Names of the claims of each tenant cluster.
-    claim_names: BTreeMap<ObjectRef, BTreeSet<String>>,
-    /// Hosts of tenant clusters, without their keys.
+    tenants: KindCache<Tenant>,
+    claims_by_tenant: Index<ObjectRef>,
     pub(crate) stores: KindCache<TenantStore>,
     pub(crate) providers: KindCache<NodeProvider>,
     pub(crate) types: KindCache<NodeType>,
@@ -170,7 +135,7 @@ pub struct NodesCache {
 
 /// Returns all objects of a kind.
 pub(crate) fn all<T>(cache: &KindCache<T>) -> Vec<&T> {
-    cache.iter().map(|(_, cached)| cached.object.as_ref()).collect()
+    cache.objects().collect()
 }
 
 /// Returns the tenant cluster that a claim names, or `None` for a standalone machine.
@@ -183,136 +148,34 @@ fn accepts_claims(provider: &NodeProvider) -> bool {
     provider.metadata.deletion_timestamp.is_none() && provider.status.phase == "Available"
 }
 
-/// Puts an object, or deletes it if there is no `raw`. Returns true if that changed the part that `relevant` selects.
-fn set<Spec, Stat, Part: PartialEq>(
-    cache: &mut KindCache<Object<Spec, Stat>>,
-    (kind, key, raw): (KindName, &ObjectRef, Option<&RawObject>),
-    relevant: impl Fn(&Object<Spec, Stat>) -> Part,
-) -> bool
-where
-    Object<Spec, Stat>: DeserializeOwned,
-{
-    let before = cache.get(key).map(|cached| relevant(&cached.object));
-    match raw {
-        Some(raw) => cache.put(kind, raw),
-        None => cache.delete(key),
-    }
-    before != cache.get(key).map(|cached| relevant(&cached.object))
-}
-
 impl NodesCache {
-    /// Records an object, or its deletion if there is no `raw`.
-    fn apply(&mut self, kind: KindName, key: &ObjectRef, raw: Option<&RawObject>) -> Vec<Change> {
-        let event = (kind, key, raw);
-        let all_if = |is_changed: bool| Vec::from_iter(is_changed.then_some(Change::All));
-        match kind {
-            k if k == PROJECTS => all_if(set(&mut self.projects, event, |project| {
-                (project.spec.clone(), project.metadata.deletion_timestamp)
-            })),
-            k if k == REGIONS && raw.is_some() => all_if(self.regions.insert(key.name.clone())),
-            k if k == REGIONS => all_if(self.regions.remove(&key.name)),
-            k if k == CLUSTERS => all_if(self.set_cluster(key, raw)),
-            k if k == VIRTUAL_CLUSTER_INSTANCES => self.set_tenant(key, raw),
-            k if k == TENANT_STORES => {
-                match raw {
-                    Some(raw) => (self.stores).put_with(kind, raw, |store| store.spec.sealed_pki = String::new()),
-                    None => self.stores.delete(key),
-                }
-                vec![Change::Tenant(key.clone())]
-            }
-            k if k == NODE_PROVIDERS => {
-                let mut changes = all_if(set(&mut self.providers, event, accepts_claims));
-                changes.push(Change::Provider(key.name.clone()));
-                changes
-            }
-            k if k == NODE_TYPES => {
-                let provider = split_type_name(&key.name).map_or("", |(provider, _)| provider);
-                let relevant = |t: &NodeType| (t.spec.clone(), Vec::from_iter(t.status.pause_ends()));
-                match set(&mut self.types, event, relevant) {
-                    true => vec![Change::All],
-                    false => vec![Change::TypeStatus(provider.to_owned())],
-                }
-            }
-            k if k == NODE_PROFILES => all_if(set(&mut self.profiles, event, |profile| profile.spec.clone())),
-            k if k == NODE_CLAIMS => self.set_claim(key, raw),
-            k if k == NODE_CREDENTIALS => {
-                set(&mut self.credentials, event, |_| ());
-                let spec = self.credentials.get(key).map(|credential| &credential.object.spec);
-                let claim = spec.map(|spec| ObjectRef::new(&spec.claim_namespace, &spec.claim_name));
-                claim.map(|claim| self.claim_changes(&claim)).unwrap_or_default()
-            }
-            k if k == NODE_ENVIRONMENTS => {
-                set(&mut self.environments, event, |_| ());
-                vec![Change::Environment(key.clone())]
-            }
-            k if k == NODE_POOL_SETS => {
-                set(&mut self.pool_sets, event, |_| ());
-                vec![Change::Pools(key.clone())]
-            }
-            k if k == NODE_OBSERVATIONS => {
-                set(&mut self.observations, event, |_| ());
-                vec![Change::Tenant(key.clone())]
-            }
-            k if k == GPU_RESERVATIONS => all_if(set(&mut self.reservations, event, |reservation| {
-                (reservation.spec.clone(), reservation.metadata.deletion_timestamp)
-            })),
-            k if k == NODE_LEDGERS => {
-                set(&mut self.ledgers, event, |_| ());
-                Vec::new()
-            }
-            _ => Vec::new(),
+    fn apply_type(&mut self, delta: &Delta) -> [Change; 1] {
+        let provider = split_type_name(&delta.key.name).map_or("", |(provider, _)| provider);
+        let relevant = |t: &NodeType| (t.spec.clone(), Vec::from_iter(t.status.pause_ends()));
+        match self.types.apply_and_compare(delta, relevant) {
+            true => [Change::All],
+            false => [Change::TypeStatus(provider.to_owned())],
         }
     }
 
-    fn set_cluster(&mut self, key: &ObjectRef, raw: Option<&RawObject>) -> bool {
-        // The management cache reports objects that cannot be decoded.
-        let cluster = raw.and_then(|raw| hanse_api::json::from_slice::<Cluster>(&raw.value).ok());
-        match cluster.and_then(|mut cluster| cluster.metadata.annotations.remove(ANNOTATION_REGION)) {
-            Some(region) => self.cluster_regions.insert(key.name.clone(), region.clone()) != Some(region),
-            None => self.cluster_regions.remove(&key.name).is_some(),
-        }
-    }
-
-    fn set_tenant(&mut self, key: &ObjectRef, raw: Option<&RawObject>) -> Vec<Change> {
-        let before = self.tenants.remove(key);
-        if let Some(raw) = raw {
-            let vci = hanse_api::json::from_slice::<VirtualClusterInstance>(&raw.value).ok();
-            let tenant = vci.map(|vci| Tenant::new(&vci, before.as_ref().and_then(Option::as_ref)));
-            self.tenants.insert(key.clone(), tenant);
-        }
-        Vec::from_iter((before.as_ref() != self.tenants.get(key)).then(|| Change::Tenant(key.clone())))
-    }
-
-    fn set_claim(&mut self, key: &ObjectRef, raw: Option<&RawObject>) -> Vec<Change> {
-        let tenant = |cache: &Self| cache.claims.get(key).and_then(|claim| tenant_of(&claim.object));
-        let mut changes = self.claim_changes(key);
-        if let Some(tenant) = tenant(self)
-            && let Some(names) = self.claim_names.get_mut(&tenant)
-        {
-            names.remove(&key.name);
-            if names.is_empty() {
-                self.claim_names.remove(&tenant);
-            }
-        }
+    fn apply_claim(&mut self, delta: &Delta) -> Vec<Change> {
         let held = |claim: &NodeClaim| claim.status.allocation.as_ref().map(|held| held.node_type.clone());
-        if set(&mut self.claims, (NODE_CLAIMS, key, raw), held) {
-            changes.push(Change::Allocation);
-        }
-        if let Some(tenant) = tenant(self) {
-            let names = self.claim_names.entry(tenant.clone()).or_default();
-            names.insert(key.name.clone());
-            if !changes.contains(&Change::Pools(tenant.clone())) {
-                changes.push(Change::Pools(tenant));
-            }
-        }
+        let mut changes = vec![Change::Claim(delta.key.clone())];
+        changes.extend(self.claims.apply_and_compare(delta, held).then_some(Change::Allocation));
+        let tenant = self.claims.object(&delta.key).and_then(tenant_of);
+        let tenants = self.claims_by_tenant.set(&delta.key, tenant);
+        changes.extend(tenants.into_iter().map(Change::Pools));
         changes
     }
 
-    fn claim_changes(&self, key: &ObjectRef) -> Vec<Change> {
-        let tenant = self.claims.get(key).and_then(|claim| tenant_of(&claim.object));
-        let mut changes = vec![Change::Claim(key.clone())];
-        changes.extend(tenant.map(Change::Pools));
-        changes
+    fn apply_credential(&mut self, delta: &Delta) -> Vec<Change> {
+        self.credentials.apply(delta);
+        let Some(credential) = self.credentials.object(&delta.key) else {
+            return Vec::new();
+        };
+        let claim = ObjectRef::new(&credential.spec.claim_namespace, &credential.spec.claim_name);
+        let pools = self.claims.object(&claim).and_then(tenant_of).map(Change::Pools);
+        [Change::Claim(claim)].into_iter().chain(pools).collect()
     }
 
     /// Returns true if the cache shows all kinds as they were at [`Self::revision`].
@@ -335,7 +198,7 @@ impl NodesCache {
 
     /// Returns the scope that is responsible for `region`: its own if it exists, and otherwise the fleet.
     pub(crate) fn scope(&self, region: &str) -> Scope {
-        match self.regions.contains(region) {
+        match self.regions.exists(&ObjectRef::cluster_scoped(region)) {
             true => Scope::Region(region.to_owned()),
             false => Scope::Fleet,
         }
@@ -348,19 +211,19 @@ impl NodesCache {
     }
 
     pub(crate) fn tenant(&self, key: &ObjectRef) -> Option<&Tenant> {
-        self.tenants.get(key)?.as_ref()
+        self.tenants.object(key)
     }
 
     /// Returns true if the tenant cluster is being deleted or is gone. One that cannot be decoded still exists.
     pub(crate) fn is_tenant_gone(&self, key: &ObjectRef) -> bool {
-        !self.tenants.contains_key(key) || self.tenant(key).is_some_and(|tenant| tenant.is_deleted)
+        !self.tenants.exists(key) || self.tenant(key).is_some_and(|tenant| tenant.is_deleted)
     }
 
     /// Returns the tenant clusters that have private nodes, or that have left something behind.
     pub(crate) fn tenants_with_nodes(&self) -> Vec<ObjectRef> {
         let has_nodes = |key: &&ObjectRef| self.tenant(key).is_some_and(|tenant| tenant.private_nodes.is_some());
-        let mut keys = BTreeSet::from_iter(self.tenants.keys().filter(has_nodes).cloned());
-        keys.extend(self.claim_names.keys().cloned());
+        let mut keys = BTreeSet::from_iter(self.tenants.iter().map(|(key, _)| key).filter(has_nodes).cloned());
+        keys.extend(self.claims_by_tenant.values().cloned());
         keys.extend(self.pool_sets.object_refs());
         keys.extend(self.observations.object_refs());
         keys.into_iter().collect()
@@ -375,8 +238,8 @@ impl NodesCache {
 
     /// Returns the region of a tenant cluster's host, which may be empty, or `None` if it has no host.
     pub(crate) fn region_of(&self, key: &ObjectRef) -> Option<&str> {
-        let region = self.cluster_regions.get(&self.host(key)?.object.spec.cluster);
-        Some(region.map_or("", String::as_str))
+        let region = self.cluster_regions.get_by_name(&self.host(key)?.object.spec.cluster);
+        Some(region.and_then(|region| region.object.as_deref()).unwrap_or_default())
     }
 
     /// Returns the state of the owner of a claim or an environment. `uid` is empty until it is bound to a tenant.
@@ -414,15 +277,13 @@ impl NodesCache {
 
     /// Returns the claims that name a tenant cluster, including those of an earlier one with the same name.
     pub(crate) fn claims_naming(&self, tenant: &ObjectRef) -> Vec<ObjectRef> {
-        let names = self.claim_names.get(tenant).into_iter().flatten();
-        names.map(|name| ObjectRef::new(&tenant.namespace, name)).collect()
+        self.claims_by_tenant.get(tenant).to_vec()
     }
 
     /// Returns the claims that are bound to a tenant cluster, sorted by name.
     pub(crate) fn claims_of(&self, key: &ObjectRef, tenant: &Tenant) -> Vec<&NodeClaim> {
-        let keys = self.claims_naming(key);
-        let claims = keys.iter().filter_map(|key| self.claims.get(key));
-        let claims = claims.map(|cached| cached.object.as_ref());
+        let keys = self.claims_by_tenant.get(key).iter();
+        let claims = keys.filter_map(|key| self.claims.object(key));
         claims.filter(|claim| claim.status.tenant_uid == tenant.uid).collect()
     }
 
@@ -467,38 +328,58 @@ impl NodesCache {
 impl Cache for NodesCache {
     type Change = Change;
 
-    fn kinds(&self) -> Vec<KindName> {
-        CACHED_KINDS.to_vec()
-    }
+    const NEEDS_SYNC: bool = true;
 
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<Change> {
-        *self = Self {
-            revision: self.revision,
-            ..Self::default()
-        };
-        for (kind, object) in objects {
-            self.apply(*kind, &object.object_ref, Some(object));
-        }
-        vec![Change::All]
-    }
-
-    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<Change> {
-        self.apply(kind, &object.object_ref, Some(object))
-    }
-
-    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<Change> {
-        self.apply(kind, &object.object_ref, None)
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .store(TENANT_STORES, |c| &mut c.stores, Change::Tenant)
+            .store(NODE_OBSERVATIONS, |c| &mut c.observations, Change::Tenant)
+            .store(NODE_ENVIRONMENTS, |c| &mut c.environments, Change::Environment)
+            .store(NODE_POOL_SETS, |c| &mut c.pool_sets, Change::Pools)
+            .on(NODE_TYPES, Self::apply_type)
+            .on(NODE_CLAIMS, Self::apply_claim)
+            .on(NODE_CREDENTIALS, Self::apply_credential)
+            .on(NODE_LEDGERS, |c, delta| {
+                c.ledgers.apply(delta);
+                None
+            })
+            .on(NODE_PROVIDERS, |c, delta| {
+                let all = c
+                    .providers
+                    .apply_and_compare(delta, accepts_claims)
+                    .then_some(Change::All);
+                all.into_iter().chain([Change::Provider(delta.key.name.clone())])
+            })
+            .on(NODE_PROFILES, |c, delta| {
+                let relevant = |profile: &NodeProfile| profile.spec.clone();
+                c.profiles.apply_and_compare(delta, relevant).then_some(Change::All)
+            })
+            .on(GPU_RESERVATIONS, |c, delta| {
+                let relevant = |one: &GpuReservation| (one.spec.clone(), one.metadata.deletion_timestamp);
+                c.reservations.apply_and_compare(delta, relevant).then_some(Change::All)
+            })
+            .on(PROJECTS, |c, delta| {
+                let relevant = |project: &Project| (project.spec.clone(), project.metadata.deletion_timestamp);
+                c.projects.apply_and_compare(delta, relevant).then_some(Change::All)
+            })
+            .on(REGIONS, |c, delta| {
+                c.regions.summarize(delta, |_: &Region| ()).then_some(Change::All)
+            })
+            .on(CLUSTERS, |c, delta| {
+                let region = |cluster: &Cluster| cluster.metadata.annotations.get(ANNOTATION_REGION).cloned();
+                c.cluster_regions.summarize(delta, region).then_some(Change::All)
+            })
+            .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {
+                let is_changed = c.tenants.summarize(delta, |vci| Tenant::new(vci, &delta.config()));
+                is_changed.then(|| Change::Tenant(delta.key.clone()))
+            })
     }
 
     fn on_revision(&mut self, revision: i64) {
         self.revision = self.revision.max(revision);
     }
 
-    fn awaits_sync(&self) -> bool {
-        !self.is_settled()
-    }
-
     fn on_synced(&mut self, revision: i64) {
-        self.synced = revision;
+        self.synced = self.synced.max(revision);
     }
 }

@@ -44,6 +44,6 @@ pub use environments::Environments;
 pub use inspector::Inspector;
 pub use pools::Pools;
 pub use reservations::Reservations;
-pub use service::{Nodes, Reconcilers};
+pub use service::Nodes;
 pub use sweep::{Sweep, keep_unclaimed_machines};
 pub use tenure::{BuildProvider, NodesDeps, SharedSecrets};

@@ -67,10 +67,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(deps: NodesDeps) -> Self {
+    pub(crate) fn new(deps: NodesDeps, cache: Arc<SharedCache<NodesCache>>) -> Self {
         Self {
             deps,
-            cache: Arc::new(SharedCache::new(NodesCache::default())),
+            cache,
             metrics: Metrics::default(),
             slots: Slots::default(),
         }

@@ -1,16 +1,14 @@
 //! The webhooks and their backlogs. Payloads stay in the store.
 
-use crate::metrics::Metrics;
 use crate::outbox::Delivery;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, WEBHOOK_DELIVERIES, WEBHOOKS};
+use hanse_api::kinds::{PLATFORM_NAMESPACE, WEBHOOK_DELIVERIES, WEBHOOKS};
 use hanse_api::resources::webhook::Webhook;
-use hanse_controller::{Cache, KindCache, ObjectRef, RawObject};
-use hanse_runtime::metrics::GaugeGuard;
-use std::collections::BTreeMap;
+use hanse_controller::{Cache, Handlers, Index, KindCache, ObjectRef};
+use hanse_runtime::metrics::{MetricFamily, gauge_value, with_label};
 
 /// What planning needs to know about a stored delivery.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Pending {
     pub(crate) name: String,
     pub(crate) revision: i64,
@@ -22,94 +20,57 @@ pub(crate) struct Pending {
 }
 
 /// The cache of the `webhooks` controller. Its changes are the webhooks that they affect.
+#[derive(Default)]
 pub struct WebhookCache {
     pub(crate) webhooks: KindCache<Webhook>,
-    /// The deliveries of each webhook, by name.
-    backlogs: BTreeMap<ObjectRef, BTreeMap<String, (Pending, GaugeGuard)>>,
-    metrics: Metrics,
+    deliveries: KindCache<Pending>,
+    /// The deliveries by webhook. One that cannot be decoded belongs to no webhook, and is left alone.
+    backlogs: Index<ObjectRef>,
 }
 
 impl WebhookCache {
-    pub(crate) fn new(metrics: Metrics) -> Self {
-        Self {
-            webhooks: KindCache::default(),
-            backlogs: BTreeMap::new(),
-            metrics,
-        }
-    }
-
     /// Returns all webhooks, including deleted ones that have left deliveries behind.
     pub(crate) fn keys(&self) -> Vec<ObjectRef> {
         let mut keys = self.webhooks.object_refs();
-        keys.extend(self.backlogs.keys().cloned());
+        keys.extend(self.backlogs.values().cloned());
         keys
     }
 
     pub(crate) fn backlog(&self, webhook: &ObjectRef) -> Vec<&Pending> {
-        let deliveries = self.backlogs.get(webhook).into_iter().flat_map(BTreeMap::values);
-        deliveries.map(|(pending, _)| pending).collect()
+        let keys = self.backlogs.get(webhook).iter();
+        keys.filter_map(|key| self.deliveries.object(key)).collect()
     }
-}
 
-/// Returns a delivery and its webhook. One that cannot be decoded belongs to no webhook, and is left alone.
-fn decode(object: &RawObject) -> Option<(ObjectRef, Pending)> {
-    let Delivery { spec, .. } = serde_json::from_slice(&object.value)
-        .inspect_err(|error| tracing::error!(object = %object.object_ref, %error, "cannot decode a webhook delivery"))
-        .ok()?;
-    let pending = Pending {
-        name: object.object_ref.name.clone(),
-        revision: object.revision,
-        webhook_uid: spec.webhook_uid,
-        attempts: spec.attempts,
-        since: spec.payload.timestamp,
-        project: spec.payload.data["project"].as_str().unwrap_or_default().to_owned(),
-    };
-    Some((ObjectRef::new(&object.object_ref.namespace, spec.webhook), pending))
+    pub(crate) fn gauges(&self) -> Vec<MetricFamily> {
+        let help = "Events that wait for delivery. Only the fleet coordinator counts them.";
+        let pending =
+            |scope, count: u64| with_label(gauge_value("hanse_webhook_events_pending", help, count), "scope", scope);
+        let all = self.deliveries.iter().count() as u64;
+        let platform = self.deliveries.of_namespace(PLATFORM_NAMESPACE).count() as u64;
+        vec![pending("project", all - platform), pending("platform", platform)]
+    }
 }
 
 impl Cache for WebhookCache {
     type Change = ObjectRef;
 
-    fn kinds(&self) -> Vec<KindName> {
-        vec![WEBHOOKS, WEBHOOK_DELIVERIES]
-    }
-
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<ObjectRef> {
-        *self = Self::new(self.metrics.clone());
-        for (kind, object) in objects {
-            self.on_put(*kind, object);
-        }
-        self.keys()
-    }
-
-    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<ObjectRef> {
-        if kind == WEBHOOKS {
-            self.webhooks.put(kind, object);
-            return vec![object.object_ref.clone()];
-        }
-        let Some((webhook, pending)) = decode(object) else {
-            return Vec::new();
-        };
-        let counted = GaugeGuard::new(&self.metrics.of(&webhook.namespace).pending);
-        let backlog = self.backlogs.entry(webhook.clone()).or_default();
-        backlog.insert(pending.name.clone(), (pending, counted));
-        vec![webhook]
-    }
-
-    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<ObjectRef> {
-        if kind == WEBHOOKS {
-            self.webhooks.delete(&object.object_ref);
-            return vec![object.object_ref.clone()];
-        }
-        let Some((webhook, pending)) = decode(object) else {
-            return Vec::new();
-        };
-        if let Some(backlog) = self.backlogs.get_mut(&webhook) {
-            backlog.remove(&pending.name);
-            if backlog.is_empty() {
-                self.backlogs.remove(&webhook);
-            }
-        }
-        vec![webhook]
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .store(WEBHOOKS, |c| &mut c.webhooks, |key| key)
+            .on(WEBHOOK_DELIVERIES, |c, delta| {
+                let mut webhook = None;
+                c.deliveries.summarize(delta, |Delivery { spec, .. }: &Delivery| {
+                    webhook = Some(ObjectRef::new(&delta.key.namespace, &spec.webhook));
+                    Pending {
+                        name: delta.key.name.clone(),
+                        revision: delta.revision,
+                        webhook_uid: spec.webhook_uid.clone(),
+                        attempts: spec.attempts,
+                        since: spec.payload.timestamp,
+                        project: spec.payload.data["project"].as_str().unwrap_or_default().to_owned(),
+                    }
+                });
+                c.backlogs.set(&delta.key, webhook)
+            })
     }
 }

@@ -12,7 +12,7 @@ use hanse_api::Timestamp;
 use hanse_api::kinds::{WEBHOOK_DELIVERIES, WEBHOOKS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::resources::webhook::{Webhook, WebhookAttempt};
-use hanse_controller::{COMMIT_TIMEOUT, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{COMMIT_TIMEOUT, Manager, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::clock::{SharedClock, timeout};
 use hanse_runtime::http_client::Guard;
 use hanse_runtime::metrics::Registry;
@@ -100,17 +100,15 @@ fn decode<T: DeserializeOwned>(stored: &StoredObject) -> Result<T, StepError> {
 }
 
 impl Dispatcher {
-    /// Creates the reconciler and registers its metrics.
-    pub fn new(guard: Guard, unseal: Unseal, clock: SharedClock, registry: &Registry) -> Self {
-        Self {
+    /// Registers the controller and its metrics.
+    pub fn register(manager: &mut Manager, guard: Guard, unseal: Unseal, clock: SharedClock, registry: &Registry) {
+        let dispatcher = Self {
             sender: Arc::new(Sender::new(guard, unseal, clock)),
             metrics: Metrics::new(registry),
-        }
-    }
-
-    /// Returns an empty cache for one tenure of the fleet lease.
-    pub fn new_cache(&self) -> WebhookCache {
-        WebhookCache::new(self.metrics.clone())
+        };
+        let cache = manager.cache(WebhookCache::default());
+        cache.export_gauges(registry, "webhooks", WebhookCache::gauges);
+        manager.on_fleet_lease(move |tenure| tenure.run(&cache, dispatcher.clone()));
     }
 
     async fn send_test(&self, ctx: &StepCtx, webhook: &StoredObject) -> WebhookAttempt {

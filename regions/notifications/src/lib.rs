@@ -17,8 +17,7 @@ mod sender;
 #[cfg(test)]
 mod tests;
 
-pub use cache::WebhookCache;
 pub use dispatcher::Dispatcher;
 pub use outbox::with_outbox;
-pub use quota::{QuotaAlertCache, QuotaAlerts};
+pub use quota::QuotaAlerts;
 pub use sender::Unseal;

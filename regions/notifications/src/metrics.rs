@@ -1,7 +1,7 @@
 //! Prometheus metrics of deliveries. The label `scope` tells the webhooks of projects from those of the platform.
 
 use hanse_api::kinds::PLATFORM_NAMESPACE;
-use hanse_runtime::metrics::{IntCounter, IntGauge, Registry, counter_vec, gauge_vec, register};
+use hanse_runtime::metrics::{IntCounter, Registry, counter_vec, register};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ScopeMetrics {
@@ -9,7 +9,6 @@ pub(crate) struct ScopeMetrics {
     pub(crate) failures: IntCounter,
     pub(crate) expired: IntCounter,
     pub(crate) overflowed: IntCounter,
-    pub(crate) pending: IntGauge,
 }
 
 #[derive(Clone, Debug)]
@@ -30,14 +29,11 @@ impl Metrics {
             registry,
             counter_vec("hanse_webhook_events_dropped_total", help, &["scope", "reason"]),
         );
-        let help = "Events that wait for delivery. Only the fleet coordinator counts them.";
-        let pending = register(registry, gauge_vec("hanse_webhook_events_pending", help, &["scope"]));
         let [project, platform] = ["project", "platform"].map(|scope| ScopeMetrics {
             successes: requests.with_label_values(&[scope, "success"]),
             failures: requests.with_label_values(&[scope, "failure"]),
             expired: dropped.with_label_values(&[scope, "expired"]),
             overflowed: dropped.with_label_values(&[scope, "overflow"]),
-            pending: pending.with_label_values(&[scope]),
         });
         Self { project, platform }
     }

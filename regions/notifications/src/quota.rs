@@ -8,7 +8,7 @@ use crate::outbox::{Subscribers, internal_object};
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{
-    KindName, NODE_CLAIMS, PLATFORM_NAMESPACE, PROJECTS, QUOTA_ACCOUNTS, QUOTA_ALERTS, SPACE_INSTANCES,
+    NODE_CLAIMS, PLATFORM_NAMESPACE, PROJECTS, QUOTA_ACCOUNTS, QUOTA_ALERTS, SPACE_INSTANCES,
     VIRTUAL_CLUSTER_INSTANCES, WEBHOOKS,
 };
 use hanse_api::meta::Object;
@@ -17,11 +17,12 @@ use hanse_api::quantity::Quantity;
 use hanse_api::quota::{QuotaStatus, Quotas};
 use hanse_api::resources::Project;
 use hanse_api::resources::webhook::{Webhook, WebhookEventType};
-use hanse_controller::{Cache, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{Cache, Delta, Handlers, KindCache, Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::{ObjectError, ObjectKey, Op};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Usage in percent at which a quota is reported.
@@ -125,81 +126,51 @@ fn evaluate(status: &QuotaStatus, before: &BTreeSet<String>) -> (BTreeSet<String
 /// The cache of the `quota_alerts` controller. Its changes are the names of the projects to measure.
 #[derive(Debug, Default)]
 pub struct QuotaAlertCache {
-    /// UID and quotas of each project that has quotas.
-    projects: BTreeMap<String, (String, Quotas)>,
-    /// Projects that have a stored state.
-    reported: BTreeSet<String>,
+    projects: KindCache<Project>,
+    states: KindCache<Object<AlertState, ()>>,
 }
 
 impl QuotaAlertCache {
-    fn keys(&self) -> Vec<String> {
-        self.projects.keys().chain(&self.reported).cloned().collect()
+    /// Returns the project called `name`, if it has quotas.
+    fn limited(&self, name: &str) -> Option<&Project> {
+        let project = self.projects.get_by_name(name)?.object.as_ref();
+        (!project.spec.quotas.is_empty()).then_some(project)
     }
 
-    fn affected(&self, object: &RawObject) -> Vec<String> {
-        match object.object_ref.namespace.as_str() {
-            "" => vec![object.object_ref.name.clone()],
-            PLATFORM_NAMESPACE => self.keys(),
-            namespace => {
-                let project = project_of_namespace(namespace).filter(|name| self.projects.contains_key(*name));
-                Vec::from_iter(project.map(str::to_owned))
-            }
+    fn keys(&self) -> Vec<String> {
+        let mut keys = self.projects.object_refs();
+        keys.retain(|key| self.limited(&key.name).is_some());
+        keys.extend(self.states.object_refs());
+        keys.into_iter().map(|key| key.name).collect()
+    }
+
+    fn affected(&self, delta: &Delta) -> Vec<String> {
+        if delta.key.namespace == PLATFORM_NAMESPACE {
+            return self.keys();
         }
+        let project = project_of_namespace(&delta.key.namespace).filter(|name| self.limited(name).is_some());
+        Vec::from_iter(project.map(str::to_owned))
     }
 }
 
 impl Cache for QuotaAlertCache {
     type Change = String;
 
-    fn kinds(&self) -> Vec<KindName> {
-        vec![
-            PROJECTS,
-            QUOTA_ALERTS,
-            WEBHOOKS,
-            VIRTUAL_CLUSTER_INSTANCES,
-            SPACE_INSTANCES,
-            QUOTA_ACCOUNTS,
-            NODE_CLAIMS,
-        ]
-    }
-
-    fn is_relevant(object: &RawObject) -> bool {
-        object.object_ref.namespace.is_empty()
-    }
-
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<String> {
-        *self = Self::default();
-        for (kind, object) in objects {
-            self.on_put(*kind, object);
-        }
-        self.keys()
-    }
-
-    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<String> {
-        let name = &object.object_ref.name;
-        let is_status_update = |webhook: Webhook| webhook.status.observed_generation == webhook.metadata.generation;
-        if kind == PROJECTS {
-            match serde_json::from_slice(&object.value) {
-                Ok(Project { metadata, spec, .. }) if !spec.quotas.is_empty() => {
-                    self.projects.insert(name.clone(), (metadata.uid, spec.quotas))
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .store(PROJECTS, |c| &mut c.projects, |key| key.name)
+            .store(QUOTA_ALERTS, |c| &mut c.states, |key| key.name)
+            .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| c.affected(delta))
+            .on(SPACE_INSTANCES, |c, delta| c.affected(delta))
+            .on(QUOTA_ACCOUNTS, |c, delta| c.affected(delta))
+            .on(NODE_CLAIMS, |c, delta| c.affected(delta))
+            .on(WEBHOOKS, |c, delta| {
+                let is_status_update = |hook: Arc<Webhook>| hook.status.observed_generation == hook.metadata.generation;
+                match delta.object().is_some_and(is_status_update) {
+                    true => Vec::new(),
+                    false => c.affected(delta),
                 }
-                Ok(_) | Err(_) => self.projects.remove(name),
-            };
-        } else if kind == QUOTA_ALERTS {
-            self.reported.insert(name.clone());
-        } else if kind == WEBHOOKS && serde_json::from_slice(&object.value).is_ok_and(is_status_update) {
-            return Vec::new();
-        }
-        self.affected(object)
-    }
-
-    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<String> {
-        if kind == PROJECTS {
-            self.projects.remove(&object.object_ref.name);
-        } else if kind == QUOTA_ALERTS {
-            self.reported.remove(&object.object_ref.name);
-        }
-        self.affected(object)
+            })
     }
 }
 
@@ -253,6 +224,14 @@ impl Measurement {
 #[derive(Debug)]
 pub struct QuotaAlerts;
 
+impl QuotaAlerts {
+    /// Registers the controller.
+    pub fn register(manager: &mut Manager) {
+        let cache = manager.cache(QuotaAlertCache::default());
+        manager.on_fleet_lease(move |tenure| tenure.run(&cache, Self));
+    }
+}
+
 #[async_trait]
 impl Reconciler for QuotaAlerts {
     type Cache = QuotaAlertCache;
@@ -271,7 +250,8 @@ impl Reconciler for QuotaAlerts {
     }
 
     fn plan(&self, cache: &QuotaAlertCache, key: &String, _now: Timestamp) -> Plan<Measurement> {
-        let (project, (uid, quotas)) = (key.clone(), cache.projects.get(key).cloned().unwrap_or_default());
+        let parts = |project: &Project| (project.metadata.uid.clone(), project.spec.quotas.clone());
+        let (project, (uid, quotas)) = (key.clone(), cache.limited(key).map(parts).unwrap_or_default());
         Plan::one("usage has crossed a threshold", Measurement { project, uid, quotas })
     }
 
@@ -287,6 +267,7 @@ impl Reconciler for QuotaAlerts {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeMap;
 
     #[test]
     fn quota_is_reported_again_only_after_usage_has_fallen() {

@@ -5,7 +5,7 @@ use crate::{Dispatcher, with_outbox};
 use axum::extract::Path;
 use hanse_api::kinds::{PLATFORM_NAMESPACE, VIRTUAL_CLUSTER_INSTANCES, WEBHOOK_DELIVERIES, WEBHOOKS};
 use hanse_api::resources::webhook::{SigningSecret, Webhook, WebhookStatus};
-use hanse_controller::{Controller, Fence, Scope, SharedStats, StepCtx};
+use hanse_controller::{Fence, Manager, Scope, StepCtx};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::http_client::{Guard, OutboundConfig};
 use hanse_runtime::metrics::Registry;
@@ -25,7 +25,7 @@ struct Fixture {
     address: String,
     /// The tenant of each acknowledged event.
     received: Arc<Mutex<Vec<Value>>>,
-    _supervisor: Supervisor,
+    supervisor: Supervisor,
 }
 
 impl Fixture {
@@ -71,7 +71,7 @@ impl Fixture {
             ctx,
             address,
             received,
-            _supervisor: supervisor,
+            supervisor,
         }
     }
 
@@ -84,10 +84,9 @@ impl Fixture {
         let unseal: crate::Unseal = Box::new(|stored: StoredObject| {
             Box::pin(async move { Ok(serde_json::from_slice(&stored.value).unwrap()) })
         });
-        let dispatcher = Dispatcher::new(guard, unseal, SystemClock::shared(), &Registry::new());
-        let cache = dispatcher.new_cache();
-        let controller = Controller::with_own_cache(dispatcher, cache, self.ctx.clone(), SharedStats::default());
-        tokio::spawn(controller.run(Default::default()));
+        let mut manager = Manager::default();
+        Dispatcher::register(&mut manager, guard, unseal, SystemClock::shared(), &Registry::new());
+        manager.start_with_lease(self.ctx.clone(), &self.supervisor);
     }
 
     async fn add_webhook(&self, namespace: &str, name: &str, events: &[&str]) {

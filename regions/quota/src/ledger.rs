@@ -178,6 +178,13 @@ pub(crate) struct TenantPolicy {
 }
 
 impl TenantPolicy {
+    pub(crate) fn of(vci: &VirtualClusterInstance) -> Self {
+        Self {
+            owner: vci.spec.owner.clone().unwrap_or_default(),
+            limits: parse_compute_limits(&TenantConfig::of(vci).resource_quota),
+        }
+    }
+
     pub(crate) fn decode(value: &[u8]) -> Self {
         let instance = hanse_api::json::from_slice::<VirtualClusterInstance>(value).ok();
         let config = instance.as_ref().map(TenantConfig::of).unwrap_or_default();

@@ -27,7 +27,7 @@ mod table;
 mod tests;
 mod usage;
 
-pub use controller::{QuotaCache, QuotaController, follow};
+pub use controller::register;
 pub use hosts::Hosted;
 pub use instances::{InstanceQuotas, admit, commit, guarded_project};
 pub use requests::PodRequests;

@@ -1,25 +1,22 @@
-//! The tenant clusters and their snapshots. The cache exists only on the holder of the fleet lease.
+//! The tenant clusters and their snapshots.
 
-use crate::metrics::SnapshotMetrics;
-use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
+use hanse_api::kinds::{SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::snapshot::CONDITION_SCHEDULED_SNAPSHOTS;
-use hanse_api::resources::virtual_cluster_instance::definition;
 use hanse_api::resources::{Snapshot, VirtualClusterInstance};
 use hanse_api::snapshots::{SnapshotSettings, is_used_by};
-use hanse_api::tenant_config::TenantConfig;
-use hanse_controller::{Cache, CachedObject, KindCache, ObjectRef, RawObject};
-use std::collections::BTreeMap;
+use hanse_controller::{Cache, CachedObject, Handlers, Index, KindCache, ObjectRef};
+use hanse_runtime::metrics::{MetricFamily, gauge_value, with_label};
 
 /// Cache of the tenant clusters and the snapshots.
 ///
 /// A *tenant key* has a tenant cluster's namespace and its UID as the name, because names are reused.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SnapshotCache {
     pub(crate) tenants: KindCache<VirtualClusterInstance>,
     pub(crate) snapshots: KindCache<Snapshot>,
-    /// Reference and settings of each tenant cluster, by tenant key.
-    by_key: BTreeMap<ObjectRef, (ObjectRef, SnapshotSettings)>,
-    metrics: SnapshotMetrics,
+    settings: KindCache<SnapshotSettings>,
+    /// The tenant clusters by tenant key.
+    by_key: Index<ObjectRef>,
 }
 
 /// Returns the tenant key of a snapshot.
@@ -36,20 +33,10 @@ fn stored_bytes(snapshot: &Snapshot) -> u64 {
 }
 
 impl SnapshotCache {
-    /// Creates an empty cache, which keeps the gauges of `metrics` current.
-    pub fn new(metrics: &SnapshotMetrics) -> Self {
-        Self {
-            tenants: KindCache::default(),
-            snapshots: KindCache::default(),
-            by_key: BTreeMap::new(),
-            metrics: metrics.clone(),
-        }
-    }
-
     /// Returns the keys of all tenant clusters, including the deleted ones that have snapshots.
     pub(crate) fn tenant_keys(&self) -> Vec<ObjectRef> {
         let of_snapshots = self.snapshots.iter().map(|(_, cached)| tenant_key(&cached.object));
-        let mut keys: Vec<ObjectRef> = self.by_key.keys().cloned().chain(of_snapshots).collect();
+        let mut keys: Vec<ObjectRef> = self.by_key.values().cloned().chain(of_snapshots).collect();
         keys.sort();
         keys.dedup();
         keys
@@ -57,8 +44,8 @@ impl SnapshotCache {
 
     /// Returns the tenant cluster with this key, and its settings.
     pub(crate) fn tenant(&self, key: &ObjectRef) -> Option<(&CachedObject<VirtualClusterInstance>, &SnapshotSettings)> {
-        let (object_ref, settings) = self.by_key.get(key)?;
-        Some((self.tenants.get(object_ref)?, settings))
+        let object_ref = self.by_key.get(key).first()?;
+        self.tenants.get(object_ref).zip(self.settings.object(object_ref))
     }
 
     /// Returns the snapshots of the tenant cluster with this key. The finished ones are ordered oldest first.
@@ -82,33 +69,31 @@ impl SnapshotCache {
         all.map(|cached| stored_bytes(&cached.object)).sum()
     }
 
-    /// Adds a cached object to the gauges if `sign` is 1, or subtracts it if `sign` is -1. Returns its tenant key.
-    fn count(&self, kind: KindName, object_ref: &ObjectRef, sign: i64) -> Option<ObjectRef> {
-        if kind == SNAPSHOTS {
-            let snapshot = &self.snapshots.get(object_ref)?.object;
-            let bytes = i64::try_from(stored_bytes(snapshot)).unwrap_or_default();
-            self.metrics.stored_bytes.add(sign * bytes);
-            return Some(tenant_key(snapshot));
-        }
-        let tenant = &self.tenants.get(object_ref)?.object;
-        let mut conditions = tenant.status.conditions.iter();
-        if conditions.any(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS && !c.is_true()) {
-            let has_own_bucket = TenantConfig::of(tenant).snapshots.bucket.is_some();
-            self.metrics.failing_schedules(has_own_bucket).add(sign);
-        }
-        Some(ObjectRef::new(&object_ref.namespace, &tenant.metadata.uid))
+    /// Returns the number of tenant clusters with one kind of storage whose last scheduled snapshot failed.
+    pub(crate) fn failing_schedules(&self, has_own_bucket: bool) -> u64 {
+        let alike = self
+            .settings
+            .iter()
+            .filter(|(_, settings)| settings.object.bucket.is_some() == has_own_bucket);
+        let tenants = alike.filter_map(|(key, _)| self.tenants.object(key));
+        let failures = tenants
+            .flat_map(|tenant| &tenant.status.conditions)
+            .filter(|c| c.kind == CONDITION_SCHEDULED_SNAPSHOTS && !c.is_true());
+        failures.count() as u64
     }
-}
 
-impl Drop for SnapshotCache {
-    fn drop(&mut self) {
-        // The cache of the next tenure may already have added to the gauges.
-        for (object_ref, _) in self.snapshots.iter() {
-            self.count(SNAPSHOTS, object_ref, -1);
-        }
-        for (object_ref, _) in self.tenants.iter() {
-            self.count(VIRTUAL_CLUSTER_INSTANCES, object_ref, -1);
-        }
+    pub(crate) fn gauges(&self) -> Vec<MetricFamily> {
+        // Each kind of storage has a series, so that a project's broken bucket hides no other failure.
+        let failing = |storage, has_own_bucket| {
+            let help = "Tenant clusters whose last scheduled snapshot failed.";
+            let count = self.failing_schedules(has_own_bucket);
+            let gauge = gauge_value("hanse_snapshot_schedules_failing", help, count);
+            with_label(gauge, "storage", storage)
+        };
+        let help = "Size of the snapshots in the installation's storage.";
+        let bytes: u64 = self.snapshots.objects().map(stored_bytes).sum();
+        let stored = gauge_value("hanse_snapshot_storage_bytes", help, bytes);
+        vec![stored, failing("project", true), failing("installation", false)]
     }
 }
 
@@ -116,49 +101,19 @@ impl Cache for SnapshotCache {
     /// The tenant key of the object.
     type Change = ObjectRef;
 
-    fn kinds(&self) -> Vec<KindName> {
-        vec![VIRTUAL_CLUSTER_INSTANCES, SNAPSHOTS]
-    }
-
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<ObjectRef> {
-        *self = Self::new(&self.metrics);
-        for (kind, raw) in objects {
-            self.on_put(*kind, raw);
-        }
-        self.tenant_keys()
-    }
-
-    fn on_put(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectRef> {
-        let object_ref = &raw.object_ref;
-        let old_key = self.count(kind, object_ref, -1);
-        if kind == SNAPSHOTS {
-            self.snapshots.put(kind, raw);
-            return Vec::from_iter(self.count(kind, object_ref, 1));
-        }
-        let old = self.tenants.get(object_ref).cloned();
-        let old = old.zip(old_key.and_then(|key| self.by_key.remove(&key)));
-        self.tenants.put(kind, raw);
-        let (Some(key), Some(new)) = (self.count(kind, object_ref, 1), self.tenants.get(object_ref)) else {
-            return Vec::new();
-        };
-        let settings = match old {
-            Some((old, (_, settings))) if definition(&old.object) == definition(&new.object) => settings,
-            _ => TenantConfig::of(&new.object).snapshots,
-        };
-        self.by_key.insert(key.clone(), (object_ref.clone(), settings));
-        vec![key]
-    }
-
-    fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectRef> {
-        let key = self.count(kind, &raw.object_ref, -1);
-        if kind == SNAPSHOTS {
-            self.snapshots.delete(&raw.object_ref);
-        } else {
-            self.tenants.delete(&raw.object_ref);
-            if let Some(key) = &key {
-                self.by_key.remove(key);
-            }
-        }
-        Vec::from_iter(key)
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .on(SNAPSHOTS, |c, delta| {
+                let before = c.snapshots.apply(delta);
+                delta.object().or(before).as_deref().map(tenant_key)
+            })
+            .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {
+                c.tenants.apply(delta);
+                let key_of = |vci: &VirtualClusterInstance| ObjectRef::new(&delta.key.namespace, &vci.metadata.uid);
+                let mut keys = c.by_key.set(&delta.key, c.tenants.object(&delta.key).map(key_of));
+                let settings = |_: &VirtualClusterInstance| delta.config().snapshots.clone();
+                c.settings.summarize(delta, settings);
+                keys.pop().filter(|_| !c.tenants.is_unreadable(&delta.key))
+            })
     }
 }

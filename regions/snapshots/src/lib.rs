@@ -30,13 +30,24 @@ pub use retention::SnapshotRetention;
 pub use schedules::Schedules;
 pub use transfers::Transfers;
 
-/// What the controllers of snapshots need from their server.
-#[derive(Clone)]
-pub struct Snapshots {
-    /// Access to the files.
-    pub files: Files,
-    /// Metrics that last across tenures.
-    pub metrics: SnapshotMetrics,
-    /// The reconciler of restores.
-    pub restores: Restores,
+use hanse_controller::Manager;
+use hanse_runtime::metrics::Registry;
+use restore::RestoreCache;
+use std::sync::Arc;
+
+/// Registers the controllers and their metrics.
+pub fn register(manager: &mut Manager, files: Files, registry: &Registry) {
+    let metrics = SnapshotMetrics::register(registry);
+    let restores = Restores::new(files.clone(), registry);
+    let cache = manager.cache(SnapshotCache::default());
+    cache.export_gauges(registry, "snapshots", SnapshotCache::gauges);
+    let restore_cache = manager.cache(RestoreCache::default());
+    restore_cache.export_gauges(registry, "restores", RestoreCache::gauges);
+    manager.on_fleet_lease(move |tenure| {
+        tenure.run(&restore_cache, restores.clone());
+        let transfers = Transfers::new(files.clone(), metrics.clone(), Arc::clone(&cache));
+        tenure.run(&cache, transfers);
+        tenure.run(&cache, Schedules);
+        tenure.run(&cache, SnapshotRetention);
+    });
 }

@@ -2,12 +2,12 @@
 
 use crate::retention::Step;
 use crate::schedules::condition;
-use crate::{Schedules, SnapshotCache, SnapshotMetrics, SnapshotRetention};
+use crate::{Schedules, SnapshotCache, SnapshotRetention};
 use hanse_api::Timestamp;
 use hanse_api::kinds::{KindName, SNAPSHOTS, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::Definition;
 use hanse_api::tenant_config::TenantConfig;
-use hanse_controller::{Cache, ObjectRef, RawObject, Reconciler};
+use hanse_controller::{Cache, Delta, ObjectRef, Reconciler, SharedCache};
 use hanse_runtime::metrics::Registry;
 use serde_json::{Value, json};
 
@@ -23,28 +23,22 @@ fn definition(auto: &str) -> Definition {
 
 struct Fixture {
     cache: SnapshotCache,
-    metrics: SnapshotMetrics,
     tenant: Value,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let metrics = SnapshotMetrics::register(&Registry::new());
         let tenant = json!({
             "metadata": { "uid": "one" }, "spec": { "template": definition(DAILY) },
             "status": { "kubernetesVersion": "1.36.0" },
         });
-        let cache = SnapshotCache::new(&metrics);
-        Self { cache, metrics, tenant }
+        let cache = SnapshotCache::default();
+        Self { cache, tenant }
     }
 
     fn put(&mut self, kind: KindName, name: &str, object: &Value) {
-        let raw = RawObject {
-            object_ref: ObjectRef::new("p-a", name),
-            value: object.to_string().into(),
-            revision: 1,
-        };
-        self.cache.on_put(kind, &raw);
+        let key = ObjectRef::new("p-a", name);
+        self.cache.apply(&Delta::put(kind, key, object.to_string(), 1));
     }
 
     /// Adds the snapshot `sN` of day N.
@@ -137,10 +131,10 @@ fn schedule_catches_up_once_and_reports_each_result() {
     assert_eq!(fixture.schedule(6), Some((false, "SnapshotSkipped".into())));
     fixture.snapshot(5, "Schedule", "Failed");
     assert_eq!(fixture.schedule(6), Some((false, "SnapshotFailed".into())));
-    assert_eq!(fixture.metrics.failing_schedules(false).get(), 1);
+    assert_eq!(fixture.cache.failing_schedules(false), 1);
     fixture.snapshot(7, "Manual", "Completed");
     assert_eq!(fixture.schedule(8), Some((true, "SnapshotCompleted".into())));
-    assert_eq!(fixture.metrics.failing_schedules(false).get(), 0);
+    assert_eq!(fixture.cache.failing_schedules(false), 0);
     fixture.tenant["status"]["restore"] = json!({ "phase": "Replacing" });
     assert_eq!(fixture.schedule(9), None);
     fixture.tenant["spec"] = json!({});
@@ -152,10 +146,14 @@ fn schedule_fails_if_the_state_is_not_in_the_store() {
     let mut fixture = Fixture::new();
     fixture.tenant["status"]["helm"] = json!({ "backingStore": "Cluster" });
     assert_eq!(fixture.schedule(0), Some((false, "Unsupported".into())));
-    drop(fixture.cache);
-    assert_eq!(
-        fixture.metrics.failing_schedules(false).get(),
-        0,
+    let (cache, registry) = (std::sync::Arc::new(SharedCache::new(fixture.cache)), Registry::new());
+    cache.export_gauges(&registry, "snapshots", SnapshotCache::gauges);
+    let scrape = || hanse_runtime::metrics::encode(&registry.gather());
+    let controller = cache.subscribe();
+    assert!(scrape().contains("\"installation\"} 1"));
+    drop(controller);
+    assert!(
+        scrape().contains("\"installation\"} 0"),
         "the gauge ends with the lease"
     );
 }

@@ -545,7 +545,7 @@ mod tests {
             token: 1,
         };
         assert!(fleet.keys(&fixture.cache).is_empty());
-        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped("eu"));
+        fixture.delete(CLUSTERS, &ObjectRef::cluster_scoped("eu"));
         let keys = fleet.keys(&fixture.cache);
         assert_eq!(keys, [HealthKey::Cluster("eu".into())]);
         let plan = fleet.plan(&fixture.cache, &keys[0], START);

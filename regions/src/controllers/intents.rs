@@ -396,7 +396,6 @@ mod tests {
     use super::*;
     use crate::testing::{Fixture, START, tenant_ref, vci};
     use hanse_api::kinds::{CLUSTER_ROLE_TEMPLATES, VIRTUAL_CLUSTER_INSTANCES};
-    use hanse_controller::RawObject;
 
     fn intents(region: &str) -> IntentCompiler {
         IntentCompiler {
@@ -584,13 +583,8 @@ mod tests {
         let intent = new_intent("eu", spec.clone(), START);
         fixture.put(INTENTS, &ObjectRef::cluster_scoped("eu"), &intent);
         assert_eq!(planned(&fixture), None);
-        let broken = RawObject {
-            object_ref: ObjectRef::cluster_scoped("deployer"),
-            value: "{".into(),
-            revision: 900,
-        };
         assert_eq!(
-            fixture.cache.put(CLUSTER_ROLE_TEMPLATES, &broken),
+            fixture.corrupt(CLUSTER_ROLE_TEMPLATES, &ObjectRef::cluster_scoped("deployer")),
             Some(Change::Role("deployer".into()))
         );
         assert_eq!(planned(&fixture).unwrap().roles["deployer"], spec.roles["deployer"]);
@@ -610,13 +604,8 @@ mod tests {
             .store("a", "eu")
             .tenant(&vci("b"))
             .store("b", "eu");
-        let revision = fixture.intent("eu", &["a", "b"]);
-        let broken = RawObject {
-            object_ref: tenant_ref("b"),
-            value: "{".into(),
-            revision: revision + 1,
-        };
-        fixture.cache.put(VIRTUAL_CLUSTER_INSTANCES, &broken);
+        fixture.intent("eu", &["a", "b"]);
+        fixture.corrupt(VIRTUAL_CLUSTER_INSTANCES, &tenant_ref("b"));
         assert_eq!(written(&fixture, "eu"), None);
         fixture.tenant(&vci("b"));
         assert_eq!(written(&fixture, "eu"), None);
@@ -636,13 +625,11 @@ mod tests {
         let mut fixture = Fixture::new();
         fixture.tenant(&vci("a")).store("a", "eu");
         fixture.intent("eu", &["a"]);
-        fixture
-            .cache
-            .delete(hanse_api::kinds::CLUSTERS, &ObjectRef::cluster_scoped("eu"));
+        fixture.delete(hanse_api::kinds::CLUSTERS, &ObjectRef::cluster_scoped("eu"));
         let fleet = IntentCompiler { scope: Scope::Fleet };
         assert_eq!(fleet.keys(&fixture.cache), ["eu"]);
         assert!(fleet.plan(&fixture.cache, &"eu".into(), START).steps.is_empty());
-        fixture.cache.delete(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"));
+        fixture.delete(hanse_api::kinds::TENANT_STORES, &tenant_ref("a"));
         let steps = fleet.plan(&fixture.cache, &"eu".into(), START).steps;
         assert!(matches!(
             steps[..],

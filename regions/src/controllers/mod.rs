@@ -1,4 +1,4 @@
-//! The reconcilers, one per module. [`crate::coordinator`] decides which of them run under which lease.
+//! The reconcilers, one per module. [`crate::service`] decides which of them run under which lease.
 
 pub mod agent_health;
 pub mod agent_upgrades;
@@ -19,7 +19,10 @@ pub mod templates;
 pub mod tenant_lifecycle;
 
 pub use agent_health::AgentHealth;
+pub use agent_upgrades::AgentUpgrades;
+pub use apps::Apps;
 pub use auto_deletion::AutoDeletion;
+pub use encryption::Encryption;
 pub use expiry::Expiry;
 pub use failover::{Failover, FailoverMetrics};
 pub use garbage_collector::{ApiServer, GarbageCollector};
@@ -28,5 +31,7 @@ pub use key_rotation::KeyRotation;
 pub use placement::Placement;
 pub use retention::{DeletionMetrics, Retention, RetentionCache};
 pub use rollouts::Rollouts;
+pub use sleep::Sleep;
+pub use spaces::Spaces;
 pub use templates::Templates;
 pub use tenant_lifecycle::TenantLifecycle;

@@ -10,18 +10,18 @@
 //!
 //! **Caveats.** The limits are enforced after the fact, so a project exceeds them for a moment.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::deletion::retention::{Owners, excess};
-use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, FINALIZER_CONTENTS, KindName, RETAINED_STORES};
+use hanse_api::kinds::{DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, FINALIZER_CONTENTS, RETAINED_STORES};
 use hanse_api::limits::{DELETED_TENANTS, DELETED_TENANTS_PER_OWNER, Limit};
-use hanse_api::name::project_namespace;
+use hanse_api::name::{project_namespace, project_of_namespace};
 use hanse_api::resources::{DeletedProject, DeletedVirtualCluster, TenantStore};
 use hanse_controller::limits::project_limits;
-use hanse_controller::{Cache, ObjectRef, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, IntGauge, Registry};
+use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::metrics::{self, IntCounter, IntCounterVec, MetricFamily, Registry};
 use hanse_state::objects::Op;
 
 use crate::audit::with_deletion_reason;
@@ -33,8 +33,6 @@ pub struct DeletionMetrics {
     pub auto_deletions: IntCounter,
     purges: IntCounterVec,
     dropped: IntCounter,
-    retained: IntGauge,
-    orphaned: IntGauge,
 }
 
 impl Default for DeletionMetrics {
@@ -50,14 +48,6 @@ impl Default for DeletionMetrics {
                 &["reason"],
             ),
             dropped: metrics::counter("hanse_tenant_key_spaces_dropped_total", "Key spaces dropped for good."),
-            retained: metrics::gauge(
-                "hanse_deleted_tenants",
-                "Restorable tenant clusters, on the holder of the fleet lease.",
-            ),
-            orphaned: metrics::gauge(
-                "hanse_orphaned_tenants",
-                "Key spaces without a tenant cluster or project, on the holder of the fleet lease.",
-            ),
         }
     }
 }
@@ -68,13 +58,11 @@ impl DeletionMetrics {
         metrics::register(registry, self.auto_deletions.clone());
         metrics::register(registry, self.purges.clone());
         metrics::register(registry, self.dropped.clone());
-        metrics::register(registry, self.retained.clone());
-        metrics::register(registry, self.orphaned.clone());
     }
 }
 
 /// The parts of a `DeletedVirtualCluster` that decide when it is purged.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     name: String,
     revision: i64,
@@ -84,118 +72,55 @@ pub struct Record {
     owners: Owners,
 }
 
-/// What is retained in one project, by name.
+/// Cache of the retained tenant clusters and projects.
 #[derive(Debug, Default)]
-struct Retained {
-    /// The records. `None` for one that is orphaned or cannot be decoded, which is kept until a user deletes it.
-    records: BTreeMap<String, Option<Record>>,
-    /// Revisions of the `RetainedStore` objects.
-    stores: BTreeMap<String, i64>,
-    /// The record of the project and its revision, if it is deleted and not being purged yet.
-    project: Option<(Box<DeletedProject>, i64)>,
-}
-
-/// Cache of the retained tenant clusters, by namespace.
-#[derive(Debug)]
 pub struct RetentionCache {
-    namespaces: BTreeMap<String, Retained>,
-    count: IntGauge,
-    orphaned: IntGauge,
+    /// A record is `None` if it is orphaned. Like one that cannot be decoded, it is kept until a user deletes it.
+    records: KindCache<Option<Record>>,
+    /// References to the `RetainedStore` objects.
+    stores: KindCache<ObjectRef>,
+    projects: KindCache<DeletedProject>,
 }
 
 impl RetentionCache {
-    /// Creates an empty cache, which reports its size to `metrics`.
-    pub fn new(metrics: &DeletionMetrics) -> Self {
-        Self {
-            namespaces: BTreeMap::new(),
-            count: metrics.retained.clone(),
-            orphaned: metrics.orphaned.clone(),
-        }
-    }
-}
-
-/// Returns the namespace of the project that an object belongs to.
-fn namespace_of(kind: KindName, raw: &RawObject) -> String {
-    match kind.namespaced {
-        true => raw.object_ref.namespace.clone(),
-        false => project_namespace(&raw.object_ref.name),
-    }
-}
-
-impl Drop for RetentionCache {
-    fn drop(&mut self) {
-        self.count.set(0);
-        self.orphaned.set(0);
+    pub(crate) fn gauges(&self) -> Vec<MetricFamily> {
+        let all = self.records.object_refs().len() as u64;
+        let orphaned = all - self.records.objects().flatten().count() as u64;
+        let help = "Restorable tenant clusters, on the holder of the fleet lease.";
+        let retained = metrics::gauge_value("hanse_deleted_tenants", help, all);
+        let help = "Key spaces without a tenant cluster or project, on the holder of the fleet lease.";
+        vec![retained, metrics::gauge_value("hanse_orphaned_tenants", help, orphaned)]
     }
 }
 
 impl Cache for RetentionCache {
-    /// The namespace of the object.
+    /// The namespace of the object's project.
     type Change = String;
 
-    fn kinds(&self) -> Vec<KindName> {
-        vec![DELETED_PROJECTS, DELETED_VIRTUAL_CLUSTERS, RETAINED_STORES]
-    }
-
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<String> {
-        self.namespaces.clear();
-        self.orphaned.set(0);
-        self.count.set(0);
-        for (kind, raw) in objects {
-            self.on_put(*kind, raw);
-        }
-        self.namespaces.keys().cloned().collect()
-    }
-
-    fn on_put(&mut self, kind: KindName, raw: &RawObject) -> Vec<String> {
-        let (namespace, name) = (namespace_of(kind, raw), raw.object_ref.name.clone());
-        let retained = self.namespaces.entry(namespace.clone()).or_default();
-        if kind == RETAINED_STORES {
-            retained.stores.insert(name, raw.revision);
-            return vec![namespace];
-        }
-        if kind == DELETED_PROJECTS {
-            let project = hanse_api::json::from_slice::<Box<DeletedProject>>(&raw.value).ok();
-            let project = project.filter(|project| project.metadata.deletion_timestamp.is_none());
-            retained.project = project.map(|project| (project, raw.revision));
-            return vec![namespace];
-        }
-        let decoded = hanse_api::json::from_slice::<DeletedVirtualCluster>(&raw.value).ok();
-        let record = decoded.and_then(|record| {
-            Some(Record {
-                name: name.clone(),
-                revision: raw.revision,
-                created: record.metadata.creation_timestamp,
-                expires: record.spec.expires?,
-                with_project: record.spec.with_project,
-                owners: Owners::of(&record),
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .store(
+                DELETED_PROJECTS,
+                |c| &mut c.projects,
+                |key| project_namespace(&key.name),
+            )
+            .on(RETAINED_STORES, |c, delta| {
+                c.stores.summarize(delta, |_: &TenantStore| delta.key.clone());
+                [delta.key.namespace.clone()]
             })
-        });
-        self.orphaned.add(record.is_none().into());
-        match retained.records.insert(name, record) {
-            Some(previous) => self.orphaned.sub(previous.is_none().into()),
-            None => self.count.inc(),
-        }
-        vec![namespace]
-    }
-
-    fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<String> {
-        let (namespace, name) = (&namespace_of(kind, raw), &raw.object_ref.name);
-        let Some(retained) = self.namespaces.get_mut(namespace) else {
-            return Vec::new();
-        };
-        if kind == RETAINED_STORES {
-            retained.stores.remove(name);
-        } else if kind == DELETED_PROJECTS {
-            retained.project = None;
-        } else if let Some(record) = retained.records.remove(name) {
-            self.orphaned.sub(record.is_none().into());
-            self.count.dec();
-        }
-        if retained.stores.is_empty() && retained.records.is_empty() && retained.project.is_none() {
-            self.namespaces.remove(namespace);
-        }
-        vec![namespace.clone()]
+            .on(DELETED_VIRTUAL_CLUSTERS, |c, delta| {
+                c.records.summarize(delta, |record: &DeletedVirtualCluster| {
+                    Some(Record {
+                        name: delta.key.name.clone(),
+                        revision: delta.revision,
+                        created: record.metadata.creation_timestamp,
+                        expires: record.spec.expires?,
+                        with_project: record.spec.with_project,
+                        owners: Owners::of(record),
+                    })
+                });
+                [delta.key.namespace.clone()]
+            })
     }
 }
 
@@ -234,15 +159,16 @@ impl Reconciler for Retention {
     }
 
     fn keys(&self, cache: &RetentionCache) -> Vec<String> {
-        cache.namespaces.keys().cloned().collect()
+        let keys = [cache.records.object_refs(), cache.stores.object_refs()].concat();
+        let mut namespaces = BTreeSet::from_iter(keys.into_iter().map(|key| key.namespace));
+        namespaces.extend(cache.projects.iter().map(|(key, _)| project_namespace(&key.name)));
+        namespaces.into_iter().collect()
     }
 
     fn plan(&self, cache: &RetentionCache, namespace: &String, now: Timestamp) -> Plan<Step> {
-        let Some(retained) = cache.namespaces.get(namespace) else {
-            return Plan::converged();
-        };
         let mut plan = Plan::converged();
-        let records = retained.records.values().flatten().cloned();
+        let records = cache.records.of_namespace(namespace);
+        let records = records.filter_map(|cached| cached.object.as_ref().clone());
         let (expired, mut kept): (Vec<Record>, Vec<Record>) = records.partition(|record| record.expires <= now);
         for record in expired {
             let step = Step::Expire(namespace.clone(), record);
@@ -250,14 +176,13 @@ impl Reconciler for Retention {
         }
         kept.sort_by_key(|record| (record.created, record.revision));
         let mut expiries = Vec::from_iter(kept.iter().map(|record| record.expires));
-        match &retained.project {
-            Some((project, revision)) if project.spec.expires <= now => {
-                plan = plan.then(
-                    "the deleted project has expired",
-                    Step::ExpireProject(project.clone(), *revision),
-                );
+        let project = project_of_namespace(namespace).and_then(|name| cache.projects.get_by_name(name));
+        match project.filter(|project| project.object.metadata.deletion_timestamp.is_none()) {
+            Some(project) if project.object.spec.expires <= now => {
+                let step = Step::ExpireProject(Box::new(project.object.as_ref().clone()), project.revision);
+                plan = plan.then("the deleted project has expired", step);
             }
-            Some((project, _)) => expiries.push(project.spec.expires),
+            Some(project) => expiries.push(project.object.spec.expires),
             None => {}
         }
         // The project's limit on tenant clusters bounds those that are deleted with it.
@@ -265,9 +190,9 @@ impl Reconciler for Retention {
         if !kept.is_empty() {
             plan = plan.then("the project retains too many", Step::Trim(namespace.clone(), kept));
         }
-        for (name, revision) in &retained.stores {
-            if !retained.records.contains_key(name) {
-                let step = Step::DropSpace(ObjectRef::new(namespace, name), *revision);
+        for store in cache.stores.of_namespace(namespace) {
+            if !cache.records.exists(&store.object) {
+                let step = Step::DropSpace(store.object.as_ref().clone(), store.revision);
                 plan = plan.then("it cannot be restored: drop its key space", step);
             }
         }

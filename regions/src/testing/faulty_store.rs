@@ -92,9 +92,9 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// Returns true for the keys that are written on a timer: those of leases and of metering.
+/// Returns true for the keys that are written on a timer: those of leases.
 fn is_periodic(key: &[u8]) -> bool {
-    key.windows(12).any(|window| window == b"regionleases") || key.starts_with(b"/registry/hanse.dev/usage")
+    key.windows(12).any(|window| window == b"regionleases")
 }
 
 fn changes_objects(txn: &pb::TxnRequest) -> bool {

@@ -19,7 +19,7 @@ use hanse_api::resources::{
     TenantStoreSpec, VirtualClusterInstance,
 };
 use hanse_api::status::ApiResult;
-use hanse_controller::{ObjectRef, RawObject};
+use hanse_controller::{Cache, Delta, ObjectRef};
 use hanse_runtime::clock::{SharedClock, SystemClock};
 use hanse_runtime::rng::{SharedRng, SystemRng};
 use hanse_runtime::supervisor::Supervisor;
@@ -30,7 +30,7 @@ use hanse_state::{GroupId, LocalStore, LocalStoreDeps, Store};
 use serde::Serialize;
 use std::sync::Arc;
 
-use crate::cache::ManagementCache;
+use crate::cache::{Change, ManagementCache};
 use crate::controllers::ApiServer;
 use crate::observation::{OBSERVATIONS, ObservationSpec};
 
@@ -125,16 +125,19 @@ impl Fixture {
 
     pub(crate) fn put<T: Serialize>(&mut self, kind: KindName, object_ref: &ObjectRef, object: &T) -> i64 {
         self.revision += 1;
-        let value = serde_json::to_vec(object).unwrap().into();
-        self.cache.put(
-            kind,
-            &RawObject {
-                object_ref: object_ref.clone(),
-                value,
-                revision: self.revision,
-            },
-        );
+        let value = serde_json::to_vec(object).unwrap();
+        self.cache
+            .apply(&Delta::put(kind, object_ref.clone(), value, self.revision));
         self.revision
+    }
+
+    /// Stores a value that cannot be decoded.
+    pub(crate) fn corrupt(&mut self, kind: KindName, key: &ObjectRef) -> Option<Change> {
+        self.cache.apply(&Delta::put(kind, key.clone(), "{", 900)).pop()
+    }
+
+    pub(crate) fn delete(&mut self, kind: KindName, key: &ObjectRef) -> Option<Change> {
+        self.cache.apply(&Delta::delete(kind, key.clone(), "{}", 900)).pop()
     }
 
     pub(crate) fn region(&mut self, name: &str) -> &mut Self {

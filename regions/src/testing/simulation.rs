@@ -257,27 +257,30 @@ impl Simulation {
             .unwrap();
         let (hub, supervisor) = (Arc::new(LoopbackHub::new()), Supervisor::default());
         let nodes_deps = self.cloud.deps(&self.sealer, &self.rng, &supervisor);
-        let regions = Regions::start(RegionsDeps {
+        let mut manager = hanse_controller::Manager::default();
+        hanse_quota::register(&mut manager);
+        let audited = objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng));
+        let deps = RegionsDeps {
             inspector: hanse_nodes::Inspector {
                 objects: objects.clone(),
                 tenants: Arc::clone(&tenants) as Arc<dyn Store>,
                 clusters: None,
                 clock: Arc::clone(&self.shared),
             },
-            argocd: None,
-            webhooks: None,
-            nodes: hanse_nodes::Nodes::start(nodes_deps, objects.clone(), Arc::clone(&self.shared)),
+            nodes: hanse_nodes::Nodes::register(&mut manager, nodes_deps, objects.clone(), Arc::clone(&self.shared)),
             server: server.clone(),
-            objects: objects.with_author(crate::audit::server_author(&server, &self.shared, &self.rng)),
+            objects: audited.clone(),
+            step_objects: audited,
+            metrics: Default::default(),
             tenants: Arc::clone(&tenants) as Arc<dyn Store>,
             hub: Arc::clone(&hub) as Arc<dyn hanse_tunnel::AgentHub>,
-            snapshots: None,
             api_server: Arc::new(NoApiServer),
             sealer: self.sealer.clone(),
             clock: Arc::clone(&self.shared),
             rng: Arc::clone(&self.rng),
             supervisor: supervisor.clone(),
-        });
+        };
+        let regions = Regions::start(deps, manager);
         for (cluster, agent) in &self.agents {
             hub.connect(cluster, Arc::clone(agent) as Arc<dyn AgentEvents>);
         }
@@ -451,7 +454,7 @@ impl Simulation {
             .collect()
     }
 
-    /// Returns the number of commits that changed anything other than leases and usage.
+    /// Returns the number of commits that changed anything other than leases.
     pub(crate) fn writes(&self) -> u64 {
         self.writes.load(Ordering::Relaxed)
     }

@@ -7,7 +7,7 @@ use crate::sampler::Sampler;
 use crate::writer::Writer;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_controller::{NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{Manager, NoCache, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_runtime::clock::timeout;
 use hanse_runtime::metrics::{self, IntCounter, IntGauge, Registry};
 use std::time::Duration;
@@ -47,13 +47,13 @@ impl Default for UsageMetrics {
     }
 }
 
-impl UsageMetrics {
-    /// Exports the metrics.
-    pub fn register(&self, registry: &Registry) {
-        metrics::register(registry, self.metered_until.clone());
-        metrics::register(registry, self.gaps.clone());
-        metrics::register(registry, self.sample_failures.clone());
-    }
+/// Registers the controller and its metrics.
+pub fn register(manager: &mut Manager, registry: &Registry) {
+    let (cache, all) = (manager.cache(NoCache), UsageMetrics::default());
+    metrics::register(registry, all.metered_until.clone());
+    metrics::register(registry, all.gaps.clone());
+    metrics::register(registry, all.sample_failures.clone());
+    manager.on_fleet_lease(move |tenure| tenure.run(&cache, UsageController::new(all.clone())));
 }
 
 /// Reconciler that records usage. It runs under the fleet lease.

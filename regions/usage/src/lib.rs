@@ -27,6 +27,6 @@ mod summary;
 mod tests;
 mod writer;
 
-pub use controller::{UsageController, UsageMetrics};
+pub use controller::{UsageController, UsageMetrics, register};
 pub use query::ReportQuery;
 pub use report::{Visibility, report};

@@ -50,13 +50,13 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "regions",
-        "meta api template runtime state tunnel controller quota notifications usage snapshots providers nodes argocd",
+        "meta api template runtime state tunnel controller quota providers nodes",
     ),
     ("node", "meta api runtime tunnel"),
     ("agent", "meta api runtime tunnel k8s"),
     (
         "server",
-        "meta api runtime storage state etcd tunnel k8s consensus controller quota snapshots \
+        "meta api runtime storage state etcd tunnel k8s consensus controller quota usage snapshots \
          notifications providers nodes argocd gateway regions",
     ),
     ("web", ""),

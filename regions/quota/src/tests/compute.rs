@@ -3,16 +3,17 @@
 use super::{NAMESPACE, World, pod, put_pod};
 use crate::count::{FENCE_KEY, count, read};
 use crate::ledger::upsert;
-use crate::{InstanceQuotas, QuotaCache, QuotaController, QuotaStore, follow};
+use crate::{InstanceQuotas, QuotaStore};
 use bytes::Bytes;
 use futures::future::join_all;
 use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::quantity::Quantity;
-use hanse_controller::{Controller, Fence, Scope, SharedCache, SharedStats, StepCtx};
+use hanse_controller::{Fence, Manager, Scope, StepCtx};
 use hanse_runtime::clock::SystemClock;
 use hanse_runtime::metrics::Registry;
 use hanse_runtime::rng::SystemRng;
 use hanse_runtime::seal::Sealer;
+use hanse_runtime::supervisor::Supervisor;
 use hanse_state::objects::{ObjectKey, Op};
 use hanse_state::{Access, Store};
 use hanse_testkit::eventually;
@@ -33,16 +34,16 @@ async fn with_controller(world: &World, test: impl Future<Output = ()>) {
             scope: Scope::Fleet,
             token: 0,
         },
-        clock: Arc::clone(&clock),
-        rng: Arc::clone(&rng),
+        clock,
+        rng,
     };
-    let cache = Arc::new(SharedCache::new(QuotaCache::default()));
-    let controller = Controller::new(QuotaController, Arc::clone(&cache), ctx, SharedStats::default());
-    tokio::select! {
-        () = follow(&cache, &world.objects, world.tenants.as_ref(), &clock, &rng) => panic!("the cache stopped"),
-        exit = controller.run(Default::default()) => panic!("{exit:?}"),
-        () = test => {}
-    }
+    let (mut manager, supervisor) = (Manager::default(), Supervisor::default());
+    crate::register(&mut manager);
+    let tenure = manager.start_with_lease(ctx, &supervisor);
+    test.await;
+    assert!(!tenure.lost.is_cancelled());
+    tenure.cancel.cancel();
+    tenure.running.subscribe().wait_for(|n| *n == 0).await.unwrap();
 }
 
 async fn until_charged(world: &World, name: &str, expected: u64) {

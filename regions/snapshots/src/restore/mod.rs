@@ -18,15 +18,14 @@ mod rules;
 use crate::files::Files;
 use async_trait::async_trait;
 use hanse_api::Timestamp;
-use hanse_api::kinds::{KindName, TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
-use hanse_api::resources::TenantStore;
+use hanse_api::kinds::{TENANT_STORES, VIRTUAL_CLUSTER_INSTANCES};
 use hanse_api::resources::restore::RestoreStatus;
-use hanse_controller::{Cache, ObjectRef, Plan, RawObject, Reconciler, StepCtx, StepError, StepOutcome};
-use hanse_runtime::metrics::{self, GaugeGuard, Histogram, IntCounterVec, IntGauge, Registry, register};
+use hanse_api::resources::{TenantStore, VirtualClusterInstance};
+use hanse_controller::{Cache, Handlers, KindCache, ObjectRef, Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_runtime::metrics::{self, Histogram, IntCounterVec, MetricFamily, Registry, register};
 use hanse_state::StoreError;
 use parking_lot::Mutex;
-use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +64,6 @@ pub struct Restores {
     reading: Arc<Mutex<BTreeSet<String>>>,
     results: IntCounterVec,
     duration: Histogram,
-    in_progress: IntGauge,
 }
 
 impl std::fmt::Debug for Restores {
@@ -94,22 +92,11 @@ impl Restores {
         let help = "Time from the request for a restore until its data is in place.";
         let buckets = vec![1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, 1800.0];
         let duration = metrics::histogram("hanse_restore_duration_seconds", help, buckets);
-        let help = "Restores that have not ended. It is 0 except on the fleet coordinator.";
         Self {
             files,
             reading: Arc::default(),
             results: register(registry, results),
             duration: register(registry, duration),
-            in_progress: register(registry, metrics::gauge("hanse_restores_in_progress", help)),
-        }
-    }
-
-    /// Returns an empty cache for this reconciler.
-    pub fn cache(&self) -> RestoreCache {
-        RestoreCache {
-            active: BTreeMap::new(),
-            staged: BTreeSet::new(),
-            in_progress: self.in_progress.clone(),
         }
     }
 
@@ -121,63 +108,40 @@ impl Restores {
 
 /// The tenant clusters that have an unfinished restore or a staging key space. Steps read everything else from the
 /// store, because a stale view must never cause a key space to be replaced or dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct RestoreCache {
-    active: BTreeMap<ObjectRef, GaugeGuard>,
-    staged: BTreeSet<ObjectRef>,
-    in_progress: IntGauge,
+    active: KindCache<bool>,
+    staged: KindCache<bool>,
 }
 
-fn has_staging(store: &[u8]) -> bool {
-    serde_json::from_slice::<TenantStore>(store).is_ok_and(|store| store.spec.staging.is_some())
-}
+impl RestoreCache {
+    fn has_work(&self, key: &ObjectRef) -> bool {
+        [self.active.object(key), self.staged.object(key)].contains(&Some(&true))
+    }
 
-fn has_active_restore(tenant: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct Tenant {
-        status: Status,
+    pub(crate) fn gauges(&self) -> Vec<MetricFamily> {
+        let help = "Restores that have not ended. It is 0 except on the fleet coordinator.";
+        let count = self.active.objects().filter(|is_active| **is_active).count();
+        vec![metrics::gauge_value("hanse_restores_in_progress", help, count as u64)]
     }
-    #[derive(Deserialize)]
-    struct Status {
-        restore: RestoreStatus,
-    }
-    serde_json::from_slice::<Tenant>(tenant).is_ok_and(|tenant| tenant.status.restore.is_active())
 }
 
 impl Cache for RestoreCache {
     type Change = ObjectRef;
 
-    fn kinds(&self) -> Vec<KindName> {
-        vec![VIRTUAL_CLUSTER_INSTANCES, TENANT_STORES]
-    }
-
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<ObjectRef> {
-        self.active.clear();
-        self.staged.clear();
-        let changes = objects.iter().flat_map(|(kind, object)| self.on_put(*kind, object));
-        changes.collect()
-    }
-
-    fn on_put(&mut self, kind: KindName, object: &RawObject) -> Vec<ObjectRef> {
-        let key = object.object_ref.clone();
-        if kind == TENANT_STORES && has_staging(&object.value) {
-            self.staged.insert(key.clone());
-        } else if kind != TENANT_STORES && has_active_restore(&object.value) {
-            let count = || GaugeGuard::new(&self.in_progress);
-            self.active.entry(key.clone()).or_insert_with(count);
-        } else {
-            return self.on_delete(kind, object);
-        }
-        vec![key]
-    }
-
-    fn on_delete(&mut self, kind: KindName, object: &RawObject) -> Vec<ObjectRef> {
-        if kind == TENANT_STORES {
-            self.staged.remove(&object.object_ref);
-        } else {
-            self.active.remove(&object.object_ref);
-        }
-        Vec::new()
+    fn handlers(&self) -> Handlers<Self> {
+        Handlers::<Self>::default()
+            .on(VIRTUAL_CLUSTER_INSTANCES, |c, delta| {
+                c.active.summarize(delta, |vci: &VirtualClusterInstance| {
+                    vci.status.restore.as_deref().is_some_and(RestoreStatus::is_active)
+                });
+                c.has_work(&delta.key).then(|| delta.key.clone())
+            })
+            .on(TENANT_STORES, |c, delta| {
+                c.staged
+                    .summarize(delta, |store: &TenantStore| store.spec.staging.is_some());
+                c.has_work(&delta.key).then(|| delta.key.clone())
+            })
     }
 }
 
@@ -196,11 +160,12 @@ impl Reconciler for Restores {
     }
 
     fn keys(&self, cache: &RestoreCache) -> Vec<ObjectRef> {
-        cache.active.keys().chain(&cache.staged).cloned().collect()
+        let keys = cache.active.iter().chain(cache.staged.iter()).map(|(key, _)| key);
+        keys.filter(|key| cache.has_work(key)).cloned().collect()
     }
 
     fn plan(&self, cache: &RestoreCache, key: &ObjectRef, now: Timestamp) -> Plan<ObjectRef> {
-        if !cache.active.contains_key(key) && !cache.staged.contains(key) {
+        if !cache.has_work(key) {
             return Plan::converged();
         }
         Plan::one("a restore is in progress", key.clone()).with_requeue(Some(now.plus(POLL_INTERVAL)))

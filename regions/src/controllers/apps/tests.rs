@@ -3,7 +3,7 @@ use std::time::Duration;
 use hanse_api::apps::protocol::record_result;
 use hanse_api::kinds::{APPS, CLUSTERS, KindName};
 use hanse_api::resources::app_instance::AppResult;
-use hanse_controller::RawObject;
+use hanse_controller::{Cache, Delta};
 use serde_json::{Value, json};
 
 use super::progress::{MAX_ATTEMPTS, UNINSTALL_DEADLINE};
@@ -33,14 +33,7 @@ impl World {
     fn put(&mut self, kind: KindName, object: &Value) {
         let field = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
         let object_ref = ObjectRef::new(field("namespace"), field("name"));
-        self.cache.put(
-            kind,
-            &RawObject {
-                object_ref,
-                value: object.to_string().into(),
-                revision: 1,
-            },
-        );
+        self.cache.apply(&Delta::put(kind, object_ref, object.to_string(), 1));
     }
 
     fn tenant(&mut self, namespace: &str, name: &str, edit: impl FnOnce(&mut Value)) {
@@ -121,8 +114,12 @@ impl World {
                     self.warnings.extend(warning.map(|event| event.message));
                     self.put(APP_INSTANCES, &json!(instance));
                     if instance.metadata.finalizers.is_empty() {
-                        self.cache
-                            .delete(APP_INSTANCES, &ObjectRef::new("p-a", &instance.metadata.name));
+                        self.cache.apply(&Delta::delete(
+                            APP_INSTANCES,
+                            ObjectRef::new("p-a", &instance.metadata.name),
+                            "{}",
+                            1,
+                        ));
                     }
                 }
             }

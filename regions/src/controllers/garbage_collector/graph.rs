@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use hanse_api::kinds::{DELETED_PROJECTS, FINALIZER_CONTENTS, KindName, PROJECTS};
 use hanse_api::name::project_of_namespace;
 use hanse_api::ownership::{DeletionState, OwnerReference};
-use hanse_controller::{Cache, RawObject};
+use hanse_controller::{Cache, Delta, Handlers};
 use hanse_state::objects::ObjectKey;
 use serde::Deserialize;
 
@@ -55,11 +55,11 @@ fn needs_all_dependents(state: DeletionState) -> bool {
 }
 
 /// Decodes the metadata that the graph needs. Objects that cannot be decoded are never collected.
-fn decode_metadata(raw: &RawObject) -> Option<PartialMeta> {
-    match hanse_api::json::from_slice::<PartialObject>(&raw.value) {
+fn decode_metadata(delta: &Delta) -> Option<PartialMeta> {
+    match hanse_api::json::from_slice::<PartialObject>(&delta.value) {
         Ok(object) => Some(object.metadata),
         Err(error) => {
-            tracing::warn!(%error, object = %raw.object_ref, "cannot decode a stored object; it will not be collected");
+            tracing::warn!(%error, object = %delta.key, "cannot decode a stored object; it will not be collected");
             None
         }
     }
@@ -97,8 +97,6 @@ pub struct Graph {
     kinds: Vec<KindName>,
     /// Revision up to which the events of all kinds are known to have been applied.
     synced_revision: i64,
-    /// Latest revision of an object that needs all its dependents.
-    awaited_revision: i64,
     nodes: BTreeMap<ObjectKey, Node>,
     /// Dependents, keyed by the owner's UID.
     dependents: HashMap<String, BTreeSet<ObjectKey>>,
@@ -110,33 +108,23 @@ impl Cache for Graph {
     /// An object to reconcile.
     type Change = ObjectKey;
 
-    fn kinds(&self) -> Vec<KindName> {
-        self.kinds.clone()
+    const NEEDS_SYNC: bool = true;
+
+    fn handlers(&self) -> Handlers<Self> {
+        let handle = |graph: &mut Self, delta: &Delta| {
+            let key = delta.key.key(delta.kind);
+            match decode_metadata(delta) {
+                meta if delta.is_deleted => graph.remove(&key, &meta.unwrap_or_default().uid),
+                Some(meta) => graph.put(key, meta, delta.revision),
+                None => Vec::new(),
+            }
+        };
+        let kinds = self.kinds.iter();
+        kinds.fold(Handlers::default(), |handlers, kind| handlers.on(*kind, handle))
     }
 
-    fn on_list(&mut self, objects: &[(KindName, RawObject)]) -> Vec<ObjectKey> {
-        *self = Self::new(self.kinds());
-        for (kind, raw) in objects {
-            self.on_put(*kind, raw);
-        }
-        self.all().cloned().collect()
-    }
-
-    fn on_put(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectKey> {
-        decode_metadata(raw).map_or_else(Vec::new, |meta| self.put(raw.object_ref.key(kind), meta, raw.revision))
-    }
-
-    fn on_delete(&mut self, kind: KindName, raw: &RawObject) -> Vec<ObjectKey> {
-        let uid = decode_metadata(raw).map(|meta| meta.uid).unwrap_or_default();
-        self.remove(&raw.object_ref.key(kind), &uid)
-    }
-
-    fn is_relevant(raw: &RawObject) -> bool {
-        decode_metadata(raw).is_some_and(|meta| meta.is_tracked())
-    }
-
-    fn awaits_sync(&self) -> bool {
-        self.synced_revision < self.awaited_revision
+    fn inherit(&mut self, old: &mut Self) {
+        self.kinds.clone_from(&old.kinds);
     }
 
     fn on_synced(&mut self, revision: i64) {
@@ -186,9 +174,6 @@ impl Graph {
         }
         if state == DeletionState::WaitingForDependents {
             self.waiting.insert(uid.clone(), key.clone());
-        }
-        if needs_all_dependents(state) {
-            self.awaited_revision = self.awaited_revision.max(revision);
         }
         let node = Node {
             uid,
@@ -333,7 +318,7 @@ mod tests {
             ["b", "owner"]
         );
         let info = graph.node_info(&key("owner")).unwrap();
-        assert!(!info.is_blocked && info.has_dependents && graph.awaited_revision == 4);
+        assert!(!info.is_blocked && info.has_dependents && !info.has_all_dependents);
     }
 
     #[test]

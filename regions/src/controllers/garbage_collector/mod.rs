@@ -1,8 +1,8 @@
 //! The `garbage_collector` controller: deletes objects whose owners are gone, completes foreground and orphaning
 //! deletions, and empties terminating projects. The rules are in [`hanse_api::ownership`].
 //!
-//! **Flow.** The controller's cache is the ownership [`Graph`] of all deletable kinds. A new holder of the fleet lease
-//! rebuilds it from lists, so no state has to be transferred. Plans that need all dependents of an object wait until
+//! **Flow.** The controller's cache is the ownership [`Graph`] of all deletable kinds. Every server keeps it
+//! current, so no state has to be transferred. Plans that need all dependents of an object wait until
 //! the graph has caught up with the change that triggered them.
 //!
 //! **Steps.** The graph does not contain live owners, so steps read them, and the object itself, from the store. Every
@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use hanse_api::Timestamp;
 use hanse_api::kinds::{EVENTS, KindName};
 use hanse_api::ownership::{DeletionState, ServedKind};
-use hanse_controller::{Plan, Reconciler, StepCtx, StepError, StepOutcome};
+use hanse_controller::{Manager, Plan, Reconciler, StepCtx, StepError, StepOutcome};
 use hanse_state::objects::ObjectKey;
 
 pub use api_server::ApiServer;
@@ -32,6 +32,7 @@ pub use steps::Step;
 const GRAPH_LAG_DELAY: Duration = Duration::from_millis(20);
 
 /// Reconciler that collects garbage. Its keys are the objects in the [`Graph`].
+#[derive(Clone)]
 pub struct GarbageCollector {
     api_server: Arc<dyn ApiServer>,
     kinds: Vec<ServedKind>,
@@ -46,15 +47,16 @@ impl GarbageCollector {
         }
     }
 
-    /// Returns an empty cache for this collector.
-    pub fn new_graph(&self) -> Graph {
+    /// Registers the collector and its graph.
+    pub fn register(self, manager: &mut Manager) {
         let deletable = self.kinds.iter().filter(|kind| kind.is_deletable);
         // Events expire on their own after a short time.
         let kinds: Vec<KindName> = deletable
             .map(|kind| kind.stored_as)
             .filter(|kind| *kind != EVENTS)
             .collect();
-        Graph::new(kinds)
+        let graph = manager.cache(Graph::new(kinds));
+        manager.on_fleet_lease(move |tenure| tenure.run(&graph, self.clone()));
     }
 }
 
@@ -122,26 +124,22 @@ mod tests {
     use super::*;
     use crate::testing::{NoApiServer, START};
     use hanse_api::kinds::TEAMS;
-    use hanse_controller::{Cache, ObjectRef, RawObject};
+    use hanse_controller::{Cache, Delta, ObjectRef};
     use serde_json::json;
 
     #[test]
     fn foreground_deletion_finishes_only_after_the_graph_has_caught_up() {
         let collector = GarbageCollector::new(Arc::new(NoApiServer));
-        let mut graph = collector.new_graph();
+        let mut graph = Graph::new(vec![TEAMS]);
         let metadata = json!({ "uid": "u", "deletionTimestamp": "now", "finalizers": ["foregroundDeletion"] });
-        let owner = RawObject {
-            object_ref: ObjectRef::cluster_scoped("owner"),
-            value: json!({ "metadata": metadata }).to_string().into(),
-            revision: 7,
-        };
-        let key = graph.on_put(TEAMS, &owner).remove(0);
+        let value = json!({ "metadata": metadata }).to_string();
+        let owner = Delta::put(TEAMS, ObjectRef::cluster_scoped("owner"), value, 7);
+        let key = graph.apply(&owner).remove(0);
         graph.on_synced(6);
         let plan = collector.plan(&graph, &key, START);
-        assert!(graph.awaits_sync() && plan.steps.is_empty() && plan.requeue_at.is_some());
+        assert!(plan.steps.is_empty() && plan.requeue_at.is_some());
         graph.on_synced(7);
         let plan = collector.plan(&graph, &key, START);
-        assert!(!graph.awaits_sync());
         assert!(matches!(plan.steps[0].step.action, Action::FinishForeground));
     }
 }

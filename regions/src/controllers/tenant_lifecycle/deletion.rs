@@ -400,7 +400,7 @@ mod tests {
     #[test]
     fn tenant_of_removed_cluster_is_handled_by_the_fleet() {
         let (mut fixture, _) = hosted();
-        fixture.cache.delete(CLUSTERS, &ObjectRef::cluster_scoped(EU));
+        fixture.delete(CLUSTERS, &ObjectRef::cluster_scoped(EU));
         assert!(plan(&fixture).is_empty());
         let fleet = TenantLifecycle {
             scope: Scope::Fleet,
